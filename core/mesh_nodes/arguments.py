@@ -38,7 +38,7 @@ class Call:
         def tie(original: Any, copy: Any) -> Any:
             return copy_of.get(id(original), copy)
 
-        copied = jax.tree.map(tie, self._arguments, copied, is_leaf=annotations.is_variable)
+        copied = jax.tree.map(tie, self._arguments, copied, is_leaf=annotations.is_box)
         before = {path: _value(copies[path]) for path in self._variables}
         bound = inspect.BoundArguments(self._signature, copied)
         result = self._step(*bound.args, **bound.kwargs)

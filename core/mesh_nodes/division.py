@@ -7,7 +7,8 @@ import jax
 import jax.numpy as jnp
 
 from .. import annotations
-from . import own_weights, paths, state, weight_trees
+from . import own_sums, own_weights, paths, state, weight_trees
+from .local_batch.results import plan_local_step
 from .mapping import Nodes, on_each_node
 from .partitioning import conversions
 from .partitioning.distributions import (
@@ -34,23 +35,50 @@ class DividedStep(NamedTuple):
     inputs: dict[Path, Distribution]
     joined: dict[Path, Distribution]  # the outputs that do not stay with their nodes
     local_metrics: list[Path]  # those of them that each node returns for itself
+    stacked: set[Path]  # the outputs that are returned as [nodes, ...]
+    is_local: bool  # whether each node runs the step on its own examples
+
+
+class Arguments(NamedTuple):
+    """What a step is given that differs between the nodes, besides the optimizer's state."""
+
+    batch: dict[Path, Distribution]
+    accumulators: Collection[Path]
+    accumulator_names: Collection[str]
+
+
+def distribute(traced: TracedStep, given: Arguments, nodes: Nodes) -> dict[Path, Distribution]:
+    """Returns how the nodes hold a step's arguments, apart from weights of their own."""
+    # On automatic axes types name no sharding, so all other arguments count as replicated.
+    inputs = {path: read_sharding(x.sharding, x.shape, nodes) for path, x in traced.inputs.items()}
+    inputs |= given.batch | dict.fromkeys(filter(state.is_per_node, inputs), VARYING)
+    return inputs | dict.fromkeys(given.accumulators, PARTIAL)
 
 
 def divide(
-    traced: TracedStep, batch: dict[Path, Distribution], nodes: Nodes, local_metrics: bool
+    traced: TracedStep,
+    given: Arguments,
+    nodes: Nodes,
+    local_metrics: bool,
+    part: TracedStep | None = None,
 ) -> DividedStep:
-    """Plans a step whose batch is distributed in this way."""
-    models = weight_trees.find_models(traced)
-    # On automatic axes types name no sharding, so all other arguments count as replicated.
-    inputs = {path: read_sharding(x.sharding, x.shape, nodes) for path, x in traced.inputs.items()}
-    inputs |= batch | dict.fromkeys(filter(state.is_per_node, inputs), VARYING)
+    """Plans a step. With its trace for one `part` of the batch, each node evaluates that."""
+    new_sums = own_sums.find_results(traced, given.accumulators, given.accumulator_names)
+    no_weights = {*given.batch, *given.accumulators, *new_sums}
+    models = weight_trees.find_models(_without_shapes(traced, no_weights))
+    inputs = distribute(traced, given, nodes)
     inputs |= {weight.path: VARYING for model in models for weight in model.weights}
-    planned = plan_step(traced.jaxpr, list(inputs.values()), nodes, local_metrics)
+    stacked = {*filter(state.is_per_node, traced.outputs), *new_sums}
+    staying = stacked | {weight.path for model in models for weight in model.new_weights}
+    if part is None:
+        planned = plan_step(traced.jaxpr, list(inputs.values()), nodes, local_metrics)
+    else:
+        trained = staying | set(filter(state.is_in_state, traced.outputs))
+        planned = plan_local_step(part, traced, [*inputs.values()], trained, nodes, local_metrics)
 
-    new_weights = {weight.path for model in models for weight in model.new_weights}
     routes, joined = [], {}
     for path, (held,) in zip(traced.outputs, planned.plan.results, strict=True):
-        stays = state.is_per_node(path) or path in new_weights
+        stays = path in staying
         routes.append((held, REPLICATED) if stays and held.kind == Kind.SHARDED else (held,))
         if not stays:
             if held == VARYING and state.is_in_state(path):
@@ -59,7 +87,18 @@ def divide(
     planned = planned._replace(plan=planned.plan._replace(results=routes))
     numbers = [x for x in joined if traced.outputs[x].size == 1 and not state.is_in_state(x)]
     local = [path for path in numbers if local_metrics and joined[path] in (PARTIAL, VARYING)]
-    return DividedStep(traced, nodes, planned, models, inputs, joined, local)
+    return DividedStep(
+        traced, nodes, planned, models, inputs, joined, local, stacked, part is not None
+    )
+
+
+def _without_shapes(traced: TracedStep, hidden: Collection[Path]) -> TracedStep:
+    """Keeps arrays that have the shapes of the weights from being taken for those."""
+
+    def hide(types: dict[Path, Any]) -> dict[Path, Any]:
+        return {x: jax.ShapeDtypeStruct((0,), bool) if x in hidden else types[x] for x in types}
+
+    return traced._replace(inputs=hide(traced.inputs), outputs=hide(traced.outputs))
 
 
 def run(
@@ -95,7 +134,7 @@ def _map(step: DividedStep, arguments: Arrays) -> tuple[Arrays, Arrays]:
     for path, held in step.inputs.items():
         if held.kind == Kind.SHARDED:
             mapped[path] = conversions.shard(jnp.asarray(arguments[path]), held, nodes)
-        elif held == VARYING:
+        elif held != REPLICATED:
             mapped[path] = nodes.spread(arguments[path])
 
     def on_node(own: Arrays) -> tuple[Arrays, Arrays]:
@@ -122,7 +161,7 @@ def _find_type(step: DividedStep, path: Path) -> jax.P:
     """Returns the explicit sharding of an output."""
     traced, nodes = step.traced.outputs[path], step.nodes
     spec = list(traced.sharding.spec)
-    if state.is_per_node(path):
+    if path in step.stacked:
         return jax.P(nodes.axis_name, *spec)
     held = step.joined.get(path, REPLICATED)
     # Rows of examples stay where they are, also if the batch came to all nodes whole.

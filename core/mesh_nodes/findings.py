@@ -19,10 +19,12 @@ _SUSPICIOUS_SHARES = {messages.AVERAGED: 0.1, messages.GATHERED: 1.0}
 _NEGLIGIBLE_BYTES = 2**12  # a few packets, whatever the model
 _REMEDIES = {
     messages.AVERAGED: "give gradients only to optimizers of `across_nodes`, accumulate them by "
-    "optax.MultiSteps, and return only the small metrics that you log",
+    "optax.MultiSteps or name your `accumulators` to `per_node`, and return only the small metrics "
+    "that you log",
     messages.GATHERED: "shuffle or cut the batch outside the step, go through its examples by "
     "jax.vmap and not by a loop, and name their dimension by `batch_axis`",
 }
+_OWN_EXAMPLES = " Or let each node train on its own examples: `per_node(..., local_batch=True)`."
 
 
 def report(step: DividedStep, updates: Mapping[UpdateCall, int]) -> None:
@@ -47,7 +49,8 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int]) -> None:
             num_bytes = volume.all_reduce_bytes(array.size * array.dtype.itemsize, num_nodes)
             sent.append(notes.Miss(paths.show(path), num_bytes, messages.AVERAGED))
     notes.note(*sent)
-    _warn_if_much(sent, volume.all_reduce_bytes(gradient_bytes, num_nodes))
+    dense_bytes = volume.all_reduce_bytes(gradient_bytes, num_nodes)
+    _warn_if_much(sent, dense_bytes, "" if step.is_local else _OWN_EXAMPLES)
 
 
 def tell_of_lag(step: DividedStep) -> None:
@@ -83,7 +86,7 @@ def _note_results(what: str, results: Sequence[paths.Path]) -> None:
         notes.note(notes.Difference(f"{what} {names}{' and others' if results[_NAMED:] else ''}"))
 
 
-def _warn_if_much(sent: Sequence[notes.Miss], dense_bytes: float) -> None:
+def _warn_if_much(sent: Sequence[notes.Miss], dense_bytes: float, way_out: str) -> None:
     """Warns if what a step sends besides the optimizer's messages undoes their compression."""
     for reason, share in _SUSPICIOUS_SHARES.items():
         alike = [miss for miss in sent if miss.reason == reason]
@@ -92,6 +95,7 @@ def _warn_if_much(sent: Sequence[notes.Miss], dense_bytes: float) -> None:
             largest = max(alike, key=lambda miss: miss.num_bytes)
             warnings.warn(
                 f"the step may send {total:,.0f} bytes uncompressed, and dense gradients take "
-                f"{dense_bytes:,.0f}: {largest.name} {reason}. To send less, {_REMEDIES[reason]}.",
+                f"{dense_bytes:,.0f}: {largest.name} {reason}. To send less, {_REMEDIES[reason]}."
+                f"{way_out}",
                 stacklevel=3,
             )

@@ -5,7 +5,7 @@ front of the step's own shardings, which so stay valid inside a node. ``jax.shar
 do: a lookup in an embedding that is sharded over two axes makes XLA abort there.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 import jax
@@ -52,6 +52,13 @@ class Nodes:
         Steps are evaluated there, and the other methods are for such axes.
         """
         kinds = (jax.sharding.AxisType.Auto,) * len(self.mesh.axis_names)
+        mesh = jax.sharding.Mesh(self.mesh.devices, self.mesh.axis_names, axis_types=kinds)
+        return Nodes(mesh, self.axis_name)
+
+    def on_manual_axes(self, axis_names: Collection[str]) -> "Nodes":
+        """Returns these nodes as the body of a ``jax.shard_map`` over some axes sees them."""
+        kind = jax.sharding.AxisType
+        kinds = tuple(kind.Manual if x in axis_names else kind.Auto for x in self.mesh.axis_names)
         mesh = jax.sharding.Mesh(self.mesh.devices, self.mesh.axis_names, axis_types=kinds)
         return Nodes(mesh, self.axis_name)
 

@@ -194,7 +194,7 @@ def _find_causes(
         yield (
             f"{outside_bytes:,.0f} bytes are sent outside the optimizer, most by "
             f"{_describe(outside[0])}. Return no large results, and shard only the batch over the "
-            "nodes"
+            "nodes; or give `per_node` the option `local_batch=True`"
         )
     elif saves_nothing and not of_optimizer and not gathered:
         yield (

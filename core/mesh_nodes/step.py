@@ -1,7 +1,7 @@
 """Lets each node take the step of a ``jax.jit`` program, on its part of the batch.
 
-The unchanged step is traced, and `partitioning` divides it among the nodes. Of its results, the
-optimizer's state stays with the nodes, and the others are joined.
+The unchanged step is traced, and divided among the nodes in one of two `meanings`. Of its results,
+the optimizer's state stays with the nodes, and the others are joined.
 """
 
 import functools
@@ -10,13 +10,23 @@ from typing import Any
 
 import jax
 
-from . import agreement, division, findings, gathering, paths, state, tracing
+from . import (
+    agreement,
+    batches,
+    division,
+    findings,
+    gathering,
+    meanings,
+    own_sums,
+    paths,
+    state,
+    tracing,
+)
 from .arguments import Call, name_arguments
 from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
-from .partitioning.distributions import REPLICATED, Distribution, read_sharding, shard_evenly
 from .partitioning.update_call import UpdateCall, find_calls
-from .paths import Arrays, Path
+from .paths import Arrays
 
 _USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes
 
@@ -31,6 +41,8 @@ def per_node(
     summed: str | Collection[str] = (),
     mean_every: int | None = _USUAL_MEAN_EVERY,
     local_metrics: bool = False,
+    local_batch: bool = False,
+    accumulators: str | Collection[str] = (),
 ) -> Callable[..., Any]:
     """Lets each node take a training step on its part of the batch; goes inside ``jax.jit``.
 
@@ -55,6 +67,13 @@ def per_node(
         local_metrics: whether each node estimates single numbers, such as the loss or a count of
             tokens, from its own examples. Local steps then send nothing between exchanges. Each
             process reads its own node's value, so log it, but let no decision depend on it.
+        local_batch: whether each node runs the step on its own examples, as in PyTorch's DDP, so
+            that only the optimizer and the metrics send anything. Sums, contrastive terms and the
+            balance of experts in a loss then see a node's part. A step that cannot be divided
+            otherwise is run so too, with a warning.
+        accumulators: the names of arguments, or of keys in them, in which the trainer adds up
+            gradients from call to call. Give their arrays a first axis of nodes; the step sees its
+            node's row.
 
     Returns:
         A function with the arguments of `step`.
@@ -75,26 +94,33 @@ def per_node(
     if batch_axis < 0:
         raise ValueError(f"`batch_axis` must be at least 0, got {batch_axis}.")
     batch_roots = [] if batch is None else name_arguments(step, batch)
-    summed = {summed} if isinstance(summed, str) else set(summed)
+    if local_batch and batch is None:
+        raise ValueError(
+            "`local_batch` needs the argument that holds the examples, got `batch=None`; name it, "
+            "or leave `local_batch` out for a step that draws its examples itself."
+        )
+    summed, accumulator_names = _as_set(summed), _as_set(accumulators)
 
     # Without the attributes of `step`: if it is jitted, they would lead past this function.
     @functools.wraps(step, updated=())
     def run(*arguments: Any, **keywords: Any) -> Any:
         call = Call(step, arguments, keywords)
-        examples = _find_examples(call.arrays, batch_roots, batch_axis)
+        examples = batches.find_examples(call.arrays, batch_roots, batch_axis)
         agreement.warn_if_processes_differ(call.arrays, examples, batch_axis, given_nodes)
-        traced = tracing.trace(call, examples, given_nodes)
+        totals = own_sums.find_arguments(call.arrays, accumulator_names, given_nodes)
+        traced = tracing.trace(call, examples, totals, given_nodes)
         if unknown := summed - {key for path in traced.known_as for key in path}:
             raise ValueError(f"`summed` must name results of the step, got {sorted(unknown)}.")
         updates = find_calls(traced.jaxpr.jaxpr)
         nodes = _agree_on_nodes(given_nodes, axis_name, list(updates))
 
         _check_own_state(call.arrays, nodes)
-        parts = _divide_batch(examples, batch_axis, nodes)
-        divided = division.divide(traced, parts, nodes, local_metrics)
-        if examples and updates and not divided.planned.divides_gradients:
-            raise ValueError(findings.explain_equal_gradients(divided))
-        outputs = division.run(divided, call.arrays, summed, mean_every)
+        given = division.Arguments(
+            batches.divide(examples, batch_axis, nodes), totals, accumulator_names
+        )
+        task = meanings.Task(call, traced, given, batch_roots, nodes)
+        take = meanings.on_own_examples if local_batch else meanings.on_whole_batch
+        divided, outputs = take(task, meanings.Options(summed, mean_every, local_metrics))
         findings.report(divided, updates)
         if mean_every == _USUAL_MEAN_EVERY:  # who has chosen another knows of the lag
             findings.tell_of_lag(divided)
@@ -107,24 +133,8 @@ def per_node(
     return run
 
 
-def _find_examples(arrays: Arrays, roots: list[Path], batch_axis: int) -> Arrays:
-    """Returns the arrays of the batch that have a dimension for examples."""
-    if not state.find_roots(arrays):
-        raise ValueError(
-            "the step must take the state of an optimizer of `across_nodes`, got none; wrap yours: "
-            "gossamer.across_nodes(optimizer, mesh)."
-        )
-    examples = {
-        path: array
-        for path, array in arrays.items()
-        if array.ndim > batch_axis and any(paths.starts_with(path, root) for root in roots)
-    }
-    if roots and (not examples or any(map(state.is_in_state, examples))):
-        raise ValueError(
-            "`batch` must name the argument of the step that has a row for each example, got "
-            f"{' and '.join(map(paths.show, roots))}; pass None if the step takes no examples."
-        )
-    return examples
+def _as_set(names: str | Collection[str]) -> set[str]:
+    return {names} if isinstance(names, str) else set(names)
 
 
 def _agree_on_nodes(given: Nodes, axis_name: str, updates: list[UpdateCall]) -> Nodes:
@@ -148,20 +158,3 @@ def _check_own_state(arrays: Arrays, nodes: Nodes) -> None:
                 f"{paths.show(path)}; restore it by `gossamer.from_checkpoint(folder, template)`, "
                 "which carries it over to any number of nodes."
             )
-
-
-def _divide_batch(examples: Arrays, batch_axis: int, nodes: Nodes) -> dict[Path, Distribution]:
-    """Shards the batch. That does no harm to an array without examples, such as class weights."""
-    held = {}
-    for path, array in examples.items():
-        held[path] = read_sharding(jax.typeof(array).sharding, array.shape, nodes)
-        if held[path] == REPLICATED:
-            held[path] = shard_evenly(array.shape, batch_axis, nodes.number)
-    largest = max(examples, key=lambda path: examples[path].size, default=None)
-    if largest is not None and held[largest] == REPLICATED:
-        raise ValueError(
-            f"dimension {batch_axis} of `batch` must be a multiple of the {nodes.number} nodes, "
-            f"got the shape {examples[largest].shape} at {paths.show(largest)}; drop or pad a "
-            "last, short batch, or name the dimension of the examples by `batch_axis`."
-        )
-    return held

@@ -1,6 +1,6 @@
-"""Traces the unchanged step, on the whole batch and with one node's state of the optimizer."""
+"""Traces the unchanged step on the whole batch or a part, with one node's optimizer state."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -9,6 +9,7 @@ from .. import annotations
 from . import paths
 from .arguments import Call
 from .mapping import MAPPED, Nodes
+from .partitioning.distributions import Distribution, Kind
 from .paths import Path
 from .state import is_per_node
 
@@ -32,19 +33,41 @@ class TracedStep(NamedTuple):
         return paths.replace(self.result, parts[_RESULT]), parts[_CHANGED]
 
 
-def trace(call: Call, examples: Collection[Path], nodes: Nodes) -> TracedStep:
-    """Traces a step whose batch has the arrays at the paths `examples`."""
-    arguments = {path: _one_nodes(x) if is_per_node(path) else x for path, x in call.arrays.items()}
+def trace(
+    call: Call,
+    examples: Collection[Path],
+    accumulators: Collection[Path],
+    nodes: Nodes,
+    parts: Mapping[Path, Distribution] | None = None,
+) -> TracedStep:
+    """Traces a step.
+
+    Args:
+        call: the step with its arguments.
+        examples: the paths of the batch.
+        accumulators: those of arrays [nodes, ...] besides the optimizer's.
+        nodes: the slow axis.
+        parts: how the arguments are dealt to the nodes, for the trace of one node's part.
+    """
+
+    def trace_with(arrays: dict[Path, Any]) -> TracedStep:
+        stacked = [path for path in arrays if is_per_node(path) or path in accumulators]
+        dealt = {path: x for path, x in (parts or {}).items() if x.kind == Kind.SHARDED}
+        types = {path: _one_nodes(arrays[path]) for path in stacked}
+        types |= {path: _one_part(arrays[path], held) for path, held in dealt.items()}
+        return _trace(call, arrays | types)
+
     try:
-        return _trace(call, arguments)
+        return trace_with(call.arrays)
     except Exception as error:  # JAX's errors for shardings that do not fit have private classes
         if not nodes.mesh.explicit_axes or nodes.axis_name not in str(error):
             raise
     # A program that was given a further axis for the nodes may name it only for the batch.
+    inside_nodes = {}
     for path in examples:
-        spec = annotations.known_spec(arguments[path], nodes.inner_axes)
-        arguments[path] = jax.reshard(arguments[path], jax.NamedSharding(nodes.mesh, spec))
-    return _trace(call, arguments)
+        spec = annotations.known_spec(call.arrays[path], nodes.inner_axes)
+        inside_nodes[path] = jax.reshard(call.arrays[path], jax.NamedSharding(nodes.mesh, spec))
+    return trace_with(call.arrays | inside_nodes)
 
 
 def _trace(call: Call, arguments: dict[Path, Any]) -> TracedStep:
@@ -74,3 +97,12 @@ def _one_nodes(stacked: jax.Array) -> jax.ShapeDtypeStruct:
     sharding = jax.typeof(stacked).sharding
     inside = None if sharding.mesh.empty else sharding.update(spec=jax.P(*sharding.spec[1:]))
     return jax.ShapeDtypeStruct(stacked.shape[1:], stacked.dtype, sharding=inside)
+
+
+def _one_part(array: jax.Array, held: Distribution) -> jax.ShapeDtypeStruct:
+    """Returns the type of a node's part of an array, as if that were the whole batch."""
+    shape = (*array.shape[: held.dimension], held.block, *array.shape[held.dimension + 1 :])
+    sharding = jax.typeof(array).sharding
+    return jax.ShapeDtypeStruct(
+        shape, array.dtype, sharding=None if sharding.mesh.empty else sharding
+    )

@@ -251,6 +251,14 @@ def _find_gradients(body: Any, context: Context) -> list[bool]:
 def _only_accumulates(scan: JaxprEqn) -> bool:
     """Tells whether the order of iterations is of no account: they only add floats to the carry."""
     body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    is_pure = not body.effects and not find_calls(body)
+    carry = zip(_find_kept(scan), find_totals(scan), body.outvars, strict=False)
+    return is_pure and all(is_kept or (is_total and is_float(x)) for is_kept, is_total, x in carry)
+
+
+def find_totals(scan: JaxprEqn) -> list[bool]:
+    """Tells for each array of a carry whether the iterations only add to it."""
+    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
     _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
     read = [*(x for equation in body.eqns for x in equation.invars), *body.outvars]
     num_uses = collections.Counter(map(id, read))
@@ -264,11 +272,10 @@ def _only_accumulates(scan: JaxprEqn) -> bool:
     def is_total(total: Any, result: Any) -> bool:
         while total is not result and num_uses[id(total)] == 1 and id(total) in additions:
             total = additions[id(total)]
-        return total is result and num_uses[id(total)] == 1 and is_float(total)
+        return total is result and num_uses[id(total)] == 1
 
-    is_pure = not body.effects and not find_calls(body)
     pairs = zip(carry, body.outvars, strict=False)
-    return is_pure and all(before is after or is_total(before, after) for before, after in pairs)
+    return [before is not after and is_total(before, after) for before, after in pairs]
 
 
 def _only_fixes_type(equation: JaxprEqn) -> bool:

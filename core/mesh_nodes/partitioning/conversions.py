@@ -72,11 +72,16 @@ def mean_of_nodes(stacked: jax.Array) -> jax.Array:
 
 def shard(whole: jax.Array, held: Distribution, nodes: Nodes) -> jax.Array:
     """Deals one dimension of an array to the nodes, and returns their parts as [nodes, ...]."""
+    return nodes.spread(deal(whole, held, nodes.number))
+
+
+def deal(whole: jax.Array, held: Distribution, num_parts: int) -> jax.Array:
+    """Does `shard` without asking for a place for the parts."""
     before, length, after = _around(whole.shape, held.dimension)
-    rounds = length // (held.block * nodes.number)
-    dealt = whole.reshape(*before, rounds, nodes.number, held.block, *after)
-    by_node = jnp.moveaxis(dealt, held.dimension + 1, 0)
-    return nodes.spread(by_node.reshape(nodes.number, *before, rounds * held.block, *after))
+    rounds = length // (held.block * num_parts)
+    dealt = whole.reshape(*before, rounds, num_parts, held.block, *after)
+    by_part = jnp.moveaxis(dealt, held.dimension + 1, 0)
+    return by_part.reshape(num_parts, *before, rounds * held.block, *after)
 
 
 def unshard(parts: jax.Array, held: Distribution) -> jax.Array:

@@ -52,6 +52,8 @@ def evaluate(plan: Plan, arguments: Sequence[Any], nodes: Nodes) -> list[Any]:
 
 def _execute(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:
     equation, split = instruction.equation, instruction.split
+    if instruction.run is not None:
+        return instruction.run(operands, nodes)
     if equation.primitive is update_p:
         results = equation.params["call"].run(operands)
         return shardings.follow_types(equation, results, nodes)

@@ -22,9 +22,10 @@ _LEFT_TO_THE_COMPILER = {"custom_partitioning", "custom_linear_solve", "while"}
 
 def list_sent(plan: Plan, nodes: Nodes, callers: Sequence[Any] = ()) -> Iterator[notes.Miss]:
     """Yields each array that is sent, without single numbers; `callers` are equations around it."""
-    for equation, operands, results, _, bodies, *_ in plan.instructions:
+    for equation, operands, results, _, bodies, *_, run in plan.instructions:
         stack = equation, *callers
-        if maps_over_nodes(equation, nodes):  # What it gives to all nodes, it has summed over them.
+        if run is None and maps_over_nodes(equation, nodes):
+            # What it gives to all nodes, it has summed over them.
             results = [
                 (PARTIAL, read_sharding(jax.NamedSharding(nodes.mesh, spec), shape_of(x), nodes))
                 for x, spec in zip(equation.outvars, equation.params["out_specs"], strict=True)

@@ -43,7 +43,7 @@ from jax.extend.core import JaxprEqn
 from ...depthwise import CONVOLUTIONS
 from .distributions import is_float, size_of, type_of
 
-_SUMS = {
+SUMS = {
     *("add", "add_any", "sub", "neg", "reduce_sum", "psum", "reduce_window_sum", "cumsum", "fft"),
     *("broadcast_in_dim", "reshape", "squeeze", "transpose", "rev", "tile", "pad", "select_n"),
     *("concatenate", "stack", "split", "unstack", "slice", "dynamic_slice", "gather"),
@@ -51,7 +51,7 @@ _SUMS = {
     *("convert_element_type", "copy", "name", "stage", "stop_gradient", "reduce_precision"),
     *("reshard", "sharding_constraint"),
 }
-_PRODUCTS = {"mul", "dot_general", *CONVOLUTIONS}
+PRODUCTS = {"mul", "dot_general", *CONVOLUTIONS}
 # Those of bfloat16, in which programs add up gradients. Rounding to fewer is a quantizer, whose
 # results for the parts of a sum do not add up to its result for the total.
 _FEWEST_MANTISSA_BITS = 7
@@ -68,11 +68,11 @@ def find_linear(equation: JaxprEqn, partial: Sequence[int], gradients: Sequence[
     name = equation.primitive.name
     if not partial or not all(map(is_float, equation.outvars)) or _quantizes(equation):
         return []
-    if name in _SUMS:
+    if name in SUMS:
         return list(partial)
     if name == "div":
         return [position for position in partial if position == 0]
-    if name in _PRODUCTS:
+    if name in PRODUCTS:
         # A gradient is to stay with its node, and a single number is the cheaper one to send.
         arrays = [position for position in partial if size_of(equation.invars[position]) > 1]
         return next((list(x) for x in (partial, gradients, arrays) if len(x) == 1), [])

@@ -50,7 +50,9 @@ def plan_step(
     jaxpr: Any, inputs: Sequence[Distribution], nodes: Nodes, local_metrics: bool = False
 ) -> StepPlan:
     """Plans a step, after trial plans that show what becomes of each sum."""
-    values = [Value(held, has_own_weights=held == VARYING) for held in inputs]
+    values = [
+        Value(held, has_own_weights=held == VARYING, needs_total=held == PARTIAL) for held in inputs
+    ]
     batch_sizes = {held.block * nodes.number for held in inputs}
     survey = Planner(nodes, batch_sizes, local=None)
     survey.plan(jaxpr, values, control_flow.Context())

@@ -1,11 +1,12 @@
 """A jaxpr with the distribution of every array: what planning makes and evaluation follows."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
+from ..mapping import Nodes
 from .dimensions import Split
 from .distributions import PARTIAL, REPLICATED, Distribution
 from .positions import Known
@@ -64,6 +65,7 @@ class Instruction(NamedTuple):
     # start at the end of its route: to the array of a scatter, or to the carry of a scan.
     starts: Mapping[int, int] = MappingProxyType({})
     forwarded: Mapping[int, int] = MappingProxyType({})  # results that are an operand as it came
+    run: Callable[[Sequence[Any], Nodes], Sequence[Any]] | None = None  # in the equation's place
 
 
 class Plan(NamedTuple):

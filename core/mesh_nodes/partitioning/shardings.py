@@ -46,8 +46,7 @@ def bind(
         # The XLA of jax 0.10 merges a write with the slices before it, and gets the result wrong
         # along a sharded dimension: `roll(x, 1).at[0].set(0)` takes an element of the wrong node.
         operands = jax.lax.optimization_barrier(list(operands))
-    typed = [key for key, option in options.items() if isinstance(option, jax.NamedSharding)]
-    run = functools.partial(jaxprs.bind, equation.replace(params=options | dict.fromkeys(typed)))
+    run = functools.partial(jaxprs.bind, without_types(equation))
     if name in CONVOLUTIONS and not is_whole:
         # `vmap` would make the nodes groups of one convolution, for which XLA gathers the images.
         results = conversions.apart(run, operands, nodes)
@@ -56,7 +55,14 @@ def bind(
     else:
         results = run(operands)
     # A whole array may yet be dealt to the nodes, which a constraint inside them would hinder.
-    return follow_types(equation, results, nodes) if typed and not is_whole else results
+    is_typed = any(isinstance(option, jax.NamedSharding) for option in options.values())
+    return follow_types(equation, results, nodes) if is_typed and not is_whole else results
+
+
+def without_types(equation: JaxprEqn) -> JaxprEqn:
+    """Takes the shardings out of an equation that has asked for those of its results."""
+    typed = [key for key, x in equation.params.items() if isinstance(x, jax.NamedSharding)]
+    return equation.replace(params=equation.params | dict.fromkeys(typed))
 
 
 def follow_types(equation: JaxprEqn, results: Sequence[Any], nodes: Nodes) -> list[Any]:
@@ -87,7 +93,10 @@ def _constrain(array: Any, spec: jax.P, nodes: Nodes, is_whole: bool) -> jax.Arr
 
 def maps_over_nodes(equation: JaxprEqn, nodes: Nodes) -> bool:
     """Tells whether an equation is a ``jax.shard_map`` that divides arrays over the slow axis."""
-    specs = equation.params["in_specs"] if equation.primitive.name == "shard_map" else ()
+    if equation.primitive.name != "shard_map":
+        return False
+    # What JAX takes out of a scan, since no iteration changes it, may name it only for results.
+    specs = *equation.params["in_specs"], *equation.params["out_specs"]
     return any(any(annotations.restrict(spec, (nodes.axis_name,))) for spec in specs)
 
 
@@ -132,8 +141,7 @@ def _bind_with_body(
     if not is_whole:
         raise ValueError(
             f"a jax.shard_map over {nodes.axis_name!r} must not take weights or gradients that "
-            f"differ between the nodes, as the one at {jaxprs.locate(equation)} does; multiply by "
-            "the weights outside it."
+            f"differ between the nodes, as the one at {jaxprs.locate(equation)} does."
         )
 
     # `vmap` refuses a second map over its axis, so that one runs in a batching rule, outside it.

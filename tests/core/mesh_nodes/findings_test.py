@@ -203,5 +203,5 @@ def test_the_line_at_which_examples_can_no_longer_be_divided_is_named():
     def loss(weights, rows):
         return jnp.sin(weights[0, 0] * jnp.append(rows[:, 0], 1.0)).mean()
 
-    with pytest.raises(ValueError, match=r"gathered, first for an array \[64\] at findings_test"):
+    with pytest.warns(UserWarning, match=r"gathered, first for an array \[64\] at findings_test"):
         build(loss, SPARSE, make_mesh(2, 1))

@@ -58,7 +58,7 @@ def total_is_taken_after_the_weights(patch):
 
 
 def both_factors_stay_partial(patch):
-    patch.setattr(operations, "_SUMS", operations._SUMS | {"mul"})
+    patch.setattr(operations, "SUMS", operations.SUMS | {"mul"})
 
 
 def largest_example_is_the_sum_of_the_nodes(patch):

@@ -1,0 +1,105 @@
+"""Pairs the equations of a step's trace for a node's part with those for the whole batch.
+
+As a rule both have the same equations, in other shapes. A dimension of length 1, or a loop of
+Python over the examples, adds or saves some, and these stay without a partner.
+"""
+
+import difflib
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from jax.extend.core import JaxprEqn, Literal, Var
+
+from ... import jaxprs
+from ..partitioning.distributions import shape_of
+from ..partitioning.plans import Site
+
+Counterparts = dict[Site, JaxprEqn]  # equations of the whole, by the sites of those of the part
+
+
+class FlatJaxpr(NamedTuple):
+    """A jaxpr without calls, in the form in which plans and `jaxprs.open_jaxpr` read one."""
+
+    constvars: Sequence[Any]
+    consts: Sequence[Any]
+    invars: Sequence[Any]
+    eqns: Sequence[JaxprEqn]
+    outvars: Sequence[Any]
+
+
+def inline_calls(closed: Any) -> FlatJaxpr:
+    """Replaces the calls of a jaxpr by their equations; loops and branches stay."""
+    constants, equations = {}, []
+
+    def add(closed: Any, arguments: Sequence[Any], scopes: Any) -> list[Any]:
+        jaxpr, values = jaxprs.open_jaxpr(closed)
+        # A function that is called twice has one jaxpr, so each call needs variables of its own.
+        renamed = dict(zip(jaxpr.invars, arguments, strict=True))
+        for variable, value in zip(jaxpr.constvars, values, strict=True):
+            renamed[variable] = Var(variable.aval)
+            constants[renamed[variable]] = value
+
+        def rename(variables: Sequence[Any]) -> list[Any]:
+            return [x if isinstance(x, Literal) else renamed[x] for x in variables]
+
+        for equation in jaxpr.eqns:
+            source, operands = equation.source_info, rename(equation.invars)
+            if scopes is not None:
+                source = source.replace(name_stack=scopes + source.name_stack)
+            called = jaxprs.called_jaxpr(equation)
+            # What `jax.checkpoint` repeats in a backward pass must stay behind its barrier.
+            if called is not None and not equation.params.get("differentiated"):
+                results = add(called, operands, source.name_stack)
+            else:
+                results = [Var(x.aval) for x in equation.outvars]
+                equations.append(equation.replace(operands, results, source_info=source))
+            renamed.update(zip(equation.outvars, results, strict=True))
+        return rename(jaxpr.outvars)
+
+    inputs = list(jaxprs.open_jaxpr(closed)[0].invars)
+    outputs = add(closed, inputs, None)
+    return FlatJaxpr(list(constants), list(constants.values()), inputs, equations, outputs)
+
+
+def find_counterparts(part: Any, whole: Any, site: Site = ()) -> Counterparts:
+    """Pairs the equations of two jaxprs, at any depth."""
+    own, others = (jaxprs.open_jaxpr(x)[0].eqns for x in (part, whole))
+    counterparts = {}
+    for position, other in _match(own, others):
+        counterparts[*site, position] = other
+        bodies = _bodies(other)
+        for key, body in _bodies(own[position]).items():
+            if key in bodies:
+                counterparts |= find_counterparts(body, bodies[key], (*site, position, *key))
+    return counterparts
+
+
+def find_longer_dimension(part: Any, whole: Any, num_nodes: int) -> int | None:
+    """Returns the one dimension in which the nodes' arrays together give the whole, if any."""
+    own = shape_of(part)
+    for dimension, length in enumerate(own):
+        if shape_of(whole) == (*own[:dimension], length * num_nodes, *own[dimension + 1 :]):
+            return dimension
+    return None
+
+
+def _match(own: Sequence[JaxprEqn], others: Sequence[JaxprEqn]) -> Iterator[tuple[int, JaxprEqn]]:
+    """Yields the position of each equation that has a partner, and that partner."""
+    if [x.primitive for x in own] == [x.primitive for x in others]:
+        yield from enumerate(others)
+        return
+    first, second = ([(x.primitive, jaxprs.locate(x)) for x in each] for each in (own, others))
+    matcher = difflib.SequenceMatcher(None, first, second, autojunk=False)
+    for start, other_start, length in matcher.get_matching_blocks():
+        yield from enumerate(others[other_start : other_start + length], start)
+
+
+def _bodies(equation: JaxprEqn) -> dict[Site, Any]:
+    """Returns the bodies of an equation, by what `control_flow` adds to a site for each."""
+    name, options = equation.primitive.name, equation.params
+    if name == "cond":
+        return {(number,): branch for number, branch in enumerate(options["branches"])}
+    if name == "while":
+        return {(0,): options["cond_jaxpr"], (1,): options["body_jaxpr"]}
+    body = options["jaxpr"] if name in ("scan", "shard_map") else jaxprs.called_jaxpr(equation)
+    return {} if body is None else {(): body}

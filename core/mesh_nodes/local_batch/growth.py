@@ -1,0 +1,284 @@
+"""Tells sums from means: how each array of a node's step grows when the batch does.
+
+A sum over the examples is N times as large for the batch of N nodes, and so is `len(batch)`. A
+product adds such powers of N, so a mean has the power 0. Nothing that is trained depends on these
+findings. They only decide how the nodes' metrics are joined, in `results`.
+"""
+
+import enum
+import functools
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from jax.extend.core import JaxprEqn, Literal
+
+from ... import jaxprs
+from ...depthwise import CONVOLUTIONS
+from ..partitioning import control_flow, operations
+from ..partitioning.dimensions import EXTREMES
+from ..partitioning.distributions import shape_of, size_of, type_of
+from ..partitioning.update_call import update_p
+from .alignment import Counterparts
+
+
+class Source(enum.IntEnum):
+    """What an array is computed from. That of a result is the last among its operands'."""
+
+    LITERALS = 0
+    ARGUMENTS = 1  # such as the weights and running totals, but no examples
+    SUMMARY = 2  # sums and extremes over the examples, and their number
+    OWN = 3  # a gradient, or some of a node's examples: the whole batch has no part in it
+    ROWS = 4  # its shape follows the batch
+
+
+class Growth(NamedTuple):
+    """How an array of the whole batch relates to those of the nodes."""
+
+    source: Source
+    power: float | None = 0  # it is N^power times their mean; None if there is no such law
+    extreme: str | None = None  # or else their "max" or "min"
+    start: int | None = None  # the operand to which a sum was added, and which does not grow
+
+
+_SUMS = {"reduce_sum", "psum", "dot_general", "scatter-add", *CONVOLUTIONS}
+_EXPONENTS = {"sqrt": 0.5, "rsqrt": -0.5, "square": 2, "cbrt": 1 / 3}
+_SCALING_ALIKE = {"abs", "max", "min", "clamp", "pvary", "psum_invariant", "device_put", *EXTREMES}
+# The operands whose values enter the result, where others only choose among them.
+_VALUES = {
+    **dict.fromkeys(("gather", "dynamic_slice"), slice(1)),
+    **dict.fromkeys(("scatter", "scatter-add"), slice(0, 3, 2)),
+    "dynamic_update_slice": slice(2),
+    "select_n": slice(1, None),
+}
+
+
+class Analysis:
+    """Follows the growth through a jaxpr that was traced for a node's part of the batch."""
+
+    def __init__(self, counterparts: Counterparts, num_nodes: int):
+        self._counterparts, self._num_nodes = counterparts, num_nodes
+
+    def follow(
+        self, jaxpr: Any, inputs: Sequence[Growth], around: control_flow.Context
+    ) -> dict[Any, Growth]:
+        """Returns the growth of each variable of a jaxpr."""
+        jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
+        found = dict(zip(jaxpr.invars, inputs, strict=True))
+        found |= dict.fromkeys(jaxpr.constvars, Growth(Source.LITERALS))
+        for position, equation in enumerate(jaxpr.eqns):
+            context = around.enter(position, equation)
+            whole = self._counterparts.get(context.site, equation)
+            others = _partners(equation.invars, whole.invars)
+            operands = [
+                self._of_literal(x, other) if isinstance(x, Literal) else _as_operand(found[x])
+                for x, other in zip(equation.invars, others, strict=True)
+            ]
+            results = self._of_bodies(equation, whole, operands, context)
+            if results is None:
+                results = self._of_plain(equation, whole, operands, context)
+            found.update(zip(equation.outvars, results, strict=True))
+        return found
+
+    def _of_literal(self, part: Literal, whole: Any) -> Growth:
+        if not differs(part, whole):
+            return Growth(Source.LITERALS)
+        with np.errstate(all="ignore"):
+            ratio = np.mean(np.abs(whole.val), dtype=float) / np.mean(np.abs(part.val), dtype=float)
+        power = self._power_of(ratio) if 0 < ratio < math.inf else None
+        return Growth(Source.SUMMARY, power)
+
+    def _power_of(self, ratio: float) -> float | None:
+        """Returns the power of N that a ratio is, if it is a whole or a half one."""
+        power = round(2 * math.log(ratio, self._num_nodes)) / 2
+        # The tolerance is the precision of a literal in bfloat16.
+        return power if math.isclose(self._num_nodes**power, ratio, rel_tol=2**-7) else None
+
+    def _results(
+        self, body: Any, inputs: Sequence[Growth], context: control_flow.Context
+    ) -> list[Growth]:
+        found, outputs = self.follow(body, inputs, context), jaxprs.open_jaxpr(body)[0].outvars
+        literal = Growth(Source.LITERALS)
+        return [literal if isinstance(x, Literal) else _as_operand(found[x]) for x in outputs]
+
+    def _of_bodies(
+        self,
+        equation: JaxprEqn,
+        whole: JaxprEqn,
+        operands: list[Growth],
+        context: control_flow.Context,
+    ) -> list[Growth] | None:
+        name, options = equation.primitive.name, equation.params
+        called = options["jaxpr"] if name == "shard_map" else jaxprs.called_jaxpr(equation)
+        if called is not None:
+            return self._results(called, operands, context)
+        if name == "cond":
+            branches = [
+                self._results(branch, operands[1:], context.enter(number, equation))
+                for number, branch in enumerate(options["branches"])
+            ]
+            return [_unite(alternatives) for alternatives in zip(*branches, strict=True)]
+        if name == "while":
+            _, constants, carry = jaxprs.split_while(options, operands)
+            inside = context.enter(1, equation)
+            results = self._results(options["body_jaxpr"], constants + carry, inside)
+            return [_unite(pair) for pair in zip(carry, results, strict=True)]
+        return self._of_scan(equation, whole, operands, context) if name == "scan" else None
+
+    def _of_scan(
+        self, scan: JaxprEqn, whole: JaxprEqn, operands: list[Growth], context: control_flow.Context
+    ) -> list[Growth]:
+        constants, carry, scanned = jaxprs.split_scan(scan.params, operands)
+        longer = self._power_of(max(whole.params["length"], 1) / max(scan.params["length"], 1))
+        if longer != 0:  # Each iteration has examples of its own, in arrays of fixed shapes.
+            scanned = [x._replace(source=min(x.source, Source.SUMMARY)) for x in scanned]
+        are_totals = control_flow.find_totals(scan)
+        zero = Growth(Source.LITERALS)
+        first = [zero if is_total else x for x, is_total in zip(carry, are_totals, strict=True)]
+        results = self._results(scan.params["jaxpr"], [*constants, *first, *scanned], context)
+
+        for index, (start, end) in enumerate(zip(carry, results, strict=False)):
+            if not are_totals[index]:
+                results[index] = _unite([start, end]) if longer == 0 else Growth(Source.OWN, None)
+                continue
+            if longer != 0:
+                source = Source.OWN if context.computes_gradient else Source.SUMMARY
+                end = Growth(max(end.source, source), _add_powers([end.power, longer]))
+            results[index] = _added_to(start, len(constants) + index, end)
+        if longer != 0:
+            results[len(carry) :] = [_as_rows(x) for x in results[len(carry) :]]
+        return results
+
+    def _of_plain(
+        self,
+        equation: JaxprEqn,
+        whole: JaxprEqn,
+        operands: list[Growth],
+        context: control_flow.Context,
+    ) -> list[Growth]:
+        name = equation.primitive.name
+        if equation.primitive is update_p or not equation.outvars:
+            return [Growth(Source.ARGUMENTS)] * len(equation.outvars)
+        takes_rows = any(x.source == Source.ROWS for x in operands)
+        result, other = equation.outvars[0], whole.outvars[0]
+        has_no_partner = whole is equation
+        if takes_rows if has_no_partner else shape_of(result) != shape_of(other):
+            found = self._of_rows(equation, whole, operands)
+        elif not takes_rows:
+            found = _of_operation(equation, operands)
+        elif name in EXTREMES and operands[0].power == 0:
+            found = Growth(Source.SUMMARY, None, EXTREMES[name])
+        elif name in _SUMS:
+            found = self._of_sum(equation, whole, operands, context)
+        else:
+            found = Growth(Source.OWN)
+        return [found] * len(equation.outvars)
+
+    def _of_rows(self, equation: JaxprEqn, whole: JaxprEqn, operands: list[Growth]) -> Growth:
+        """Rows are what each node has, unless they are weighted, as by `1 / len(batch)`."""
+        # A sum that is dealt back to the rows, as by the slots of experts, has not made them grow.
+        operands = [
+            x if x.source == Source.ROWS or size_of(variable) == 1 else _without_gain(x)
+            for x, variable in zip(operands, equation.invars, strict=True)
+        ]
+        power = _of_operation(equation, operands).power or 0
+        num_terms = self._count_terms(equation, whole) or 0
+        if equation.primitive.name == "reduce_sum":
+            power += num_terms
+        elif power < 0:  # a weighted mean of other rows, as in attention across the examples
+            power = min(power + num_terms, 0)
+        return Growth(Source.ROWS, power)
+
+    def _of_sum(
+        self,
+        equation: JaxprEqn,
+        whole: JaxprEqn,
+        operands: list[Growth],
+        context: control_flow.Context,
+    ) -> Growth:
+        source = Source.OWN if context.computes_gradient else Source.SUMMARY
+        is_scatter = equation.primitive.name == "scatter-add"
+        term = operands[2] if is_scatter else _of_operation(equation, operands)
+        total = Growth(source, _add_powers([term.power, self._count_terms(equation, whole)]))
+        return _added_to(operands[0], 0, total) if is_scatter else total
+
+    def _count_terms(self, equation: JaxprEqn, whole: JaxprEqn) -> float | None:
+        """Returns the power of N by which the number of terms in each element of a sum grows."""
+        if equation.primitive.name not in _SUMS:
+            return 0
+        return self._power_of(_num_terms(whole) / _num_terms(equation))
+
+
+def differs(part: Any, whole: Any) -> bool:
+    """Tells whether two operands are literals of different values, as `len(batch)` gives."""
+    if not isinstance(part, Literal) or not isinstance(whole, Literal):
+        return False
+    return np.asarray(part.val).tobytes() != np.asarray(whole.val).tobytes()
+
+
+def _partners(own: Sequence[Any], others: Sequence[Any]) -> Sequence[Any]:
+    return others if len(others) == len(own) else own
+
+
+def _num_terms(equation: JaxprEqn) -> float:
+    """Returns how many terms a sum adds for each element of its result, up to a fixed factor."""
+    name = equation.primitive.name
+    if name == "dot_general":
+        (contracted, _), _ = equation.params["dimension_numbers"]
+        return max(math.prod(shape_of(equation.invars[0])[i] for i in contracted), 1)
+    terms = equation.invars[2 if name == "scatter-add" else 0]
+    return max(size_of(terms), 1) / max(size_of(equation.outvars[0]), 1)
+
+
+def _of_operation(equation: JaxprEqn, operands: list[Growth]) -> Growth:
+    """Returns the growth of a result whose operands are scaled, and are not summed over rows."""
+    name, powers = equation.primitive.name, [x.power for x in operands]
+    source = max((x.source for x in operands), default=Source.LITERALS)
+    if name in operations.PRODUCTS:
+        return Growth(source, _add_powers(powers))
+    if name == "div":
+        return Growth(source, _add_powers([powers[0], _scale(powers[1], -1)]))
+    if name in _EXPONENTS or name == "integer_pow":
+        return Growth(source, _scale(powers[0], _EXPONENTS.get(name) or equation.params["y"]))
+    if name in operations.SUMS or name in _SCALING_ALIKE:
+        united = _unite(operands[_VALUES.get(name, slice(None))])
+        keeps_extreme = name in ("convert_element_type", united.extreme)
+        return Growth(source, united.power, united.extreme if keeps_extreme else None)
+    is_decision = getattr(type_of(equation.outvars[0]), "dtype", None) == np.bool_
+    return Growth(source, 0 if is_decision or all(x == 0 for x in powers) else None)
+
+
+def _unite(alternatives: Sequence[Growth]) -> Growth:
+    """Returns the growth of terms or alternatives. A literal, such as a small epsilon, fits any."""
+    source = max((x.source for x in alternatives), default=Source.LITERALS)
+    laws = {(x.power, x.extreme) for x in alternatives if x.source != Source.LITERALS}
+    return Growth(source, *laws.pop()) if len(laws) == 1 else Growth(source, None if laws else 0)
+
+
+def _added_to(start: Growth, position: int, total: Growth) -> Growth:
+    """Returns the growth of a sum that was added to an operand, such as a running total."""
+    if start.source == Source.ARGUMENTS and total.source == Source.SUMMARY and total.power:
+        return total._replace(start=position)
+    return total if start.source == Source.LITERALS else _unite([start, total])
+
+
+def _as_operand(growth: Growth) -> Growth:
+    """A sum that was added to an operand has a law only where that operand is known."""
+    return growth if growth.start is None else Growth(growth.source, None)
+
+
+def _as_rows(growth: Growth) -> Growth:
+    return Growth(Source.ROWS, growth.power or 0)
+
+
+def _without_gain(growth: Growth) -> Growth:
+    return growth._replace(power=min(growth.power or 0, 0))
+
+
+def _add_powers(powers: Sequence[float | None]) -> float | None:
+    return functools.reduce(lambda x, y: None if x is None or y is None else x + y, powers)
+
+
+def _scale(power: float | None, factor: float) -> float | None:
+    return None if power is None else power * factor

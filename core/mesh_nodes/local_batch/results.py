@@ -1,0 +1,233 @@
+"""Plans a step on each node's own examples, with the metrics of the whole batch.
+
+A step ends with some bookkeeping: it divides a sum by a count, takes an exponential, adds to a
+running total. Those equations are evaluated a second time, as they are for the whole batch, on the
+totals of the nodes' sums. Only single numbers are joined for that, unless the step returns arrays.
+The gradient never sees these totals.
+"""
+
+import functools
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple
+
+from jax.extend.core import JaxprEqn, Literal, Var, jaxprs_in_params
+
+from .. import paths
+from ..mapping import Nodes
+from ..partitioning import control_flow, conversions
+from ..partitioning.distributions import (
+    PARTIAL,
+    REPLICATED,
+    VARYING,
+    Distribution,
+    Kind,
+    is_float,
+    shape_of,
+    shard_evenly,
+    size_of,
+)
+from ..partitioning.planning import StepPlan, plan_step
+from ..partitioning.plans import Instruction, Plan, Value
+from ..partitioning.update_call import update_p
+from ..paths import Path
+from ..tracing import TracedStep
+from . import alignment, growth
+from .alignment import Counterparts, FlatJaxpr
+from .growth import Growth, Source
+from .planning import NodePlanner
+
+_DIFFERENCE = (
+    "each node computes the gradient of its own examples' loss, so sums, contrastive terms and "
+    "statistics in that loss see a node's part"
+)
+
+
+class _Bookkeeping(NamedTuple):
+    """The equations that are repeated for the whole batch, and the sums from which they start."""
+
+    equations: list[JaxprEqn]
+    sums: list[tuple[JaxprEqn, Any]]  # each with the equation that computes it
+    joined: dict[Any, Any]  # for a variable of a node, the one that stands for the whole batch
+
+
+def plan_local_step(
+    part: TracedStep,
+    whole: TracedStep,
+    inputs: Sequence[Distribution],
+    kept: Collection[Path],
+    nodes: Nodes,
+    local_metrics: bool,
+) -> StepPlan:
+    """Plans a step that was traced for a node's part and for the whole batch.
+
+    Args:
+        part: what each node evaluates.
+        whole: what it is compared with.
+        inputs: the distributions of the arguments.
+        kept: the outputs that are trained, and so are never computed from totals.
+        nodes: the slow axis.
+        local_metrics: see `per_node`.
+    """
+    own, other = alignment.inline_calls(part.jaxpr), alignment.inline_calls(whole.jaxpr)
+    counterparts = alignment.find_counterparts(own, other)
+    sources = [Source.ROWS if x.kind == Kind.SHARDED else Source.ARGUMENTS for x in inputs]
+    analysis = growth.Analysis(counterparts, nodes.number)
+    growths = analysis.follow(own, list(map(Growth, sources)), control_flow.Context())
+
+    outputs = dict(zip(part.outputs, own.outvars, strict=True))
+    of_whole = dict(zip(whole.outputs, other.outvars, strict=True))
+    rows = _find_rows(outputs, of_whole, nodes)
+    metrics = [path for path in outputs if path not in rows and path not in kept]
+    bookkeeping = _find_bookkeeping(own, [outputs[x] for x in metrics], counterparts, growths)
+    for path in metrics:
+        if not isinstance(outputs[path], Literal):
+            outputs[path] = bookkeeping.joined.get(outputs[path], outputs[path])
+        elif isinstance(of_whole[path], Literal):  # such as the number of examples
+            outputs[path] = of_whole[path]
+
+    # First what the nodes do alone, then the totals, then the bookkeeping.
+    variables = [*own.constvars, *own.invars, *(x for each in own.eqns for x in each.outvars)]
+    planner = NodePlanner(nodes, counterparts)
+    values = [Value(REPLICATED if held == REPLICATED else VARYING) for held in inputs]
+    alone, results = planner.plan(own._replace(outvars=variables), values, control_flow.Context())
+    held = {variable: value.held for variable, value in zip(variables, results, strict=True)}
+    totals = [
+        _plan_total(equation, x, bookkeeping.joined[x], growths[x], held, local_metrics)
+        for equation, x in bookkeeping.sums
+    ]
+    held |= {x.equation.outvars[0]: x.results[0][-1] for x in totals}
+    rest = FlatJaxpr([], [], list(held), bookkeeping.equations, list(outputs.values()))
+    last = plan_step(rest, list(held.values()), nodes, local_metrics).plan
+
+    pairs = zip(outputs, last.results, strict=True)
+    plan = Plan(
+        own._replace(outvars=rest.outvars),
+        own.consts,
+        [*alone.instructions, *totals, *last.instructions],
+        [(rows[path],) if path in rows else route for path, route in pairs],
+    )
+    return StepPlan(plan, [_DIFFERENCE], planner.divides_gradients)
+
+
+def _find_rows(
+    outputs: dict[Path, Any], of_whole: dict[Path, Any], nodes: Nodes
+) -> dict[Path, Distribution]:
+    """Returns how the nodes share each output that has a row for each example."""
+    if unmatched := outputs.keys() ^ of_whole.keys():
+        raise ValueError(
+            f"the step must have the same results for any size of the batch, but only one has "
+            f"{paths.show(min(unmatched))}; stack the results of single examples into an array."
+        )
+    rows = {}
+    for path, own in outputs.items():
+        shape = shape_of(of_whole[path])
+        if shape_of(own) == shape:
+            continue
+        dimension = alignment.find_longer_dimension(own, of_whole[path], nodes.number)
+        if dimension is None:
+            raise ValueError(
+                f"{paths.show(path)} must have a row for each example, or a fixed shape, got "
+                f"{shape_of(own)} on a node and {shape} for the whole batch; do not return it."
+            )
+        rows[path] = shard_evenly(shape, dimension, nodes.number)
+    return rows
+
+
+def _find_bookkeeping(
+    jaxpr: FlatJaxpr, metrics: list[Any], counterparts: Counterparts, growths: dict[Any, Growth]
+) -> _Bookkeeping:
+    """Goes back from the metrics to the sums over examples, and forward again for the whole."""
+    wanted = {x for x in metrics if not isinstance(x, Literal)}
+    for_arrays = {x for x in wanted if size_of(x) > 1}
+    repeated = set()
+    for position, equation in reversed(list(enumerate(jaxpr.eqns))):
+        if wanted.isdisjoint(equation.outvars) or (position,) not in counterparts:
+            continue
+        operands = [x for x in equation.invars if not isinstance(x, Literal)]
+        leads_to_array = not for_arrays.isdisjoint(equation.outvars)
+        if _can_repeat(equation, counterparts[position,], growths, leads_to_array):
+            repeated.add(position)
+            wanted.update(operands)
+            for_arrays.update(operands if leads_to_array else ())
+
+    found = _Bookkeeping([], [], {})
+    for position, equation in enumerate(jaxpr.eqns):
+        if position not in repeated:
+            for variable in equation.outvars:
+                if variable in wanted and _has_total(variable, growths[variable]):
+                    found.sums.append((equation, variable))
+                    found.joined[variable] = Var(variable.aval)
+            continue
+        operands = [
+            _for_whole(own, other, found.joined)
+            for own, other in zip(equation.invars, counterparts[position,].invars, strict=True)
+        ]
+        if any(new is not old for new, old in zip(operands, equation.invars, strict=True)):
+            results = [Var(x.aval) for x in equation.outvars]
+            found.joined.update(zip(equation.outvars, results, strict=True))
+            found.equations.append(equation.replace(operands, results))
+    return found
+
+
+def _can_repeat(
+    equation: JaxprEqn, whole: JaxprEqn, growths: dict[Any, Growth], leads_to_array: bool
+) -> bool:
+    """Tells whether an equation is bookkeeping, whose operands may be joined first."""
+    own, others = ((*x.invars, *x.outvars) for x in (equation, whole))
+    if list(map(shape_of, own)) != list(map(shape_of, others)) or equation.effects:
+        return False
+    has_body = any(shape_of(x) for body in jaxprs_in_params(equation.params) for x in body.invars)
+    if has_body or equation.primitive.name in ("scan", "while", "cond", update_p.name):
+        return False
+    arrays = [x for x in equation.invars if size_of(x) > 1 and not isinstance(x, Literal)]
+    last_allowed = Source.SUMMARY if leads_to_array else Source.ARGUMENTS
+    return all(growths[x].source <= last_allowed for x in arrays)
+
+
+def _for_whole(own: Any, other: Any, joined: dict[Any, Any]) -> Any:
+    if isinstance(own, Literal):
+        return other if growth.differs(own, other) else own
+    return joined.get(own, own)
+
+
+def _has_total(variable: Any, found: Growth) -> bool:
+    if found.source != Source.SUMMARY:
+        return False
+    if found.extreme is not None:
+        return True
+    return found.power is not None if is_float(variable) else found.power == 1
+
+
+def _plan_total(
+    equation: JaxprEqn,
+    variable: Any,
+    total: Any,
+    found: Growth,
+    held: dict[Any, Distribution],
+    local_metrics: bool,
+) -> Instruction:
+    """Plans to turn a node's sum, mean or extreme into that of the whole batch."""
+    if local_metrics and size_of(variable) == 1:
+        result = VARYING
+    else:  # Counts and extremes have no mean, and are combined at once.
+        result = PARTIAL if is_float(variable) and found.extreme is None else REPLICATED
+    operands = [variable] if found.start is None else [variable, equation.invars[found.start]]
+    return Instruction(
+        equation.replace(operands, [total]),
+        [(held[x],) for x in operands],
+        [(result,)],
+        run=functools.partial(_total, found, result),
+    )
+
+
+def _total(found: Growth, held: Distribution, operands: Sequence[Any], nodes: Nodes) -> list[Any]:
+    own, *start = operands
+    own = own - start[0] if start else own
+    if held == REPLICATED:
+        total = conversions.combine(own, found.extreme or "sum", nodes)
+    elif found.power:
+        factor = nodes.number**found.power
+        total = own * (int(factor) if found.power == 1 else factor)
+    else:  # A mean is the mean of the nodes'. With `local_metrics`, an extreme is a node's own.
+        total = own
+    return [start[0] + total if start else total]
