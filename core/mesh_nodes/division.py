@@ -73,8 +73,7 @@ def divide(
     if part is None:
         planned = plan_step(traced.jaxpr, list(inputs.values()), nodes, local_metrics)
     else:
-        trained = staying | set(filter(state.is_in_state, traced.outputs))
-        planned = plan_local_step(part, traced, [*inputs.values()], trained, nodes, local_metrics)
+        planned = plan_local_step(part, traced, list(inputs.values()), nodes, local_metrics)
 
     routes, joined = [], {}
     for path, (held,) in zip(traced.outputs, planned.plan.results, strict=True):

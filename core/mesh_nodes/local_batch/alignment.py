@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 from jax.extend.core import JaxprEqn, Literal, Var
 
 from ... import jaxprs
-from ..partitioning.distributions import shape_of
 from ..partitioning.plans import Site
 
+Shape = tuple[int, ...]
 Counterparts = dict[Site, JaxprEqn]  # equations of the whole, by the sites of those of the part
 
 
@@ -74,11 +74,10 @@ def find_counterparts(part: Any, whole: Any, site: Site = ()) -> Counterparts:
     return counterparts
 
 
-def find_longer_dimension(part: Any, whole: Any, num_nodes: int) -> int | None:
+def find_longer_dimension(own: Shape, whole: Shape, num_nodes: int) -> int | None:
     """Returns the one dimension in which the nodes' arrays together give the whole, if any."""
-    own = shape_of(part)
     for dimension, length in enumerate(own):
-        if shape_of(whole) == (*own[:dimension], length * num_nodes, *own[dimension + 1 :]):
+        if whole == (*own[:dimension], length * num_nodes, *own[dimension + 1 :]):
             return dimension
     return None
 

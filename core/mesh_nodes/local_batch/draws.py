@@ -26,10 +26,11 @@ def find_slice(part: JaxprEqn, whole: JaxprEqn, num_nodes: int) -> Distribution 
     """Tells how the nodes share a draw for the whole batch; None if it is none of that kind."""
     if part.primitive.name not in _NUMBERED:
         return None
-    dimension = find_longer_dimension(part.outvars[0], whole.outvars[0], num_nodes)
+    shape = shape_of(whole.outvars[0])
+    dimension = find_longer_dimension(shape_of(part.outvars[0]), shape, num_nodes)
     if dimension is None or shape_of(part.invars[0]) != shape_of(whole.invars[0]):
         return None
-    return shard_evenly(shape_of(whole.outvars[0]), dimension, num_nodes)
+    return shard_evenly(shape, dimension, num_nodes)
 
 
 def draw_slice(

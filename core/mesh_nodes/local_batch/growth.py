@@ -1,8 +1,8 @@
 """Tells sums from means: how each array of a node's step grows when the batch does.
 
 A sum over the examples is N times as large for the batch of N nodes, and so is `len(batch)`. A
-product adds such powers of N, so a mean has the power 0. Nothing that is trained depends on these
-findings. They only decide how the nodes' metrics are joined, in `results`.
+product adds such powers of N, so a mean has the power 0. No gradient depends on these findings.
+They only decide how the nodes' metrics are joined, in `results`.
 """
 
 import enum
@@ -19,7 +19,7 @@ from ...depthwise import CONVOLUTIONS
 from ..partitioning import control_flow, operations
 from ..partitioning.dimensions import EXTREMES
 from ..partitioning.distributions import shape_of, size_of, type_of
-from ..partitioning.update_call import update_p
+from ..partitioning.update_call import find_calls, update_p
 from .alignment import Counterparts
 
 
@@ -124,6 +124,8 @@ class Analysis:
             inside = context.enter(1, equation)
             results = self._results(options["body_jaxpr"], constants + carry, inside)
             return [_unite(pair) for pair in zip(carry, results, strict=True)]
+        if scans_steps(equation):  # whose results have been joined in each step
+            return list(map(of_argument, equation.outvars, whole.outvars))
         return self._of_scan(equation, whole, operands, context) if name == "scan" else None
 
     def _of_scan(
@@ -208,6 +210,18 @@ class Analysis:
         if equation.primitive.name not in _SUMS:
             return 0
         return self._power_of(_num_terms(whole) / _num_terms(equation))
+
+
+def of_argument(part: Any, whole: Any) -> Growth:
+    """Returns the growth of an array that a step is given."""
+    return Growth(Source.ARGUMENTS if shape_of(part) == shape_of(whole) else Source.ROWS)
+
+
+def scans_steps(equation: JaxprEqn) -> bool:
+    """Tells whether an equation is a scan whose iterations update the weights."""
+    if equation.primitive.name != "scan":
+        return False
+    return bool(find_calls(jaxprs.open_jaxpr(equation.params["jaxpr"])[0]))
 
 
 def differs(part: Any, whole: Any) -> bool:

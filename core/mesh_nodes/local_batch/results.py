@@ -7,20 +7,20 @@ The gradient never sees these totals.
 """
 
 import functools
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn, Literal, Var, jaxprs_in_params
 
 from .. import paths
 from ..mapping import Nodes
-from ..partitioning import control_flow, conversions
+from ..partitioning import conversions
+from ..partitioning.control_flow import Context
 from ..partitioning.distributions import (
     PARTIAL,
     REPLICATED,
     VARYING,
     Distribution,
-    Kind,
     is_float,
     shape_of,
     shard_evenly,
@@ -54,90 +54,94 @@ def plan_local_step(
     part: TracedStep,
     whole: TracedStep,
     inputs: Sequence[Distribution],
-    kept: Collection[Path],
     nodes: Nodes,
     local_metrics: bool,
 ) -> StepPlan:
-    """Plans a step that was traced for a node's part and for the whole batch.
+    """Plans a step that was traced for a node's `part` and for the `whole` batch."""
+    rows = _find_rows(part, whole, nodes)
+    held = [REPLICATED if x == REPLICATED else VARYING for x in inputs]
+    planned = _plan_with_totals(part.jaxpr, whole.jaxpr, held, nodes, local_metrics)
+    pairs = zip(part.outputs, planned.plan.results, strict=True)
+    routes = [(rows[path],) if path in rows else route for path, route in pairs]
+    return planned._replace(plan=planned.plan._replace(results=routes))
 
-    Args:
-        part: what each node evaluates.
-        whole: what it is compared with.
-        inputs: the distributions of the arguments.
-        kept: the outputs that are trained, and so are never computed from totals.
-        nodes: the slow axis.
-        local_metrics: see `per_node`.
-    """
-    own, other = alignment.inline_calls(part.jaxpr), alignment.inline_calls(whole.jaxpr)
+
+def _plan_with_totals(
+    part: Any, whole: Any, inputs: Sequence[Distribution], nodes: Nodes, local_metrics: bool
+) -> StepPlan:
+    """Plans first what the nodes do alone, then the totals, and then the bookkeeping."""
+    own, other = alignment.inline_calls(part), alignment.inline_calls(whole)
     counterparts = alignment.find_counterparts(own, other)
-    sources = [Source.ROWS if x.kind == Kind.SHARDED else Source.ARGUMENTS for x in inputs]
-    analysis = growth.Analysis(counterparts, nodes.number)
-    growths = analysis.follow(own, list(map(Growth, sources)), control_flow.Context())
+    sources = list(map(growth.of_argument, own.invars, other.invars))
+    growths = growth.Analysis(counterparts, nodes.number).follow(own, sources, Context())
+    bookkeeping = _find_bookkeeping(own, counterparts, growths)
 
-    outputs = dict(zip(part.outputs, own.outvars, strict=True))
-    of_whole = dict(zip(whole.outputs, other.outvars, strict=True))
-    rows = _find_rows(outputs, of_whole, nodes)
-    metrics = [path for path in outputs if path not in rows and path not in kept]
-    bookkeeping = _find_bookkeeping(own, [outputs[x] for x in metrics], counterparts, growths)
-    for path in metrics:
-        if not isinstance(outputs[path], Literal):
-            outputs[path] = bookkeeping.joined.get(outputs[path], outputs[path])
-        elif isinstance(of_whole[path], Literal):  # such as the number of examples
-            outputs[path] = of_whole[path]
-
-    # First what the nodes do alone, then the totals, then the bookkeeping.
     variables = [*own.constvars, *own.invars, *(x for each in own.eqns for x in each.outvars)]
-    planner = NodePlanner(nodes, counterparts)
-    values = [Value(REPLICATED if held == REPLICATED else VARYING) for held in inputs]
-    alone, results = planner.plan(own._replace(outvars=variables), values, control_flow.Context())
-    held = {variable: value.held for variable, value in zip(variables, results, strict=True)}
+    planner = _StepPlanner(nodes, counterparts, local_metrics)
+    alone, values = planner.plan(own._replace(outvars=variables), [*map(Value, inputs)], Context())
+    held = {variable: value.held for variable, value in zip(variables, values, strict=True)}
     totals = [
         _plan_total(equation, x, bookkeeping.joined[x], growths[x], held, local_metrics)
         for equation, x in bookkeeping.sums
     ]
     held |= {x.equation.outvars[0]: x.results[0][-1] for x in totals}
-    rest = FlatJaxpr([], [], list(held), bookkeeping.equations, list(outputs.values()))
+    pairs = zip(own.outvars, other.outvars, strict=True)
+    outputs = [_for_whole(*pair, bookkeeping.joined) for pair in pairs]
+    rest = FlatJaxpr([], [], list(held), bookkeeping.equations, outputs)
     last = plan_step(rest, list(held.values()), nodes, local_metrics).plan
 
-    pairs = zip(outputs, last.results, strict=True)
-    plan = Plan(
-        own._replace(outvars=rest.outvars),
-        own.consts,
-        [*alone.instructions, *totals, *last.instructions],
-        [(rows[path],) if path in rows else route for path, route in pairs],
-    )
+    instructions = [*alone.instructions, *totals, *last.instructions]
+    plan = Plan(own._replace(outvars=outputs), own.consts, instructions, last.results)
     return StepPlan(plan, [_DIFFERENCE], planner.divides_gradients)
 
 
-def _find_rows(
-    outputs: dict[Path, Any], of_whole: dict[Path, Any], nodes: Nodes
-) -> dict[Path, Distribution]:
+class _StepPlanner(NodePlanner):
+    """In a scan over several steps, plans each with the bookkeeping of a step of its own."""
+
+    def __init__(self, nodes: Nodes, counterparts: Counterparts, local_metrics: bool):
+        super().__init__(nodes, counterparts)
+        self._has_local_metrics = local_metrics
+
+    def plan(
+        self, jaxpr: Any, inputs: Sequence[Value], around: Context
+    ) -> tuple[Plan, list[Value]]:
+        whole = self._counterparts.get(around.site)
+        if whole is None or not growth.scans_steps(whole):
+            return super().plan(jaxpr, inputs, around)
+        held, body = [x.held for x in inputs], whole.params["jaxpr"]
+        planned = _plan_with_totals(jaxpr, body, held, self.nodes, self._has_local_metrics)
+        self.divides_gradients |= planned.divides_gradients
+        routes = [(*x, REPLICATED) if x[-1] == PARTIAL else x for x in planned.plan.results]
+        return planned.plan._replace(results=routes), [Value(x[-1]) for x in routes]
+
+
+def _find_rows(part: TracedStep, whole: TracedStep, nodes: Nodes) -> dict[Path, Distribution]:
     """Returns how the nodes share each output that has a row for each example."""
-    if unmatched := outputs.keys() ^ of_whole.keys():
+    if unmatched := part.outputs.keys() ^ whole.outputs.keys():
         raise ValueError(
             f"the step must have the same results for any size of the batch, but only one has "
             f"{paths.show(min(unmatched))}; stack the results of single examples into an array."
         )
     rows = {}
-    for path, own in outputs.items():
-        shape = shape_of(of_whole[path])
-        if shape_of(own) == shape:
+    for path, own in part.outputs.items():
+        shape = whole.outputs[path].shape
+        if own.shape == shape:
             continue
-        dimension = alignment.find_longer_dimension(own, of_whole[path], nodes.number)
+        dimension = alignment.find_longer_dimension(own.shape, shape, nodes.number)
         if dimension is None:
             raise ValueError(
                 f"{paths.show(path)} must have a row for each example, or a fixed shape, got "
-                f"{shape_of(own)} on a node and {shape} for the whole batch; do not return it."
+                f"{own.shape} on a node and {shape} for the whole batch; do not return it."
             )
         rows[path] = shard_evenly(shape, dimension, nodes.number)
     return rows
 
 
 def _find_bookkeeping(
-    jaxpr: FlatJaxpr, metrics: list[Any], counterparts: Counterparts, growths: dict[Any, Growth]
+    jaxpr: FlatJaxpr, counterparts: Counterparts, growths: dict[Any, Growth]
 ) -> _Bookkeeping:
-    """Goes back from the metrics to the sums over examples, and forward again for the whole."""
-    wanted = {x for x in metrics if not isinstance(x, Literal)}
+    """Goes back from the results to the sums over examples, and forward again for the whole."""
+    wanted = {x for x in jaxpr.outvars if not isinstance(x, Literal)}
     for_arrays = {x for x in wanted if size_of(x) > 1}
     repeated = set()
     for position, equation in reversed(list(enumerate(jaxpr.eqns))):

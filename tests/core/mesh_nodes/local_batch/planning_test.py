@@ -246,3 +246,20 @@ def test_a_kernel_in_scanned_layers_needs_no_other_meaning():
     found, traffic = train(loss, LOCAL_STEPS, mesh)
     chex.assert_trees_all_close(found, train_by_loop(loss, mesh, False), atol=2e-5)
     assert sent_outside_the_optimizer(traffic) <= 8
+
+
+def test_all_nodes_skip_an_update_by_the_loss_of_the_whole_batch():
+    mesh = make_mesh(2, 1)
+    optimizer = gossamer.across_nodes(gossamer.sparse_adamw(0.1, dense=True), mesh)
+
+    def step(weights, state, rows):
+        value, gradient = jax.value_and_grad(loss_of(dense))(weights, rows)
+        updates, new_state = optimizer.update(gradient, state, weights)
+        new = optax.apply_updates(weights, updates), new_state
+        return optax.tree.where(jnp.isfinite(value), new, (weights, state))
+
+    step = jax.jit(gossamer.per_node(step, mesh, batch="rows", local_batch=True))
+    spoiled = np.concatenate([BATCHES[0, :-1], np.full((1, WIDTH), np.nan, "f4")])
+    weights, state = step(WEIGHTS, optimizer.init(WEIGHTS), spoiled)
+    chex.assert_trees_all_equal(jax.device_get(weights), WEIGHTS)
+    assert step(weights, state, BATCHES[0])[1].node_steps == 1
