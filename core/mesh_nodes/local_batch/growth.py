@@ -69,7 +69,7 @@ class Analysis:
         found |= dict.fromkeys(jaxpr.constvars, Growth(Source.LITERALS))
         for position, equation in enumerate(jaxpr.eqns):
             context = around.enter(position, equation)
-            whole = self._counterparts.get(context.site, equation)
+            whole = self._counterparts.get(context.site) or equation
             others = _partners(equation.invars, whole.invars)
             operands = [
                 self._of_literal(x, other) if isinstance(x, Literal) else _as_operand(found[x])
