@@ -212,6 +212,23 @@ class Analysis:
         return self._power_of(_num_terms(whole) / _num_terms(equation))
 
 
+def keep_shifts_on_node(jaxpr: Any, growths: dict[Any, Growth]) -> dict[Any, Growth]:
+    """Marks extremes that return to the rows as a node's own, with what is computed from them.
+
+    `logsumexp` subtracts a maximum from the rows, and adds it to their sum's logarithm. That must
+    be one and the same number.
+    """
+    for_rows = set()
+    for equation in reversed(jaxpr.eqns):
+        if any(x in for_rows or growths[x].source == Source.ROWS for x in equation.outvars):
+            for_rows.update(x for x in equation.invars if not isinstance(x, Literal))
+    own = {x for x in for_rows if growths[x].extreme is not None}
+    for equation in jaxpr.eqns:
+        if any(x in own for x in equation.invars if not isinstance(x, Literal)):
+            own.update(x for x in equation.outvars if growths[x].source != Source.ROWS)
+    return growths | dict.fromkeys(own, Growth(Source.OWN, None))
+
+
 def of_argument(part: Any, whole: Any) -> Growth:
     """Returns the growth of an array that a step is given."""
     return Growth(Source.ARGUMENTS if shape_of(part) == shape_of(whole) else Source.ROWS)

@@ -74,6 +74,7 @@ def _plan_with_totals(
     counterparts = alignment.find_counterparts(own, other)
     sources = list(map(growth.of_argument, own.invars, other.invars))
     growths = growth.Analysis(counterparts, nodes.number).follow(own, sources, Context())
+    growths = growth.keep_shifts_on_node(own, growths)
     bookkeeping = _find_bookkeeping(own, counterparts, growths)
 
     variables = [*own.constvars, *own.invars, *(x for each in own.eqns for x in each.outvars)]
@@ -183,9 +184,11 @@ def _can_repeat(
     has_body = any(shape_of(x) for body in jaxprs_in_params(equation.params) for x in body.invars)
     if has_body or equation.primitive.name in ("scan", "while", "cond", update_p.name):
         return False
-    arrays = [x for x in equation.invars if size_of(x) > 1 and not isinstance(x, Literal)]
-    last_allowed = Source.SUMMARY if leads_to_array else Source.ARGUMENTS
-    return all(growths[x].source <= last_allowed for x in arrays)
+    for operand in (x for x in equation.invars if not isinstance(x, Literal)):
+        may_be_sent = leads_to_array or size_of(operand) == 1
+        if growths[operand].source > (Source.SUMMARY if may_be_sent else Source.ARGUMENTS):
+            return False
+    return True
 
 
 def _for_whole(own: Any, other: Any, joined: dict[Any, Any]) -> Any:

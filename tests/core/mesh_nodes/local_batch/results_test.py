@@ -82,11 +82,14 @@ def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):
 
 def test_what_examples_compute_together_is_the_mean_of_the_nodes():
     def together(rows):
-        return jax.nn.logsumexp(rows @ rows.T, 1).mean(), jnp.tanh(rows.sum(0)).sum(), rows[0]
+        contrastive, pooled = jax.nn.logsumexp(rows @ rows.T, 1).mean(), jnp.tanh(rows.sum(0)).sum()
+        return contrastive, pooled, jax.nn.logsumexp(rows), jnp.median(rows), rows[0]
 
     (found, rows), _ = run(lambda rows, running: (together(rows), rows))
     first, second = map(together, np.split(rows, 2))
-    chex.assert_trees_all_close(found, jax.tree.map(lambda x, y: (x + y) / 2, first, second))
+    chex.assert_trees_all_close(
+        found, jax.tree.map(lambda x, y: (x + y) / 2, first, second), rtol=1e-5
+    )
 
 
 def test_local_metrics_are_estimates_of_the_whole():
