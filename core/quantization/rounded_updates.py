@@ -209,7 +209,7 @@ class _Transform(NamedTuple):
         return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
 
     def update(
-        self, updates: Any, state: StraightThroughState, params: Any = None, **extra_args: Any
+        self, updates: Any, state: Any, params: Any = None, **extra_args: Any
     ) -> tuple[Any, StraightThroughState]:
         if params is None:
             raise ValueError("`params` must be given to the update of `straight_through`.")
