@@ -53,15 +53,18 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int]) -> None:
     _warn_if_much(sent, dense_bytes, "" if step.is_local else _OWN_EXAMPLES)
 
 
-def tell_of_lag(step: DividedStep) -> None:
-    """Says that the program's weights stand still at times, which misleads early stopping."""
-    if step.nodes.number > 1 and any(model.call for model in step.models):
-        # Through the log: nothing is wrong yet, so a suite that fails on warnings must not fail.
-        logging.getLogger("gossamer").warning(
-            "gossamer: each node trains weights of its own, and your program's follow them only "
-            "from time to time. To validate, stop early or save the latest model, take "
-            "gossamer.mean_model(weights, opt_state); then `mean_every=None` ends this note."
-        )
+def has_lag(step: DividedStep) -> bool:
+    """Tells whether the program's weights stand still at times, which misleads early stopping."""
+    return step.nodes.number > 1 and any(model.call for model in step.models)
+
+
+def tell_of_lag() -> None:
+    """Says so through the log: nothing is wrong yet, so a suite that fails on warnings passes."""
+    logging.getLogger("gossamer").warning(
+        "gossamer: each node trains weights of its own, and your program's follow them only "
+        "from time to time. To validate, stop early or save the latest model, take "
+        "gossamer.mean_model(weights, opt_state); then `mean_every=None` ends this note."
+    )
 
 
 def explain_equal_gradients(step: DividedStep) -> str:

@@ -100,6 +100,7 @@ def per_node(
             "or leave `local_batch` out for a step that draws its examples itself."
         )
     summed, accumulator_names = _as_set(summed), _as_set(accumulators)
+    tell_of_lag = functools.cache(findings.tell_of_lag)  # once, however often the step is traced
 
     # Without the attributes of `step`: if it is jitted, they would lead past this function.
     @functools.wraps(step, updated=())
@@ -122,8 +123,9 @@ def per_node(
         take = meanings.on_own_examples if local_batch else meanings.on_whole_batch
         divided, outputs = take(task, meanings.Options(summed, mean_every, local_metrics))
         findings.report(divided, updates)
-        if mean_every == _USUAL_MEAN_EVERY:  # who has chosen another knows of the lag
-            findings.tell_of_lag(divided)
+        # Who has chosen another `mean_every` knows of the lag.
+        if mean_every == _USUAL_MEAN_EVERY and findings.has_lag(divided):
+            tell_of_lag()
 
         result, changed = traced.assemble(outputs)
         call.change_in_place(changed)
