@@ -1,10 +1,16 @@
 """A quantized weight as the floats that its codes stand for."""
 
 import dataclasses
+import math
+import warnings
 from typing import Any
 
 import jax
+from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
+from ..trees import named_leaves
+from ._q4_0 import Q4Zero
+from ._tracing.recipes import abridge
 from ._tracing.stored import all_numbers
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
@@ -13,6 +19,45 @@ from ._tracing.trainable import Recipe, is_trainable
 @jax.jit
 def as_floats(weight: Any) -> jax.Array:
     """Returns the values of a packed or trainable weight, in the parameter's shape and dtype."""
+    sharding = jax.typeof(jax.tree.leaves(weight)[0]).sharding
+    if not sharding.mesh.explicit_axes:
+        return _dequantize(weight)
+    # Unpacking needs reshapes that explicit axes refuse. Codes do not know the weight's sharding.
+    spec = sharding.spec if is_trainable(weight) else PartitionSpec()
+    automatic: Any = auto_axes(_dequantize, out_sharding=NamedSharding(sharding.mesh, spec))
+    return automatic(weight)
+
+
+def warn_of_split_groups(params: Any) -> None:
+    """Warns where `q4_0` has rounded parts of a weight that do not end with a group of 32."""
+    names = [
+        name
+        for name, leaf in named_leaves(params, is_trainable)
+        if is_trainable(leaf) and isinstance(leaf.rounding, Recipe) and _splits_group(leaf.rounding)
+    ]
+    if names:
+        warnings.warn(
+            f"`q4_0` rounds {abridge(names)} in parts whose inputs are no multiple of 32. If these "
+            "are shards of one matrix, a converter forms other groups, and rounds it a second "
+            "time. Give each device runs of 32 inputs, or name the weight in `keep`.",
+            stacklevel=3,
+        )
+
+
+def _splits_group(recipe: Recipe) -> bool:
+    if not isinstance(recipe.quantizer, Q4Zero):
+        return False
+    shape, axes = recipe.layout.shape, recipe.layout.axes
+    # Each shard of the inputs is a matrix of the stack. The axes after it lie in one piece.
+    runs = [
+        math.prod(shape[axis] for axis in axes.inputs if axis > part)
+        for part in axes.stack
+        if shape[part] > 1
+    ]
+    return any(run > 1 and run % recipe.quantizer.blocks.size for run in runs)
+
+
+def _dequantize(weight: Any) -> jax.Array:
     if is_trainable(weight) and isinstance(weight.rounding, Recipe):
         # No product takes these codes, so packing them would be in vain.
         unpacked = dataclasses.replace(weight.rounding, packs=False)
@@ -23,7 +68,4 @@ def as_floats(weight: Any) -> jax.Array:
             "the weights are from a file of release 0.2.0, which does not tell their axes; "
             "quantize the float weights again."
         )
-    floats = stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
-    if is_trainable(weight) and any((sharding := jax.typeof(weight.weight).sharding).spec):
-        return jax.sharding.reshard(floats, sharding)  # its explicit sharding, which codes lack
-    return floats
+    return stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)

@@ -30,12 +30,13 @@ from ..mesh_nodes.state import is_per_node
 from ._tracing.reader import is_stored
 from ._tracing.trainable import Trainable, is_trainable
 from .any_network import find_function, quantize
-from .dequantization import as_floats
+from .dequantization import as_floats, warn_of_split_groups
 from .policy import Policy, low_bits
 
 # Of a matrix's largest weight. Two programs that round it differ by float32's 1e-7 times the root
 # of a rotation's 128 terms; the levels of 8 bits are 8e-3 apart.
 _SAME_ROUNDING = 1e-5
+_MAP_THE_FUNCTION = "give `jax.shard_map(function, ...)`, and call `init` and `update` outside it"
 
 
 class StraightThroughState(NamedTuple):
@@ -113,7 +114,9 @@ class Rounding:
     """
 
     def __init__(self, function: Callable[..., Any], inputs: Sequence[Any], policy: Policy):
-        self.function, self._inputs, self._policy = function, inputs, policy
+        self.function, self._inputs = function, inputs
+        # The lambda keeps a module that can be called from being taken for the model itself.
+        self._quantized = find_function(quantize(lambda *arguments: function(*arguments), policy))
         self._like: Any = None  # the shapes and dtypes of those parameters, in their tree
         self._recipes: list[Any] = []  # for each array; None where it stays in float
 
@@ -141,8 +144,14 @@ class Rounding:
         floats = jax.tree.map_with_path(
             lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x, states[0].float_params
         )
-        weights = jax.tree.leaves(self.attach(floats), is_trainable)
-        return jax.tree.structure(self._like).unflatten(weights)  # without the boxes of a state
+        if self._like is None:
+            return self.attach(floats)
+        arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
+        ranks = [like.ndim for like in jax.tree.leaves(self._like)]
+        if [array.ndim for array in arrays] != ranks:
+            self._check_shapes(floats)
+        # Without the boxes of a state. If `init` saw shards, the whole weights get their codes.
+        return self._quantized.attach_roundings(structure.unflatten(arrays), {})
 
     def restore_dtypes(self, params: Any) -> Any:
         """Gives what has become of `read_state`, packed or as floats, the program's dtypes."""
@@ -155,24 +164,28 @@ class Rounding:
         return jax.tree.map(restore, self._like, params)
 
     def _find_recipes(self, params: Any) -> list[Any]:
-        # The lambda keeps a module that can be called from being taken for the model itself.
-        network = quantize(lambda *arguments: self.function(*arguments), self._policy)
         try:
-            clips = network.init(params, *self._inputs)
+            clips = self._quantized.init(params, *self._inputs)
         except NameError as error:
             if "unbound axis name" not in str(error):
                 raise
             raise ValueError(
-                "`function` needs a named axis, which is not bound here; call the optimizer's "
-                "`init` under `pmap` or `shard_map`, or give a function without collectives."
+                f"`function` needs a named axis, which is not bound here; {_MAP_THE_FUNCTION}, or "
+                "give a function without collectives."
             ) from error
         if clips:
             raise ValueError(
                 f"`policy` must have no learned or calibrated clips, got one for {min(clips)}; "
                 "give the model to `quantize`, which trains them."
             )
-        quantized = find_function(network)
-        leaves = jax.tree.leaves(quantized.attach_roundings(params, clips), is_trainable)
+        try:
+            weights = self._quantized.attach_roundings(params, clips)
+        except ValueError as error:  # the weights that it has rounded are larger than these
+            raise ValueError(
+                f"`function` gathers its weights, which must be rounded whole; {_MAP_THE_FUNCTION}."
+            ) from error
+        warn_of_split_groups(weights)
+        leaves = jax.tree.leaves(weights, is_trainable)
         return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
 
     def _check_shapes(self, params: Any) -> None:
@@ -187,7 +200,7 @@ class Rounding:
             if recipe is None or array.shape == shape:
                 continue
             if array.shape[1:] == shape:
-                remedy = "take one replica, or the mean of all by `gossamer.average`"
+                remedy = "take one replica, or the mean of all by `gossamer.average`; join shards"
             else:
                 remedy = "a weight is rounded whole, so update sharded ones outside `shard_map`"
             raise ValueError(

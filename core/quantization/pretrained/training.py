@@ -15,7 +15,7 @@ from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import is_trainable, of_stored, register_with_flax
 from ..any_network import QuantizedNetwork, find_function
-from ..dequantization import as_floats
+from ..dequantization import as_floats, warn_of_split_groups
 from ..modules import equinox_modules, frameworks, marks
 from ..modules.frameworks import ModuleFunction, as_function
 from .network import PretrainedNetwork, describe
@@ -138,6 +138,7 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         params = model.params
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
+    warn_of_split_groups(params)
     floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
     if isinstance(function, ModuleFunction):
         return function.library.copy_in_float(function.module, floats)

@@ -13,6 +13,7 @@ from flax import nnx
 
 import gossamer
 from gossamer.core.quantization import CHANNEL, Policy, fake_quantize, lsq, sawb
+from gossamer.core.quantization.rounded_updates import StraightThroughState
 
 from ...arrays import draw
 from .q4_0_cases import by_gguf
@@ -171,6 +172,63 @@ def test_weights_keep_their_explicit_sharding_and_may_be_python_numbers(spec):
         for rounded in optax.apply_updates(params, updates), gossamer.round_weights(tx, state):
             assert rounded["kernel"].sharding.spec == spec
             close(rounded["kernel"], by_gguf(PARAMS["kernel"]))
+
+
+@pytest.mark.slow
+def test_rotated_weights_on_explicit_axes_are_rounded_as_on_one_device():
+    params, product = {"kernel": draw(64, 128)}, lambda params, x: x @ params["kernel"]
+    tx = gossamer.straight_through(optax.sgd(0.0), product, X)
+    expected = np.asarray(gossamer.round_weights(tx, tx.init(params))["kernel"])
+    with jax.set_mesh(jax.make_mesh((4,), ("model",), (jax.sharding.AxisType.Explicit,))):
+        params = jax.device_put(params, jax.P(None, "model"))
+        updates, state = jax.jit(tx.update)(params, tx.init(params), params)
+        close(optax.apply_updates(params, updates)["kernel"], expected)
+        close(gossamer.round_weights(gossamer.pack_model(tx, state))["kernel"], expected)
+
+
+def map_over_inputs(function, in_specs, out_specs):
+    mesh = jax.sharding.Mesh(np.array(jax.devices()[:2]), ("model",))
+    return jax.shard_map(function, mesh=mesh, in_specs=in_specs, out_specs=out_specs)
+
+
+def sum_of_shards(kernel, x):
+    return jax.lax.psum(x @ kernel, "model")
+
+
+@pytest.mark.slow
+def test_shards_that_were_updated_apart_are_packed_with_their_codes():
+    tx = gossamer.straight_through(optax.sgd(0.0), sum_of_shards, X[:, :32])
+
+    def step(kernel):
+        updates, state = tx.update(kernel, tx.init(kernel), kernel)
+        return kernel + updates, state
+
+    spec, kernel = jax.P("model"), draw(64, 32)
+    state_specs = StraightThroughState(jax.P(), spec, jax.P())
+    rounded, state = jax.jit(map_over_inputs(step, spec, (spec, state_specs)))(kernel)
+    close(gossamer.round_weights(tx, state), rounded)
+
+    gathered = lambda kernel, x: x @ jax.lax.all_gather(kernel, "model", tiled=True)  # noqa: E731
+    tx = gossamer.straight_through(optax.sgd(0.0), gathered, X)
+    with pytest.raises(ValueError, match=r"gathers its weights.*give `jax.shard_map\(function"):
+        jax.eval_shape(map_over_inputs(tx.init, spec, state_specs), kernel)
+
+
+@pytest.mark.slow
+def test_shards_keep_the_groups_of_gguf_or_are_told():
+    product = map_over_inputs(sum_of_shards, (jax.P("model"), jax.P(None, "model")), jax.P())
+    wrap = functools.partial(gossamer.straight_through, optax.sgd(1.0), policy=gossamer.q4_0())
+    tx, kernel = wrap(product, X), draw(64, 32)
+    np.testing.assert_array_equal(gossamer.round_weights(tx, tx.init(kernel)), by_gguf(kernel))
+
+    x, params = draw(2, 96), {"kernel": draw(96, 32)}
+    apply = lambda params, x: product(params["kernel"], x)  # noqa: E731
+    with pytest.warns(UserWarning, match="rounds kernel in parts"):
+        wrap(apply, x).init(params)
+    network = gossamer.quantize(apply, gossamer.q4_0())
+    network.init(params, x)
+    with pytest.warns(UserWarning, match="rounds kernel in parts"):
+        gossamer.round_weights(network, params)
 
 
 @pytest.mark.slow
