@@ -226,6 +226,8 @@ def _map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
 
 def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     """Cuts the last axis of a packed vector into arrays of these shapes."""
+    if len(shapes) == 1:
+        return [_unpack(vector, shapes[0])]
     sizes = [math.prod(shape) for shape in shapes]
     starts = np.cumsum([0, *sizes[:-1]], dtype=np.uint32)
 

@@ -17,7 +17,6 @@ from . import paths, stray_arrays
 from .exchange import Exchange
 from .mapping import MAPPED, Nodes
 from .meshes import DEFAULT_AXIS
-from .ownership import find_ownership
 from .partitioning.update_call import UpdateCall, update_p
 from .state import NodesState, actual_spec, find_placements, is_per_node, stack
 from .survey import Survey, survey
@@ -56,12 +55,12 @@ def across_nodes(
         functions: Any = optimizer.init, optimizer.update
         optimizer = optax.GradientTransformationExtraArgs(*functions)
     inner = optax.with_extra_args_support(optimizer)
-    surveys: dict[Any, Survey] = {}  # by the weights' shapes, since each takes a trace
+    surveys: dict[Any, Survey] = {}  # by the weights' names and shapes, since each takes a trace
     placements = {}  # of the weights as `init` has seen them, which a traced step cannot
     strays: dict[Any, set[int]] = {}  # by the weights' shapes: what `init` has put on the mesh
 
     def examine(params: Any) -> tuple[Survey, Nodes]:
-        shapes = _shapes(params)
+        shapes = tuple(paths.flatten(params)), _shapes(params)
         if shapes not in surveys:
             surveys[shapes] = survey(inner, params, given_nodes)
         found = surveys[shapes]
@@ -70,7 +69,7 @@ def across_nodes(
     def init(params: Any) -> NodesState:
         found, nodes = examine(params)
         _check_weights(params, nodes.axis_name)
-        own = find_ownership(inner, params, found.axis_name, nodes.number)
+        own = found.own
         _check_accumulation(own.state)
         seen = find_placements(params, nodes.inner_axes)
         placements.update({name: x for name, x in seen.items() if x.spec is not None})

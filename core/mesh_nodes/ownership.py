@@ -1,17 +1,21 @@
-"""Finds what differs between the nodes, by tracing: under ``jax.vmap`` exactly that is batched.
+"""Finds what differs between the nodes, by following their gradients through a traced update.
 
-A sum over the nodes is not batched, nor is anything that is computed from such sums alone. So no
-optimizer has to declare which of its arrays the nodes share.
+A sum over the nodes is the same on all, and so is anything that is computed from such sums alone.
+So no optimizer has to declare which of its arrays the nodes share. These are the rules by which
+``jax.vmap`` batches arrays; applying them here spares tracing the optimizer again for each guess.
 """
 
+import operator
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import jax
-import jax.numpy as jnp
-import optax
+from jax.extend.core import JaxprEqn, Literal
 
-# For transforms that watch the loss, such as `reduce_on_plateau`; the others ignore it.
-ANY_LOSS = {"value": 0.0}
+from .. import annotations, jaxprs
+
+_SHARING = {"psum", "pmax", "pmin", "all_gather"}  # give all nodes one result
+_PARTING = {"axis_index", "all_to_all", "reduce_scatter"}  # give each node another
 
 
 class Ownership(NamedTuple):
@@ -21,66 +25,76 @@ class Ownership(NamedTuple):
     weights: bool
 
 
-def differ(tree: Any) -> Any:
-    """Tells for each array of a tree, inside ``jax.vmap``, whether it is batched."""
-    answer = [jax.tree.map(lambda _: False, tree)]
+def find_ownership(update: Any, state: Any, axis_name: str) -> Ownership:
+    """Follows gradients that differ through any number of updates.
 
-    @jax.custom_batching.custom_vmap
-    def probe(tree: Any) -> tuple[()]:
-        return ()
+    Args:
+        update: the jaxpr from gradients, state and weights to updates and the new state.
+        state: of the optimizer; only its structure is used.
+        axis_name: by which the optimizer knows the nodes.
+    """
+    structure = jax.tree.structure(state)
+    num_weights = len(update.out_avals) - structure.num_leaves
 
-    @probe.def_vmap  # called at once, unless nothing is batched
-    def note(axis_size: int, is_batched: list[Any], tree: Any) -> tuple[tuple[()], tuple[()]]:
-        answer[0] = is_batched[0]
-        return (), ()
+    def after_update(differ: list[bool]) -> list[bool]:
+        weights, *arrays = differ
+        results = _follow(update, [True] * num_weights + arrays + [weights] * num_weights, axis_name)
+        return [any(results[:num_weights]), *results[num_weights:]]
 
-    probe(tree)
-    return answer[0]
-
-
-def find_ownership(
-    optimizer: optax.GradientTransformationExtraArgs, params: Any, axis_name: str, num_nodes: int
-) -> Ownership:
-    """Follows gradients that differ through the updates of an optimizer, without computing any."""
-    # Only shapes matter here, so the program's mesh and shardings are set aside.
-    with jax.sharding.use_abstract_mesh(jax.sharding.AbstractMesh((), ())):
-        params = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
-        state = jax.eval_shape(optimizer.init, params)
-
-        # What differs after one update makes more differ in the next, until nothing is added.
-        known = Ownership(jax.tree.map(lambda _: False, state), weights=False)
-        while True:
-            after = _after_update(optimizer, params, state, known, axis_name, num_nodes)
-            if jax.tree.leaves(after) == jax.tree.leaves(known):
-                return known
-            known = after
+    weights, *arrays = _repeat(after_update, [False] * (1 + structure.num_leaves))
+    return Ownership(structure.unflatten(arrays), weights)
 
 
-def _after_update(
-    optimizer: optax.GradientTransformationExtraArgs,
-    params: Any,
-    state: Any,
-    before: Ownership,
-    axis_name: str,
-    num_nodes: int,
-) -> Ownership:
-    """Finds what differs before or after one update."""
-    answer = []
+def _repeat(turn: Callable[[list[bool]], list[bool]], differ: list[bool]) -> list[bool]:
+    """Tells what differs after any number of turns: what does after one makes more differ."""
+    while (after := list(map(operator.or_, differ, turn(differ)))) != differ:
+        differ = after
+    return differ
 
-    def update(node: jax.Array, params: Any, state: Any) -> None:
-        def vary(is_own: bool, x: jax.Array) -> jax.Array:
-            # The same value, but batched as `node` is.
-            return jnp.where(node > 0, x, x) if is_own else x
 
-        gradients = jax.tree.map(lambda x: vary(True, x), params)
-        params = jax.tree.map(lambda x: vary(before.weights, x), params)
-        state = jax.tree.map(vary, before.state, state)
-        updates, new_state = optimizer.update(gradients, state, params, **ANY_LOSS)
-        answer.extend(differ([jax.tree.leaves(updates), jax.tree.leaves(new_state)]))
+def _follow(jaxpr: Any, inputs: list[bool], axis_name: str) -> list[bool]:
+    """Tells which results of a jaxpr differ between the nodes, given which inputs do."""
+    jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
+    differs = dict(zip(jaxpr.invars, inputs, strict=True))
 
-    on_all = jax.vmap(update, in_axes=(0, None, None), axis_name=axis_name)
-    jax.eval_shape(on_all, jax.ShapeDtypeStruct((num_nodes,), jnp.int32), params, state)
-    own_updates, own_state = answer
-    was_own, structure = jax.tree.flatten(before.state)
-    is_own = [old or new for old, new in zip(was_own, own_state, strict=True)]
-    return Ownership(structure.unflatten(is_own), before.weights or any(own_updates))
+    def read(variable: Any) -> bool:
+        return not isinstance(variable, Literal) and differs.get(variable, False)
+
+    for equation in jaxpr.eqns:
+        results = _follow_equation(equation, list(map(read, equation.invars)), axis_name)
+        differs.update(zip(equation.outvars, results, strict=True))
+    return list(map(read, jaxpr.outvars))
+
+
+def _follow_equation(equation: JaxprEqn, operands: list[bool], axis_name: str) -> list[bool]:
+    name, options = equation.primitive.name, equation.params
+    if (body := jaxprs.called_jaxpr(equation)) is not None:
+        return _follow(body, operands, axis_name)
+    if name == "cond":
+        choice, *arguments = operands
+        branches = [_follow(branch, arguments, axis_name) for branch in options["branches"]]
+        return [choice or any(each) for each in zip(*branches, strict=True)]
+    if name == "scan":
+        constants, carry, scanned = jaxprs.split_scan(options, operands)
+
+        def iterate(carry: list[bool]) -> list[bool]:
+            return _follow(options["jaxpr"], constants + carry + scanned, axis_name)
+
+        carry = _repeat(iterate, carry)
+        return carry + iterate(carry)[len(carry) :]
+    if name == "while":
+        of_condition, of_body, carry = jaxprs.split_while(options, operands)
+
+        def turn(carry: list[bool]) -> list[bool]:
+            (end_differs,) = _follow(options["cond_jaxpr"], of_condition + carry, axis_name)
+            results = _follow(options["body_jaxpr"], of_body + carry, axis_name)
+            return [end_differs or result for result in results]
+
+        return _repeat(turn, carry)
+    if name == "optimization_barrier":
+        return operands
+    if name in _SHARING | _PARTING:
+        axes = annotations.as_axes(options.get("axes") or options["axis_name"])
+        if axis_name in axes:
+            return [name in _PARTING] * len(equation.outvars)
+    return [any(operands)] * len(equation.outvars)

@@ -11,11 +11,13 @@ from ..wire import notes
 from .dependence import NO_LABELS, Labels, propagate
 from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
-from .ownership import ANY_LOSS
+from .ownership import Ownership, find_ownership
 
 _COLLECTIVES = {"psum", "pmax", "pmin", "ppermute", "all_gather", "all_to_all", "reduce_scatter"}
 _NONLINEAR = {"sqrt", "rsqrt", "max", "min", "sign"}  # of which clips, norms and Adam have one
 _GRADIENT, _RECEIVED = "gradient", "received"  # labels: what an array is computed from
+# For transforms that watch the loss, such as `reduce_on_plateau`; the others ignore it.
+_ANY_LOSS = {"value": 0.0}
 
 
 class Survey(NamedTuple):
@@ -25,6 +27,7 @@ class Survey(NamedTuple):
     period: int  # updates from one exchange to the next
     is_uncompressed: bool  # whether all its exchanges have a rate of 1
     nonlinear_at: str | None  # where optax changes a node's own gradient, as by clipping it
+    own: Ownership
 
 
 def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes: Nodes) -> Survey:
@@ -77,11 +80,13 @@ def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes:
             )
     shares = notes.find_shares(" ".join(scopes))
     of_optax = (jaxprs.locate(x) for x in nonlinear if jaxprs.comes_from(x, optax))
+    axis_name = axis_names[0] if axis_names else DEFAULT_AXIS
     return Survey(
-        axis_name=axis_names[0] if axis_names else DEFAULT_AXIS,
+        axis_name=axis_name,
         period=round(1 / min(filter(None, shares), default=1.0)),
         is_uncompressed=bool(scopes) and all(notes.UNCOMPRESSED in scope for scope in scopes),
         nonlinear_at=next(of_optax, None),
+        own=find_ownership(jaxpr, arguments[1], axis_name),
     )
 
 
@@ -89,7 +94,7 @@ def _trace(
     optimizer: optax.GradientTransformationExtraArgs, arguments: Any, axes: dict[str, int]
 ) -> Any:
     def update(*arguments: Any) -> Any:
-        return optimizer.update(*arguments, **ANY_LOSS)
+        return optimizer.update(*arguments, **_ANY_LOSS)
 
     return jax.make_jaxpr(update, axis_env=list(axes.items()))(*arguments)
 

@@ -17,6 +17,7 @@ from jax.ad_checkpoint import checkpoint_name
 
 UNCOMPRESSED = "uncompressed"  # the scope of an exchange that was asked for a rate of 1
 _AT_THE_START = "only_at_the_start"
+_AS_A_BRANCH = "as_a_branch"
 _PERIOD = contextvars.ContextVar("period", default=1)  # in steps, of the branch that is traced
 
 
@@ -114,6 +115,16 @@ def is_in_every_step() -> bool:
 def at_the_start() -> Any:
     """Marks the operations of a branch that only the first steps of a training take."""
     return jax.named_scope(_AT_THE_START)
+
+
+def as_a_branch() -> Any:
+    """Marks a loop that takes one turn or none."""
+    return jax.named_scope(_AS_A_BRANCH)
+
+
+def is_branch(loop: str) -> bool:
+    """Tells whether the text of a compiled loop has the mark of `as_a_branch`."""
+    return re.search(rf'{_AS_A_BRANCH}\)*/while"', loop) is not None
 
 
 def find_shares(text: str) -> set[float]:

@@ -61,6 +61,8 @@ def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
             elif instruction.kind == "conditional":
                 branches = (in_branch(branch, counted) for branch in instruction.called)
                 messages += max(branches, key=total_bytes)
+            elif instruction.kind == "while" and notes.is_branch(instruction.rest):
+                messages += in_branch(instruction.called[0], counted)
             elif instruction.kind == "while":
                 parts = (*instruction.called, *instruction.condition)
                 of_trip = [message for part in parts for message in inside(part, counted)]
