@@ -8,9 +8,10 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import optax
 
 from ..wire import notes
-from . import surroundings
+from . import in_place, surroundings
 
 
 def adopt(copy: Any, params: Any, is_first_step: jax.Array, axis_name: str | None) -> Any:
@@ -27,13 +28,17 @@ def adopt(copy: Any, params: Any, is_first_step: jax.Array, axis_name: str | Non
     """
     weights, adopts = jax.tree.leaves(params), is_first_step
     if axis_name is not None:
-        adopts = _are_common_if(is_first_step, weights, axis_name)
+        # Nodes begin alike, and own steps part all their arrays. Each array costs compile time.
+        compared = sorted(weights, key=jnp.size)[-1:] if surroundings.are_nodes() else weights
+        adopts = _are_common_if(is_first_step, compared, axis_name)
         if surroundings.are_simulated(axis_name):
             # The same values, but not batched: `across_nodes` then stores one copy for all nodes.
             weights = [jax.lax.all_gather(x, axis_name)[0] for x in weights]
     copies, structure = jax.tree.flatten(copy)
-    pairs = zip(weights, copies, strict=True)
-    return structure.unflatten(jnp.where(adopts, new.astype(old.dtype), old) for new, old in pairs)
+    weights = optax.tree.cast_like(weights, copies)
+    if surroundings.are_nodes():  # where no types are checked, so that a loop may swap the two
+        return structure.unflatten(in_place.only_if(adopts, lambda _: weights, copies))
+    return structure.unflatten(optax.tree.where(adopts, weights, copies))
 
 
 def _are_common_if(is_asked: jax.Array, weights: list[jax.Array], axis_name: str) -> jax.Array:

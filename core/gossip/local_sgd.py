@@ -28,7 +28,7 @@ import jax.numpy as jnp
 import optax
 
 from ..wire import notes
-from . import first_weights, gossip, mixing, savings, surroundings, unmapped
+from . import first_weights, gossip, lean_steps, mixing, savings, surroundings, unmapped
 from .mixing_matrix import Topology, check_positive
 
 
@@ -48,6 +48,7 @@ def local_steps(
     *,
     learning_rate: float = 0.7,
     momentum: float = 0.9,
+    lean: bool = False,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
     """Builds DiLoCo: steps without a message, then an outer step with Nesterov momentum.
@@ -61,11 +62,28 @@ def local_steps(
             topology to gossip on; by default `gossip.all_reduce`.
         learning_rate: of the outer step; 0.7 in the DiLoCo paper.
         momentum: of the outer step; 0.9 in the DiLoCo paper.
+        lean: whether to exchange in place, and under `across_nodes` to keep no anchor. That takes
+            less memory, and no `exchange`. The state is another, so decide before training.
         axis_name: the axis of learners; None for a single learner.
 
     Example:
         >>> optimizer = gossamer.local_steps(optax.adamw(1e-3), 100, gossamer.topology.ring(8))
     """
+    if lean and exchange is not None:
+        raise ValueError(
+            "`lean` local steps must average whole changes over all learners, got an `exchange`; "
+            "leave out one of the two. `muloco(lean=True)` sends four bits."
+        )
+    if lean and axis_name is not None:
+        check_positive(num_steps, "num_steps")
+        return lean_steps.lean_steps(
+            inner,
+            num_steps,
+            lean_steps.exact_mean,
+            learning_rate=learning_rate,
+            momentum=momentum,
+            axis_name=axis_name,
+        )
     descent = optax.sgd(learning_rate, momentum or None, nesterov=True)
     if isinstance(exchange, Topology):
         outer = gossip.dpsgd(descent, exchange, axis_name=axis_name, order="atc")

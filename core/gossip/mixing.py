@@ -178,7 +178,8 @@ def leave_out_bad(updates: Any) -> Any:
     What learners exchange passes through it, so that one learner's bad batch harms nobody: its
     gradient counts as zero in that step, and its weights still take part in the averages.
     """
-    finite = jnp.array([jnp.all(jnp.isfinite(x)) for x in jax.tree.leaves(updates)], bool)
+    # Zero times a number is zero, or else NaN. A sum needs no array of flags, and fewer kernels.
+    finite = jnp.array([jnp.sum(0 * x) == 0 for x in jax.tree.leaves(updates)], bool)
 
     # On a CPU XLA would fuse anything but a loop with each array's selection, and recompile it. It
     # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
@@ -187,7 +188,8 @@ def leave_out_bad(updates: Any) -> Any:
         return jax.lax.scan(lambda so_far, leaf: (so_far & leaf, None), first, finite)[0]
 
     is_good = jax.lax.platform_dependent(finite, cpu=in_turn, default=jnp.all)
-    return jax.tree.map(lambda x: jnp.where(is_good, x, jnp.zeros_like(x)), updates)
+    # A zero that XLA does not know: for GPUs it would store a constant one, as large as `updates`.
+    return jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
 
 
 def map_packed(

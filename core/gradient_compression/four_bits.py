@@ -19,7 +19,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from ..gossip import collectives, mixing, shards
+from ..gossip import collectives, mixing, shards, surroundings
 
 BLOCK = 64  # elements that share a scale, which adds a quarter of a bit to each
 BLOCK_BYTES = BLOCK // 2 + 2  # its codes, and its scale in bfloat16
@@ -44,6 +44,16 @@ def mean(arrays: list[jax.Array], axis_name: str) -> tuple[list[jax.Array], list
 
     means, contributions = shards.map_divided(exchange, blocks, axis_name)
     return unpack(means), unpack(contributions)
+
+
+def mean_of_vector(vector: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
+    """Returns the mean of one vector over the learners, and this learner's contribution to it."""
+    if surroundings.are_simulated(axis_name):
+        # The same values, but batched even if all learners have the same weights: under `jax.vmap`
+        # an all-to-all of an array that is not batched gives a wrong shape (jax 0.10).
+        vector = jnp.where(jax.lax.axis_index(axis_name) >= 0, vector, 0)
+    (means,), (sent,) = mean([vector], axis_name)
+    return means, sent
 
 
 def num_bytes(size: int) -> int:

@@ -11,6 +11,7 @@ import jax
 import optax
 
 from ..gossip import surroundings
+from ..gossip.lean_steps import lean_steps
 from . import four_bits, muon
 from .error_feedback import error_feedback, resolve_rates
 from .outer_steps import four_bit_outer_steps
@@ -47,6 +48,7 @@ def muloco(
     nesterov: bool = True,
     rate: float = 100,
     overlap: bool = False,
+    lean: bool = False,
     outer_momentum: float = 0.8,
     matrix_axes: muon.MatrixAxes | None = None,
     axis_name: str | None = "learner",
@@ -72,6 +74,8 @@ def muloco(
             steps. 1 is dense Muon: ``optax.contrib.muon`` with ``consistent_rms=0.2``.
         overlap: whether each step sends a piece of the exchange while it computes its gradient.
             For accelerators whose step lasts longer than a few round trips. The state is the same.
+        lean: whether to keep no residual, and under `across_nodes` no anchor, and to exchange in
+            place. That takes far less memory. The state is another, so decide before training.
         outer_momentum: in [0, 1), of the averaged changes.
         matrix_axes: from an array's name, such as "block_0/up/kernel", and its shape to
             ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW. By default the usual names
@@ -116,6 +120,16 @@ def muloco(
         return decay * (1 - outer_momentum) / math.sqrt(num_learners)
 
     inner = descent(_LOCAL, local_decay)
+    if lean:
+        return lean_steps(
+            inner,
+            num_steps,
+            four_bits.mean_of_vector,
+            learning_rate=1.0,
+            momentum=outer_momentum,
+            overlap=overlap,
+            axis_name=axis_name,
+        )
     return four_bit_outer_steps(
         inner, num_steps, momentum=outer_momentum, overlap=overlap, axis_name=axis_name
     )

@@ -8,6 +8,7 @@ References:
     J. Liu et al., "Muon is Scalable for LLM Training", 2025, arXiv:2502.16982 (a step's length).
 """
 
+import functools
 import math
 import re
 from collections.abc import Callable
@@ -19,12 +20,16 @@ import optax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import trees
+from ..gossip import in_place
 
 # From the name and the shape of an array to the axes of its matrix, or to None for AdamW.
 MatrixAxes = Callable[[str, tuple[int, ...]], MuonDimensionNumbers | None]
 
 _RMS = 0.2  # of a step at a learning rate of 1: about AdamW's, so that its learning rate serves
 _NARROWEST = 8  # with fewer rows or columns, an array is a few vectors, as a classifier's is
+# Elements of a layer from which stacked ones take turns. Its products then last far longer than it
+# takes to start them, and all layers at once would need several copies of the array.
+_LARGE_LAYER = 2**20
 # Tables, output layers, and vectors that only look like matrices, as those of stacked layers do.
 _NOT_HIDDEN = re.compile(
     r"embed|position|logits|norm(\Wweight)?(/value)?$"
@@ -82,13 +87,59 @@ def scale_by_muon_or_adam(
         return scale * _RMS * math.sqrt(longer) * direction
 
     muon = optax.chain(
-        optax.contrib.scale_by_muon(
-            beta=momentum,
-            mu_dtype=mu_dtype,
-            weight_dimension_numbers=lambda tree: jax.tree.map_with_path(axes_of, tree),
-        ),
+        _scale_by_muon(axes_of, momentum, mu_dtype),
         optax.stateless(lambda directions, _: jax.tree.map_with_path(rescale, directions)),
     )
     return optax.partition(
         {"muon": muon, "adam": adam}, lambda tree: jax.tree.map_with_path(label, tree)
     )
+
+
+def _scale_by_muon(
+    axes_of: Callable[[Any, Any], MuonDimensionNumbers], momentum: float, mu_dtype: Any
+) -> optax.GradientTransformationExtraArgs:
+    """Builds ``optax.contrib.scale_by_muon``, which goes through large stacks layer by layer."""
+    build = functools.partial(optax.contrib.scale_by_muon, beta=momentum, mu_dtype=mu_dtype)
+
+    @functools.partial(jax.jit, static_argnames=("axes", "layer_axis"))  # traced once for a shape
+    def of_array(
+        gradient: jax.Array, state: Any, axes: MuonDimensionNumbers, layer_axis: int | None
+    ) -> tuple[jax.Array, jax.Array]:
+        def at_once(gradient: jax.Array, mu: jax.Array) -> Any:
+            muon = build(weight_dimension_numbers=axes)
+            direction, new_state = muon.update(gradient, state._replace(mu=mu))
+            return direction, new_state.mu  # pyright: ignore[reportAttributeAccessIssue]
+
+        if layer_axis is None:
+            return at_once(gradient, state.mu)
+        wide = gradient.astype(jnp.result_type(gradient, state.mu))  # as the direction is
+        return in_place.by_slices(at_once, (wide, state.mu), layer_axis)
+
+    def update(
+        updates: Any, state: Any, params: Any = None, *, known_specs: Any = None, **extra_args: Any
+    ) -> tuple[Any, Any]:
+        del params, extra_args
+        gradients, structure = jax.tree.flatten_with_path(updates)
+        directions, momenta = [], []
+        for (path, gradient), mu in zip(gradients, jax.tree.leaves(state.mu), strict=True):
+            axes = MuonDimensionNumbers(*(tuple(jax.tree.leaves(x)) for x in axes_of(path, mu)))
+            layer_axis = None
+            if known_specs is not None and trees.join(path) in known_specs:
+                layer_axis = _find_layer_axis(mu.shape, axes, known_specs[trees.join(path)])
+            direction, mu = of_array(gradient, state._replace(mu=mu), axes, layer_axis)
+            directions.append(direction)
+            momenta.append(mu)
+        mu = jax.tree.structure(state.mu).unflatten(momenta)
+        count = optax.safe_increment(state.count)
+        return structure.unflatten(directions), state._replace(count=count, mu=mu)
+
+    return optax.GradientTransformationExtraArgs(build().init, update)
+
+
+def _find_layer_axis(shape: tuple[int, ...], axes: Any, spec: jax.P | None) -> int | None:
+    """Finds the axis along which large matrices are stacked most, of those that are not sharded."""
+    taken = {axis % len(shape) for axis in jax.tree.leaves(axes)}
+    taken |= {axis for axis, name in enumerate(spec or ()) if name}
+    free = [axis for axis, length in enumerate(shape) if axis not in taken and length > 1]
+    axis = max(free, key=shape.__getitem__, default=None)
+    return None if axis is None or math.prod(shape) < shape[axis] * _LARGE_LAYER else axis

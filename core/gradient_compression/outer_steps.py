@@ -18,15 +18,13 @@ References:
 """
 
 import functools
-import math
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import first_weights, mixing, savings, shards, surroundings, unmapped
+from ..gossip import first_weights, mixing, pieces, savings, shards, surroundings, unmapped
 from ..wire import notes
 from . import four_bits
 
@@ -90,14 +88,15 @@ def four_bit_outer_steps(
         before = list(map(_Weight, *map(jax.tree.leaves, trees)))
 
         gradients = mixing.leave_out_bad(updates)
+        extra_args["known_specs"] = known_specs
         updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
         moves = list(map(_widen, jax.tree.leaves(updates)))
 
         outer_step = functools.partial(_outer_step, momentum=momentum, axis_name=axis)
         specs = shards.find_specs(params, known_specs or {}, axis)
         if overlap:
-            of_piece = functools.partial(_on_piece, outer_step, num_steps)
-            after = _on_devices(of_piece, specs, axis, before, step % num_steps)
+            of_piece = functools.partial(pieces.on_piece, outer_step, num_steps)
+            after = pieces.on_devices(of_piece, specs, axis, before, step % num_steps)
             moves = optax.tree.add(moves, _jumps(before, after))
         else:
 
@@ -105,7 +104,7 @@ def four_bit_outer_steps(
             def synchronize() -> tuple[Any, list[_Weight]]:
                 pairs = zip(before, moves, strict=True)
                 moved = [x._replace(own=(x.own + move).astype(x.own.dtype)) for x, move in pairs]
-                after = _on_devices(outer_step, specs, axis, moved)
+                after = pieces.on_devices(outer_step, specs, axis, moved)
                 return _jumps(before, after), after
 
             is_due = step % num_steps == num_steps - 1
@@ -129,11 +128,7 @@ def _outer_step(weights: list[_Weight], *, momentum: float, axis_name: str) -> l
     # Padding each small piece would cost more bytes than it has, so neighbors share a block and its
     # scale. The few elements that this rounds coarsely catch up by their residuals.
     joined = jnp.concatenate([change.ravel() for change in changes])
-    if surroundings.are_simulated(axis_name):
-        # The same values, but batched even if all learners have the same weights: under `jax.vmap`
-        # an all-to-all of an array that is not batched gives a wrong shape (jax 0.10).
-        joined = jnp.where(jax.lax.axis_index(axis_name) >= 0, joined, 0)
-    (means,), (sent,) = four_bits.mean([joined], axis_name)
+    means, sent = four_bits.mean_of_vector(joined, axis_name)
 
     def advance(weight: _Weight, mean: jax.Array, residual: jax.Array) -> _Weight:
         velocity = momentum * weight.velocity + mean
@@ -143,60 +138,6 @@ def _outer_step(weights: list[_Weight], *, momentum: float, axis_name: str) -> l
     shapes = [change.shape for change in changes]
     residuals = mixing.split(joined - sent, shapes)
     return list(map(advance, weights, mixing.split(means, shapes), residuals))
-
-
-def _on_piece(
-    outer_step: Callable[..., Any], num_pieces: int, weights: list[_Weight], number: jax.Array
-) -> list[_Weight]:
-    """Takes the outer step for the piece of this number in each array."""
-
-    def locate(array: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
-        """Returns a window's start, its elements, and which of them belong to the piece."""
-        length = -(-array.size // num_pieces)
-        # All windows have one length, so the last ones reach back into earlier pieces.
-        start = jnp.minimum(number * length, array.size - length)
-        window = jax.lax.dynamic_slice_in_dim(array.ravel(), start, length)
-        return start, window, start + jnp.arange(length) >= number * length
-
-    def read(array: jax.Array) -> jax.Array:
-        _, window, is_in_piece = locate(array)
-        return jnp.where(is_in_piece, window, 0)
-
-    def write(array: jax.Array, piece: jax.Array) -> jax.Array:
-        start, window, is_in_piece = locate(array)
-        window = jnp.where(is_in_piece, piece, window)
-        return jax.lax.dynamic_update_slice(array.ravel(), window, [start]).reshape(array.shape)
-
-    read, write = jax.jit(read), jax.jit(write)  # traced once for a shape
-    return jax.tree.map(write, weights, outer_step(jax.tree.map(read, weights)))
-
-
-def _on_devices(
-    function: Callable[..., list[_Weight]],
-    specs: list[jax.P],
-    axis_name: str,
-    weights: list[_Weight],
-    *scalars: jax.Array,
-) -> list[_Weight]:
-    """Runs an elementwise exchange on each device of a learner, for a part that no other has."""
-    axes = shards.inner_axes(axis_name)
-    if not axes and (surroundings.are_simulated(axis_name) or not any(map(any, specs))):
-        return function(weights, *scalars)
-
-    def flatten(array: jax.Array) -> jax.Array:
-        return jnp.pad(array.ravel(), (0, -array.size % math.prod(axes.values())))
-
-    def restore(result: jax.Array, array: jax.Array) -> jax.Array:
-        is_flattened = result.shape != array.shape
-        return result[: array.size].reshape(array.shape) if is_flattened else result
-
-    # An array of an odd shape is divided as a padded vector.
-    divisible, specs = list(weights), list(specs)
-    for i, spec in enumerate(specs):
-        if axes and not any(spec):
-            divisible[i], specs[i] = jax.tree.map(flatten, weights[i]), jax.P(tuple(axes))
-    on_shards = shards.on_shards(function, (specs, *[jax.P()] * len(scalars)), specs)
-    return jax.tree.map(restore, on_shards(divisible, *scalars), weights)
 
 
 def _jumps(before: list[_Weight], after: list[_Weight]) -> list[jax.Array]:

@@ -13,7 +13,7 @@ import jax.numpy as jnp
 import optax
 
 from .. import annotations, trees
-from ..gossip import mixing, shards, surroundings
+from ..gossip import in_place, mixing, savings, shards, surroundings
 from . import paths
 from .mapping import Nodes, on_each_node
 from .paths import Path
@@ -28,6 +28,7 @@ from .state import (
 )
 
 SCOPE = "across_nodes"  # in the names of the optimizer's operations in a compiled step
+_LARGE_BYTES = 2**26  # of weights, below which a few more copies matter to no machine
 
 
 class _Layout(NamedTuple):
@@ -103,7 +104,7 @@ class Exchange:
             gradients = _shard(own[0], [None if varies else x.divided for x, varies in layouts])
             alias = surroundings.axis_alias(self._optimizer_axis, self._nodes.axis_name)
             with alias, jax.named_scope(SCOPE):
-                results = self._update(gradients, *own[1:])
+                results = self._update_in_place(gradients, *own[1:])
             return jax.tree.map(lambda is_stacked, x: x[None] if is_stacked else x, is_own, results)
 
         mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
@@ -121,6 +122,19 @@ class Exchange:
 
         with jax.named_scope(SCOPE):
             return on_each_node(on_node, mesh, axis_name, (True,), False)(weights)
+
+    def _update_in_place(self, gradients: Any, arrays: list[jax.Array], *others: Any) -> Any:
+        """Runs `_update`, on CPUs as a loop of one turn if the nodes' own state is large.
+
+        XLA for CPUs otherwise copies each array of that state, since it loses and regains its axis
+        of nodes. Accelerators do not, and there a loop would keep messages from overlapping.
+        """
+        is_on_cpus = self._nodes.mesh.devices.flat[0].platform == "cpu"
+        is_large = savings.count_bytes(gradients) >= _LARGE_BYTES
+        if not (is_on_cpus and is_large and self._weights_differ):
+            return self._update(gradients, arrays, *others)
+        always = in_place.unknown_truth(jax.lax.axis_index(self._nodes.axis_name))
+        return in_place.only_if(always, lambda x: self._update(*x, *others), (gradients, arrays))
 
     def _update(self, gradients: Any, arrays: list[jax.Array], params: Any, extra_args: Any) -> Any:
         """Returns the update of one node."""

@@ -13,7 +13,7 @@ import optax
 from .. import annotations, trees
 from ..gossip import savings, surroundings
 from ..wire import notes
-from . import paths, stray_arrays
+from . import anchors, paths, stray_arrays
 from .exchange import Exchange
 from .mapping import MAPPED, Nodes
 from .meshes import DEFAULT_AXIS
@@ -78,7 +78,7 @@ def across_nodes(
         if own.weights:
             zeros = jax.tree.map(_wide_zeros_like, params)
             offsets = _stack_own(jax.tree.map(lambda _: True, params), zeros, nodes)
-        inner_state = _stack_own(own.state, inner.init(params), nodes)
+        inner_state = anchors.leave_out(_stack_own(own.state, inner.init(params), nodes), params)
         state = NodesState(inner_state, jnp.zeros([], jnp.int32), offsets)
         if positions := stray_arrays.find(state, params, mesh):
             strays[_shapes(params)] = positions
@@ -94,6 +94,10 @@ def across_nodes(
         # What sends every byte anyway can have the mean at once, and clip as dense training does.
         takes_mean = found.is_uncompressed and not any(map(is_per_node, paths.flatten(state)))
         of_node = _alone(inner, found.axis_name) if takes_mean else inner
+        if inertia := anchors.find_inertia(state.node_optimizer):
+            with_anchors = anchors.put_in(state.node_optimizer, state.node_offsets)
+            state = state._replace(node_optimizer=with_anchors)
+            extra_args["anchor_is_current"] = True
         of_node, extra_arrays = _bind_options(of_node, extra_args)
         automatic = nodes.on_automatic_axes()
         exchange = Exchange(of_node, automatic, state, weights, found.axis_name, placements)
@@ -102,12 +106,15 @@ def across_nodes(
 
         arrays, structure = jax.tree.flatten(state.node_optimizer)
         operands = updates, arrays, params, {"extra_arrays": extra_arrays}
-        call = _as_call(exchange, operands, state, nodes, found.period, takes_mean)
+        call = _as_call(exchange, operands, state, nodes, found.period, takes_mean, inertia)
         results = update_p.bind(*jax.tree.leaves(operands), state.node_steps, call=call)
         updates, arrays = jax.tree.structure(operands[:2]).unflatten(results)
         num_steps = jnp.asarray(optax.safe_increment(state.node_steps))
         offsets = jax.tree.map(jnp.copy, state.node_offsets)  # `per_node` sets them, if they change
-        state = NodesState(structure.unflatten(arrays), num_steps, offsets)
+        inner_state = structure.unflatten(arrays)
+        if inertia:
+            inner_state, offsets = anchors.take_out(inner_state, offsets)
+        state = NodesState(inner_state, num_steps, offsets)
         return updates, stray_arrays.replicate(state, strays.get(_shapes(weights), ()), mesh)
 
     return optax.GradientTransformationExtraArgs(init, update)
@@ -135,6 +142,7 @@ def _as_call(
     nodes: Nodes,
     period: int,
     takes_mean: bool,
+    inertia: dict[paths.Path, paths.Path],
 ) -> UpdateCall:
     """Describes an update for `per_node`; `operands` are those of `Exchange.batching_rule`."""
     structure = jax.tree.structure(operands)
@@ -167,6 +175,7 @@ def _as_call(
         results_vary=(*[weights_vary] * num_gradients, *state_varies),
         weights=range(num_gradients + num_state, num_gradients + num_state + num_weights),
         period=period,
+        inertia=inertia,
     )
 
 
@@ -197,8 +206,8 @@ def _bind_options(
     is_array = [isinstance(leaf, jax.Array | np.ndarray | np.number) for leaf in leaves]
     options = [None if flag else leaf for flag, leaf in zip(is_array, leaves, strict=True)]
 
-    def update(updates: Any, state: Any, params: Any, *, extra_arrays: Any, **others: Any) -> Any:
-        arrays = iter(extra_arrays)
+    def update(updates: Any, state: Any, params: Any = None, **others: Any) -> Any:
+        arrays = iter(others.pop("extra_arrays"))
         given = structure.unflatten(next(arrays) if x is None else x for x in options)
         return optimizer.update(updates, state, params, **given, **others)
 

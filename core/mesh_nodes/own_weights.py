@@ -8,16 +8,20 @@ the program's weights are the latest model that the nodes have in common:
     gossip              the mean over the nodes, which is taken once in many steps
 
 A short training would end before either, so early on the mean is taken at growing intervals too.
+Lean local steps take these weights as their anchor, see `anchors`.
 """
 
-from collections.abc import Callable
-from typing import Any
+import functools
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
+import optax
 
+from ..gossip import in_place
 from ..wire import notes
 from . import paths
+from .mapping import on_each_node
 from .partitioning.conversions import mean_of_nodes
 from .paths import Arrays, Path
 from .state import STEPS, find_roots, is_per_node
@@ -29,13 +33,26 @@ from .weight_trees import Model, find_weights
 _BITS_OF_GOSSIP, _BITS_OF_LOCAL_STEPS = 4, 2
 
 
+class _Parted(NamedTuple):
+    """What a mean of the nodes' weights changes, by the names of the weights."""
+
+    common: Arrays
+    offsets: Arrays  # [nodes, ...]
+    inertia: Arrays  # of lean local steps, for the weights that serve as their anchors
+
+
 def of_each_node(models: list[Model], arguments: Arrays) -> Arrays:
-    """Returns the weights [nodes, ...] of all nodes, by their paths."""
-    return {
-        path: (arguments[path][None] + arguments[offset]).astype(arguments[path].dtype)
-        for model in models
-        for _, path, offset in model.weights
-    }
+    """Returns the weights [nodes, ...] of all nodes, and what else replaces arguments, by paths."""
+    replaced = {}
+    for model in models:
+        for name, path, offset in model.weights:
+            common = arguments[path][None]
+            replaced[path] = (common + arguments[offset]).astype(common.dtype)
+            if name in _find_inertia(model):  # the weight is an anchor too, see `anchors`
+                replaced[offset] = jnp.broadcast_to(common, replaced[path].shape).astype(
+                    arguments[offset].dtype
+                )
+    return replaced
 
 
 def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | None) -> Arrays:
@@ -53,42 +70,88 @@ def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | N
     common = {x.name: arguments[x.path].astype(own[x.name].dtype) for x in model.weights}
     exchange_period = model.call.period if model.call else 1
 
-    def mean_if(is_due: jax.Array, otherwise: Arrays, note: Callable[[], Any]) -> Arrays:
-        def take_mean() -> Arrays:
-            with note():
-                if model.call is None:
-                    return jax.tree.map(mean_of_nodes, own)
-                return dict(zip(own, model.call.average(list(own.values())), strict=True))
-
-        return jax.lax.cond(is_due, take_mean, lambda: otherwise)
-
-    anchors, counter = _find_anchors(outputs, model.new_root)
+    inertia_paths = _find_inertia(model)
+    inertia = {name: outputs[*model.new_root, *path] for name, path in inertia_paths.items()}
+    if inertia:
+        anchors, counter = _take_back_anchors(model, outputs)
+        common |= {name: anchor.astype(own[name].dtype) for name, anchor in anchors.items()}
+    else:
+        anchors, counter = _find_anchors(outputs, model.new_root)
     has_anchors = anchors.keys() == own.keys()
     if model.is_projected and exchange_period == 1:
         has_anchors = False  # A mean with each exchange would be dense training.
     if not has_anchors:
         counter = (STEPS,)
+
     # A call may take no update, as a microbatch does, or several, as a scan does.
     old_step, step = arguments[*model.root, *counter], outputs[*model.new_root, *counter]
     period = exchange_period if has_anchors else mean_every
-    if period is not None:
-        is_due = step // period > old_step // period
-        if has_anchors and not model.is_projected:  # the anchors would lack the projection
-            common = {x: jnp.where(is_due, anchors[x].astype(own[x].dtype), common[x]) for x in own}
-        else:
-            common = mean_if(is_due, common, lambda: notes.once_in(period))
-        if mean_every is not None and period > 1:
-            bits = _BITS_OF_GOSSIP if exchange_period == 1 else _BITS_OF_LOCAL_STEPS
-            is_early = _is_early_mean_due(old_step, step, period, bits)
-            common = mean_if(is_early & ~is_due, common, notes.at_the_start)
+    is_due = jnp.asarray(period is not None and step // period > old_step // period)
+    follows_anchors = has_anchors and not model.is_projected  # they would lack the projection
+    if follows_anchors and not inertia:
+        common = in_place.only_if(is_due, lambda old: optax.tree.cast_like(anchors, old), common)
 
-    settled = {}
+    # From the common weights as they are stored, so that their rounding loses nothing.
+    wide = {weight.name: outputs[weight.offset].dtype for weight in model.new_weights}
+    offsets = {x: own[x].astype(wide[x]) - common[x][None].astype(wide[x]) for x in own}
+    parted = _Parted(common, offsets, inertia)
+    if period is not None:
+        has_early_means = mean_every is not None and period > 1
+        bits = _BITS_OF_GOSSIP if exchange_period == 1 else _BITS_OF_LOCAL_STEPS
+        is_early = has_early_means and _is_early_mean_due(old_step, step, period, bits)
+        take_mean = functools.partial(_move_to_mean, model, own)
+        if not follows_anchors:
+            parted = in_place.only_if(is_due | is_early, notes.once_in(period)(take_mean), parted)
+        elif has_early_means:
+            parted = in_place.only_if(is_early & ~is_due, notes.at_the_start()(take_mean), parted)
+
+    settled = {(*model.new_root, *inertia_paths[name]): x for name, x in parted.inertia.items()}
     for name, path, offset in model.new_weights:
-        wide = outputs[offset].dtype
-        settled[path] = common[name]
-        # [nodes, ...]. From the common weights as they are stored, so their rounding loses nothing.
-        settled[offset] = own[name].astype(wide) - common[name][None].astype(wide)
+        settled[path], settled[offset] = parted.common[name], parted.offsets[name]
     return settled
+
+
+def _move_to_mean(model: Model, own: Arrays, before: _Parted) -> _Parted:
+    """Makes the mean of the nodes' weights the common ones; the nodes keep their `own`."""
+
+    def average(arrays: Arrays) -> Arrays:
+        if model.call is None:
+            return jax.tree.map(mean_of_nodes, arrays)
+        in_order = [arrays[name] for name in own]
+        return dict(zip(own, model.call.average(in_order), strict=True))
+
+    if model.is_projected:  # The sum below could miss a bound by its rounding.
+        common, shifts = average(own), {}
+    else:  # which spares keeping `own` beside the offsets
+        shifts = average(before.offsets)
+        common = {name: (x + shifts[name]).astype(x.dtype) for name, x in before.common.items()}
+    for name, offset in before.offsets.items():
+        if model.is_projected or common[name].dtype != offset.dtype:
+            shifts[name] = common[name].astype(offset.dtype) - before.common[name]
+    offsets = {name: offset - shifts[name][None] for name, offset in before.offsets.items()}
+    # The next outer step will not see how far its anchor has moved here, but its momentum must.
+    inertia = {name: array + shifts[name] for name, array in before.inertia.items()}
+    return _Parted(common, offsets, inertia)
+
+
+def _find_inertia(model: Model) -> dict[Path, Path]:
+    """Returns the paths inside the state of the inertia of those weights that serve as anchors."""
+    inertia = model.call.inertia if model.call else {}
+    return {name: ("node_optimizer", *path) for name, path in inertia.items()}
+
+
+def _take_back_anchors(model: Model, outputs: Arrays) -> tuple[Arrays, Path]:
+    """Returns what `_find_anchors` does, for anchors that the step holds in place of offsets."""
+    assert model.call is not None
+    inertia, nodes = _find_inertia(model), model.call.nodes.on_automatic_axes()
+    held = {x.name: outputs[x.offset] for x in model.new_weights if x.name in inertia}
+
+    def own_copy(held: Arrays) -> Arrays:  # All nodes have computed the same from one exchange.
+        return {name: array[0] for name, array in held.items()}
+
+    name, path = next(iter(inertia.items()))
+    counter = *path[: -1 - len(name)], "step"
+    return on_each_node(own_copy, nodes.mesh, nodes.axis_name, (True,), False)(held), counter
 
 
 def _is_early_mean_due(old_step: jax.Array, step: jax.Array, period: int, bits: int) -> jax.Array:

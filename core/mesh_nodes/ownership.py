@@ -38,7 +38,9 @@ def find_ownership(update: Any, state: Any, axis_name: str) -> Ownership:
 
     def after_update(differ: list[bool]) -> list[bool]:
         weights, *arrays = differ
-        results = _follow(update, [True] * num_weights + arrays + [weights] * num_weights, axis_name)
+        results = _follow(
+            update, [True] * num_weights + arrays + [weights] * num_weights, axis_name
+        )
         return [any(results[:num_weights]), *results[num_weights:]]
 
     weights, *arrays = _repeat(after_update, [False] * (1 + structure.num_leaves))

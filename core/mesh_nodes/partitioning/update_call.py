@@ -10,6 +10,7 @@ from jax.extend.core import Primitive, jaxprs_in_params
 from jax.interpreters import ad, batching
 
 from ..mapping import Nodes
+from ..paths import Path
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -30,6 +31,7 @@ class UpdateCall:
     results_vary: tuple[bool, ...]
     weights: range  # their positions among the operands
     period: int  # updates from one exchange to the next
+    inertia: dict[Path, Path]  # see `anchors.find_inertia`
 
     @property
     def weights_vary(self) -> bool:

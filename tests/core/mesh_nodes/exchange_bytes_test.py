@@ -31,7 +31,7 @@ def copies_needed(name, n):
     return {
         **dict.fromkeys(["all_reduce", "rate_1", "global_top_k", "delay_by_one"], dense),
         **dict.fromkeys(["sparse_adamw", "sparse_sgd"], sparse),
-        **dict.fromkeys(["every", "local_steps", "local_gossip"], dense / 10),
+        **dict.fromkeys(["every", "local_steps", "lean_local_steps", "local_gossip"], dense / 10),
         **dict.fromkeys(["one_peer", "push_sum"], 1),
         "low_rank_adamw": dense / 100 + bias / 7,
         "power_sgd": dense * 4 * (384 + 383) / WEIGHT_BYTES + bias,  # factors of rank 1
@@ -45,7 +45,7 @@ def copies_needed(name, n):
         "groups": n / 2,
         "four_bit_gossip": neighbors / 8,
         "sparse_gossip": neighbors * 1.25 / 100,
-        "muloco": dense * 4.25 / 32 / 14,
+        **dict.fromkeys(["muloco", "lean_muloco"], dense * 4.25 / 32 / 14),
         # Each of 8 / n devices pads its piece by up to n blocks of 34 bytes.
         "muloco_overlap": dense * (4.25 / 32 / 14 + 8 * 34 / WEIGHT_BYTES),
         "local_sparse": sparse / 10,

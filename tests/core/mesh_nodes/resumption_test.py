@@ -93,6 +93,7 @@ CONSERVING = {
     "groups": (lambda n: hierarchical.node_dpsgd(SGD, topology.ring(n // 2), 2), 4, 6),
     "fewer_matrices": (changing_graph, 4, 2),
     "more_matrices": (changing_graph, 2, 4),
+    "lean": (lambda n: gossamer.local_steps(SGD, 3, learning_rate=1, momentum=0, lean=True), 4, 3),
 }
 
 

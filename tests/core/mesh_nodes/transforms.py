@@ -55,4 +55,6 @@ TRANSFORMS = {
     "local_sparse": lambda n: gossamer.local_steps(ADAMW, 10, gossamer.scalecom(100)),
     "muloco": lambda n: gossamer.muloco(1e-3),
     "muloco_overlap": lambda n: gossamer.muloco(1e-3, overlap=True),
+    "lean_local_steps": lambda n: gossamer.local_steps(ADAMW, 10, lean=True),
+    "lean_muloco": lambda n: gossamer.muloco(1e-3, lean=True),
 }

@@ -24,6 +24,8 @@ def check(seed):
     num_nodes = int(generator.integers(2, 5))
     devices_of_node = 2 if generator.integers(4) == 0 else 1
     method = str(generator.choice(["local_steps", "gossip"]))
+    if method == "local_steps" and seed % 4 >= 2:
+        method = "lean_steps"
     print(f"{method} on {num_nodes} x {devices_of_node} devices\n{loss}")  # shown for a failure
 
     value, gradient = jax.device_get(jax.jit(jax.value_and_grad(loss))(weights, batch))
@@ -86,11 +88,15 @@ def make_optimizer(method, num_nodes, devices_of_node):
     mesh, ring = make_mesh(num_nodes, devices_of_node), gossamer.topology.ring(num_nodes)
     inner, mixing = {
         "local_steps": (gossamer.local_steps(SGD, 100), np.eye(num_nodes)),
+        "lean_steps": (gossamer.local_steps(SGD, 100, lean=True), np.eye(num_nodes)),
         "gossip": (gossamer.dpsgd(SGD, ring), ring.matrix()),
         "scalecom": (optax.chain(gossamer.scalecom(4, beta=1.0, dense=False), SGD), None),
     }[method]
-    # The optimizer sees one vector, and so compiles in a fraction of the time.
-    optimizer = gossamer.across_nodes(optax.flatten(inner), mesh)
+    # The optimizer sees one vector, and so compiles in a fraction of the time. Lean steps would
+    # then store their anchor.
+    optimizer = gossamer.across_nodes(
+        inner if method == "lean_steps" else optax.flatten(inner), mesh
+    )
     zeros = {name: np.zeros(shape) for name, shape in losses.WEIGHT_SHAPES.items()}
     return mesh, optimizer, jax.device_get(optimizer.init(zeros)), mixing
 

@@ -1,0 +1,92 @@
+"""Lean local steps, against DiLoCo in NumPy."""
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+
+import gossamer
+from gossamer.core.gossip import lean_steps, pieces
+from gossamer.core.gradient_compression import four_bits
+
+from ..gradient_compression.outer_steps_test import LEARNERS, PERIOD, SHAPES, diloco, draw_gradients
+
+
+def train(gradients, average, *, momentum, overlap=False, dtype=jnp.float32, engine="vmap"):
+    """Weights and state after steps of SGD at a learning rate of 1, from weights of 1."""
+    options = {"learning_rate": 1.0, "momentum": momentum, "overlap": overlap}
+    optimizer = lean_steps.lean_steps(
+        optax.sgd(1.0), PERIOD, average, axis_name="learner", **options
+    )
+
+    def step(carry, gradient):
+        updates, state = optimizer.update(gradient, carry[1], carry[0])
+        return (optax.apply_updates(carry[0], updates), state), None
+
+    weights = [np.ones(shape, dtype) for shape in SHAPES]
+    state = optimizer.init(optax.tree.zeros_like(weights))  # the weights are loaded later
+    run = gossamer.parallelize(lambda *x: jax.lax.scan(step, *x)[0], LEARNERS, engine=engine)
+    return jax.device_get(run(gossamer.replicate((weights, state), LEARNERS), gradients))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("overlap", "in_pieces", "engine"),
+    [(True, False, "vmap"), (False, True, "shard_map")],
+)
+def test_it_is_diloco(overlap, in_pieces, engine, monkeypatch):
+    if in_pieces:  # as for billions of weights
+        monkeypatch.setattr(lean_steps, "_SMALLEST_PIECE", 1)
+        monkeypatch.setattr(pieces, "_LARGEST_INDEX", 50)
+    gradients = draw_gradients(10)
+    options = {"momentum": 0.5, "overlap": overlap, "engine": engine}
+    weights, _ = train(gradients, lean_steps.exact_mean, **options)
+    for found, gradient in zip(weights, gradients, strict=True):
+        expected = diloco(gradient.reshape(LEARNERS, 10, -1), 0.5, overlap)
+        # Some twenty roundings of weights up to 16, each by up to 5e-7.
+        np.testing.assert_allclose(found.reshape(LEARNERS, -1), expected, atol=1e-5)
+
+
+@pytest.mark.slow
+def test_what_four_bits_round_off_stays_in_the_weights():
+    gradients = draw_gradients(402)
+    weights, _ = train(gradients, four_bits.mean_of_vector, momentum=0.5)
+    for found, gradient in zip(weights, gradients, strict=True):
+        expected = diloco(gradient.reshape(LEARNERS, 402, -1), 0.5, overlap=False)
+        # Weights move by about 23. A level of four bits is about 0.8, and without error feedback
+        # a hundred roundings would add up to about 4.
+        assert np.abs((found.reshape(LEARNERS, -1) - expected).mean(axis=0)).max() < 1
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("overlap", [False, True])
+def test_no_progress_is_lost_but_a_bad_batch(overlap):
+    gradients = draw_gradients(10)
+    gradients[1][2, 5, 0] = np.nan
+    weights, _ = train(gradients, four_bits.mean_of_vector, momentum=0.0, overlap=overlap)
+    for own, gradient in zip(weights, gradients, strict=True):
+        gradient[2, 5] = 0
+        expected = 1 - gradient.sum(axis=1).mean(axis=0)
+        np.testing.assert_allclose(own.mean(axis=0), expected, atol=1e-5)
+
+
+@pytest.mark.slow
+def test_the_rounding_of_half_precision_is_no_progress():
+    gradients = draw_gradients(40)
+    for gradient in gradients:
+        gradient[:, PERIOD:] = 0
+    options = {"momentum": 0.5, "dtype": jnp.bfloat16}
+    weights, state = train(gradients, lean_steps.exact_mean, **options)
+    early = train([x[:, :PERIOD] for x in gradients], lean_steps.exact_mean, **options)[1]
+    for own, anchor, start, inertia in zip(
+        weights, state.anchor, early.anchor, early.inertia, strict=True
+    ):
+        assert (own == anchor[:1].astype(jnp.bfloat16)).all()
+        # Nine more rounds add inertia / 2, inertia / 4, and so on.
+        np.testing.assert_allclose(anchor, start + inertia * (1 - 0.5**9), atol=1e-5)
+
+
+def test_lean_steps_take_no_exchange():
+    with pytest.raises(ValueError, match="got an `exchange`; leave out one"):
+        gossamer.local_steps(optax.sgd(0.1), 2, gossamer.topology.ring(2), lean=True)
