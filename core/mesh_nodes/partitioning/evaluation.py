@@ -31,7 +31,9 @@ def evaluate(plan: Plan, arguments: Sequence[Any], nodes: Nodes) -> list[Any]:
         return array
 
     def read(variable: Any, route: Route) -> Any:
-        return follow(variable.val if isinstance(variable, Literal) else values[variable], route)
+        if isinstance(variable, Literal):
+            return follow(shardings.forget_type(variable.val, nodes), route)
+        return follow(values[variable], route)
 
     for instruction in plan.instructions:
         equation = instruction.equation

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import jax
+import numpy as np
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ... import annotations, jaxprs
@@ -75,7 +76,9 @@ def follow_types(equation: JaxprEqn, results: Sequence[Any], nodes: Nodes) -> li
 
 
 def forget_type(constant: Any, nodes: Nodes) -> Any:
-    """Brings an array that the step closes over onto the automatic axes."""
+    """Brings a literal, or an array that the step closes over, onto the axes of `nodes`."""
+    if isinstance(constant, np.ndarray) and jax.typeof(constant).sharding.mesh.manual_axes:
+        return np.asarray(constant)  # A literal of JAX remembers the map in which it was made.
     if not isinstance(constant, jax.Array) or not jax.typeof(constant).sharding.mesh.explicit_axes:
         return constant
     return jax.reshard(constant, jax.NamedSharding(nodes.mesh, jax.P()))

@@ -86,6 +86,10 @@ def dense(weights, rows):
     return jnp.tanh(rows @ weights["experts"][0])
 
 
+def by_position(weights, rows):
+    return dense(weights, rows) + 2 * jax.lax.axis_index("fsdp")
+
+
 def collectives(weights, rows):
     """Shards of a node's part meet each other, and no others."""
     centered = rows - jax.lax.pmean(rows.mean(0, keepdims=True), ("learner", "fsdp"))
@@ -122,6 +126,7 @@ LAYERS = {
     "map_inside_a_node": in_map(dense, jax.P("fsdp")),
     "map_unchecked": in_map(dense, jax.P("fsdp"), check_vma=False),
     "map_of_one_axis": in_map(dense, jax.P("learner"), axis_names={"learner"}),
+    "map_of_an_inner_axis": in_map(by_position, jax.P("fsdp"), axis_names={"fsdp"}),
     "map_slow_axis_last": in_map(collectives, jax.P(("fsdp", "learner"))),
     **{x.__name__: x for x in (experts_with_slots, balanced_layers, contrastive, scanned_kernel)},
     **{x.__name__: x for x in (chunks_of_tokens, pooled, lookup)},
@@ -182,7 +187,7 @@ def sent_outside_the_optimizer(traffic):
 
 
 @pytest.mark.newest
-@pytest.mark.sampled(0, 1, 2, 10)
+@pytest.mark.sampled(0, 1, 2, 6)
 @pytest.mark.parametrize("name", LAYERS)
 def test_local_steps_are_those_of_a_loop_over_the_nodes(name):
     loss, mesh = loss_of(LAYERS[name]), make_mesh(2, 2)
