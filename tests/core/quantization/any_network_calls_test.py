@@ -2,6 +2,7 @@
 
 import pickle
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -84,3 +85,30 @@ def test_replicas_are_not_packed():
     network.init(params, X)
     with pytest.raises(ValueError, match=r"kernel has the shape .* Pack one replica"):
         gossamer.pack_model(network, gossamer.replicate(params, 2))
+
+
+@pytest.mark.slow
+def test_a_weight_behind_a_custom_derivative_meets_rounded_inputs():
+    reverse_gradient = jax.custom_gradient(lambda w: (w, lambda g: -g))
+
+    def differentiate(change):
+        def layers(params, x):
+            return jax.lax.scan(lambda x, w: (x @ w.T, None), x, change(params["layers"]))[0].sum()
+
+        network = gossamer.quantize(layers)
+        return jax.jit(jax.value_and_grad(network, (0, 1)))({"layers": draw(2, 32, 32) / 6}, X)
+
+    value, (of_weights, of_inputs) = differentiate(lambda w: w)
+    expected = value, ({"layers": -of_weights["layers"]}, of_inputs)
+    # Sums of 256 terms near 1.
+    chex.assert_trees_all_close(differentiate(reverse_gradient), expected, atol=1e-4)
+
+
+@pytest.mark.slow
+def test_packed_weights_are_not_rounded_again_untold():
+    network = gossamer.quantize(dense)
+    packed = jax.eval_shape(network.deploy, {"kernel": draw(32, 32)}, {}, X)
+    for function in network, gossamer.deployed(network):
+        jax.eval_shape(function, packed, X)
+    with pytest.warns(UserWarning, match="kernel is quantized already"):
+        jax.eval_shape(gossamer.deployed(lambda params, x: network(params, x)), packed, X)

@@ -32,10 +32,16 @@ def gather_twice(w):
     return jax.lax.all_gather(gather_rows(w), "model", axis=1, tiled=True)
 
 
+@jax.custom_gradient
+def gather_with_own_gradient(w):
+    return gather_rows(w), lambda g: jax.lax.psum_scatter(g, "data", tiled=True)
+
+
 GATHERS = {  # of one layer, with the spec of the stack
     "rows": (gather_rows, jax.P(None, "data")),
     "stacked": (stack_rows, jax.P(None, "data")),
     "transposed": (gather_transposed, jax.P(None, None, "data")),
+    "own gradient": (gather_with_own_gradient, jax.P(None, "data")),
     "twice": (gather_twice, jax.P(None, "data", "model")),
 }
 

@@ -2,6 +2,7 @@
 
 import chex
 import jax
+import jax.custom_batching
 import jax.numpy as jnp
 import numpy as np
 import pytest
@@ -85,6 +86,11 @@ PROGRAMS = {  # with the shapes of the weight and of the input
     "mapped while": (jax.vmap(generate, (None, 0)), (6, 6), (5, 3, 6)),
     "cond": (lambda w, x: jax.lax.cond(x[0, 0] > 0, lambda: x @ w, lambda: -x @ w), (6, 4), (3, 6)),
     "checkpoint": (jax.checkpoint(lambda w, x: layer(x, w)), (6, 4), (3, 6)),
+    "custom vmap": (
+        lambda w, x: jax.custom_batching.sequential_vmap(layer)(x, w),
+        (6, 4),
+        (3, 6),
+    ),
     "chosen experts": (lambda w, x: jnp.einsum("ri,rkio->rko", x, w[CHOSEN]), (3, 6, 4), (3, 6)),
     "summed experts": (lambda w, x: jnp.einsum("rki,rkio->ro", x, w[CHOSEN]), (3, 6, 4), (3, 2, 6)),
     "ragged": (lambda w, x: jax.lax.ragged_dot(x, w, jnp.array([9, 0, 10])), (3, 6, 4), (20, 6)),

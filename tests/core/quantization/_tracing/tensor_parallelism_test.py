@@ -33,11 +33,11 @@ LAYERS = {  # the function, and each weight's shape and spec
 }
 
 
-def divide(function, weights):
+def divide(function, weights, devices=2):
     specs = {name: spec for name, (_, spec) in weights.items()}
     return jax.shard_map(
         lambda params, x: jax.lax.psum(function(params, x), "model"),
-        mesh=gossamer.make_mesh((2,), ("model",)),
+        mesh=gossamer.make_mesh((devices,), ("model",)),
         in_specs=(specs, jax.P()),
         out_specs=jax.P(),
     )
@@ -96,6 +96,24 @@ def test_shards_that_come_after_the_whole_are_told_of():
     jax.eval_shape(network, params, X)
     with pytest.warns(UserWarning, match="The first call took down whole"):
         jax.eval_shape(divide(network, weights), params, X)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "later"), [(2, 4), (4, 2)])
+def test_shards_of_another_mesh_are_told_of(first, later):
+    function, weights = LAYERS["columns and rows"]
+    params, network = draw_params(weights), gossamer.quantize(function)
+    jax.eval_shape(divide(network, weights, first), params, X)
+    with pytest.warns(UserWarning, match="took down whole or in other shards"):  # and not `up`
+        jax.eval_shape(divide(network, weights, later), params, X)
+
+
+@pytest.mark.slow
+def test_codes_that_are_served_in_other_shards_are_told_of():
+    function, weights = LAYERS["columns and rows"]
+    packed = jax.eval_shape(gossamer.quantize(function).deploy, draw_params(weights), {}, X)
+    with pytest.warns(UserWarning, match="down was not rounded in these shards"):
+        jax.eval_shape(gossamer.deployed(divide(function, weights)), packed, X)
 
 
 @pytest.mark.slow
