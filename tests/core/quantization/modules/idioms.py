@@ -1,9 +1,11 @@
 """Ways in which programs use weights, and models of three libraries that are made of them.
 
-An idiom is a function of its arrays, of activations ``[ROWS, WIDTH]`` and of a `Memory`.
+An idiom is a function of its arrays, of activations ``[ROWS, WIDTH]`` and of a `Memory`. It
+passes the inputs of each weight through ``w["round"]``, which does nothing but in an oracle.
 """
 
 import dataclasses
+import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -12,7 +14,10 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+import scipy.linalg
 from flax import nnx
+
+from gossamer.core.quantization._tracing.rotation import draw_signs
 
 ROWS, WIDTH = 4, 32
 TOKENS = np.array([3, 0, 39, 17])
@@ -44,28 +49,54 @@ class Idiom(NamedTuple):
     function: Callable[[dict[str, Any], Any, Any], Any]
 
 
+def round_vectors(x, bits):
+    """Rounds ``[..., 32]``, each vector as one group, in the rotated basis; 32 bits leave it."""
+    if bits == 32:
+        return x
+    basis = jnp.float32(scipy.linalg.hadamard(WIDTH) * draw_signs(WIDTH) / np.sqrt(WIDTH))
+    rotated = x @ basis.T
+    extreme = jnp.take_along_axis(rotated, jnp.abs(rotated).argmax(-1, keepdims=True), -1)
+    lowest = -127 if bits == 8 else -(2 ** (bits - 1))
+    codes = jnp.clip(jnp.round(rotated * lowest / extreme), lowest, 2 ** (bits - 1) - 1)
+    return (codes * extreme / lowest) @ basis
+
+
+def run_idiom(idiom, input_bits, arrays, x, memory):
+    rounding = functools.partial(round_vectors, bits=input_bits)
+    return IDIOMS[idiom].function({**arrays, "round": rounding}, x, memory)
+
+
+def dense(w, x, memory):
+    return nn.relu(w["round"](x) @ w["kernel"] + w["bias"])
+
+
+def by_row(w, x, memory):
+    return jax.vmap(lambda row: w["weight"] @ row)(w["round"](x))
+
+
 def write_cache(w, x, memory):
     cache = memory.cache
-    cache["values"] = cache["values"].at[cache["length"]].set((x @ w["kernel"])[0])
+    cache["values"] = cache["values"].at[cache["length"]].set((w["round"](x) @ w["kernel"])[0])
     cache["length"] += 1
     return x + cache["values"]
 
 
 def leave_notes(w, x, memory):
-    memory.last = x @ w["kernel"], len(memory.penalties)
+    memory.last = w["round"](x) @ w["kernel"], len(memory.penalties)
     memory.penalties.append(jnp.mean(w["kernel"] ** 2))
     return memory.last[0]
 
 
 def generate(w, x, memory):
     for _ in range(1 + int(x[0].argmax()) % 2):
-        x = jnp.tanh(x @ w["kernel"])
+        x = jnp.tanh(w["round"](x) @ w["kernel"])
         memory.penalties.append(int(x[0].argmax()))
     return x
 
 
 def gate(w, x, memory):
-    first, second = jnp.split(x @ jnp.concatenate([w["kernel"], w["gate"]], -1), 2, -1)
+    both = jnp.concatenate([w["kernel"], w["gate"]], -1)
+    first, second = jnp.split(w["round"](x) @ both, 2, -1)
     return first * nn.sigmoid(second)
 
 
@@ -75,25 +106,26 @@ def shard_experts(w, x, memory):
     multiply = jax.shard_map(jnp.matmul, mesh=mesh, in_specs=spec, out_specs=spec)
     # With jax 0.10.2 the float model itself is miscompiled if the sharding spreads to the cache.
     whole = jax.NamedSharding(mesh, jax.P())
-    rows = jax.lax.with_sharding_constraint(x, whole).reshape(2, -1, WIDTH)
+    rows = jax.lax.with_sharding_constraint(w["round"](x), whole).reshape(2, -1, WIDTH)
     return jax.lax.with_sharding_constraint(multiply(rows, w["stack"]), whole).reshape(x.shape)
 
 
 def tie(w, x, memory):
-    return ((x + w["alphabet"][TOKENS]) @ w["alphabet"].T)[:, :WIDTH]
+    return (w["round"](x + w["alphabet"][TOKENS]) @ w["alphabet"].T)[:, :WIDTH]
 
 
 def branch(w, x, memory):
-    return jax.lax.cond(x.sum() > 0, lambda: x @ w["kernel"], lambda: -x @ w["gate"])
+    rows = w["round"](x)
+    return jax.lax.cond(x.sum() > 0, lambda: rows @ w["kernel"], lambda: -(rows @ w["gate"]))
 
 
 def scan(w, x, memory):
-    return jax.lax.scan(lambda x, layer: (nn.relu(x @ layer), None), x, w["stack"])[0]
+    return jax.lax.scan(lambda x, layer: (nn.relu(w["round"](x) @ layer), None), x, w["stack"])[0]
 
 
 PURE = {
-    "dense": Idiom(("kernel", "bias"), lambda w, x, _: nn.relu(x @ w["kernel"] + w["bias"])),
-    "by row": Idiom(("weight",), lambda w, x, _: jax.vmap(lambda row: w["weight"] @ row)(x)),
+    "dense": Idiom(("kernel", "bias"), dense),
+    "by row": Idiom(("weight",), by_row),
     "lookup": Idiom(("table",), lambda w, x, _: x + jnp.take(w["table"], TOKENS, axis=0)),
     "positions": Idiom(("positions",), lambda w, x, _: x + w["positions"][:ROWS]),
     "mask": Idiom(("mask",), lambda w, x, _: jnp.where(w["mask"][TOKENS] > 0, x, 0)),
@@ -115,21 +147,23 @@ def call_pure(layer, x):
 
 class LinenLayer(nn.Module):
     idiom: str
+    input_bits: int
 
     @nn.compact
     def __call__(self, x, memory):
-        names, function = IDIOMS[self.idiom]
+        names = IDIOMS[self.idiom].arrays
         arrays = {name: self.param(name, nn.initializers.ones, SHAPES[name]) for name in names}
-        return function(arrays, x, memory)
+        return run_idiom(self.idiom, self.input_bits, arrays, x, memory)
 
 
 class LinenModel(nn.Module):
     steps: tuple[tuple[str, str], ...]  # idioms with their transforms
+    input_bits: int = 32
 
     @nn.compact
     def __call__(self, x, memory):
         for idiom, transform in self.steps:
-            layer = LinenLayer(idiom)
+            layer = LinenLayer(idiom, self.input_bits)
             if transform == "scan":
                 options = {"variable_broadcast": "params", "split_rngs": {"params": False}}
                 x, _ = nn.scan(lambda m, x: (m(x, None), None), length=2, **options)(layer, x)
@@ -140,21 +174,21 @@ class LinenModel(nn.Module):
 
 
 class NnxLayer(nnx.Module):
-    def __init__(self, idiom):
-        self.idiom, self.total = idiom, nnx.BatchStat(jnp.zeros(()))
+    def __init__(self, idiom, input_bits):
+        self.idiom, self.input_bits, self.total = idiom, input_bits, nnx.BatchStat(jnp.zeros(()))
         for name in IDIOMS[idiom].arrays:
             setattr(self, name, nnx.Param(jnp.ones(SHAPES[name])))
 
     def __call__(self, x, memory):
-        names, function = IDIOMS[self.idiom]
         self.total[...] += x.mean()
-        return function({name: getattr(self, name)[...] for name in names}, x, memory)
+        arrays = {name: getattr(self, name)[...] for name in IDIOMS[self.idiom].arrays}
+        return run_idiom(self.idiom, self.input_bits, arrays, x, memory)
 
 
 class NnxModel(nnx.Module):
-    def __init__(self, steps):
+    def __init__(self, steps, input_bits=32):
         self.steps, self.calls = steps, 0
-        self.layers = nnx.List([NnxLayer(idiom) for idiom, _ in steps])
+        self.layers = nnx.List([NnxLayer(idiom, input_bits) for idiom, _ in steps])
 
     def __call__(self, x, memory):
         self.calls += 1
@@ -169,20 +203,23 @@ class NnxModel(nnx.Module):
 
 class EquinoxLayer(eqx.Module):
     idiom: str = eqx.field(static=True)
+    input_bits: int = eqx.field(static=True)
     arrays: dict[str, jax.Array]
 
     def __call__(self, x, memory):
-        return IDIOMS[self.idiom].function(self.arrays, x, memory)
+        return run_idiom(self.idiom, self.input_bits, self.arrays, x, memory)
 
 
 class EquinoxModel(eqx.Module):
     steps: tuple[tuple[str, str], ...] = eqx.field(static=True)
     layers: list[EquinoxLayer]
 
-    def __init__(self, steps):
+    def __init__(self, steps, input_bits=32):
         self.steps = steps
         self.layers = [
-            EquinoxLayer(idiom, {name: jnp.ones(SHAPES[name]) for name in IDIOMS[idiom].arrays})
+            EquinoxLayer(
+                idiom, input_bits, {name: jnp.ones(SHAPES[name]) for name in IDIOMS[idiom].arrays}
+            )
             for idiom, _ in steps
         ]
 

@@ -1,8 +1,8 @@
 """Under `quantize` nothing changes but the rounding.
 
 Each seed puts a model together from `idioms`. The oracle is the float model, on weights that were
-rounded beforehand, as NumPy rounds them. Activations stay in float, so both agree up to the order
-of their sums.
+rounded beforehand, as NumPy rounds them. If activations are rounded, it rounds the inputs of
+these weights itself. So both agree up to the order of their sums.
 """
 
 import functools
@@ -19,12 +19,14 @@ from flax import nnx
 import gossamer
 from gossamer import testing
 from gossamer.core.quantization._tracing.rotation import draw_signs
-from gossamer.core.trees import named_leaves
+from gossamer.core.trees import join, named_leaves
 
 from . import idioms
 from .idioms import ROWS, WIDTH
 
 X = np.random.default_rng(0).normal(size=(ROWS, WIDTH)).astype(np.float32)
+# Ten times the error of float32 in an activation, by which two orders of a sum differ.
+JITTER, JITTERED_TRIALS, MAX_DRAWS = 4e-6, 8, 50
 
 
 def empty_memory():
@@ -153,3 +155,57 @@ def test_a_model_is_the_float_one_on_rounded_weights(seed):
 
     for path, width in gossamer.pack_model(model, variables).report.bits.items():
         assert width == (bits if path in rounded else 32)
+
+
+def draw_checkpoint(random, like, bits, oracle):
+    """Returns parameters with which no input lies so near to two codes that the last bit decides.
+
+    The second result is what the `oracle` makes of their rounded values.
+    """
+
+    def jitter(x):
+        return x * jnp.float32(1 + random.uniform(-JITTER, JITTER, x.shape))
+
+    for _ in range(MAX_DRAWS):
+        params = jax.tree.map(lambda x: jnp.float32(random.normal(size=x.shape) / 6), like)
+        weights = round_params(params, bits)
+        rounded = jax.tree.map_with_path(
+            lambda path, x, new=weights: new.get(join(path).removesuffix("/value"), x), params
+        )
+        expected = oracle(rounded)
+        trials = (oracle(jax.tree.map(jitter, rounded)) for _ in range(JITTERED_TRIALS))
+        is_close = functools.partial(np.allclose, rtol=1e-4, atol=1e-4)
+        if all(jax.tree.all(jax.tree.map(is_close, trial, expected)) for trial in trials):
+            return params, expected
+    raise AssertionError("no draw is stable")
+
+
+@pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("seed", [10, *range(10), 11])  # 10 has a mask within `nnx.jit`
+def test_a_model_is_the_float_one_on_rounded_weights_and_inputs(seed):
+    random = np.random.default_rng(100 + seed)
+    library, is_eager = (Linen(), Nnx(), Equinox())[seed % 3], seed % 4 == 3
+    steps, bits = draw_steps(random, is_eager=False), int(random.choice([3, 4, 8]))
+    input_bits = 8 if bits == 8 else int(random.choice([3, 4, 8]))
+    print(type(library).__name__, steps, bits, input_bits, f"{is_eager=}")
+
+    def run(model, params):
+        memory = empty_memory()
+        return library.call(model, params, memory), vars(memory)
+
+    plain = library.make(steps)
+    oracle = jax.jit(functools.partial(run, library.make(steps, input_bits)))
+    params, expected = draw_checkpoint(random, library.params(plain), bits, oracle)
+
+    def check(model, params):
+        function = functools.partial(run, model)
+        found = (function if is_eager else jax.jit(function))(params)
+        chex.assert_trees_all_close(found, expected, rtol=2e-4, atol=2e-4)  # as assert_same_model
+
+    model = gossamer.quantize(plain, weight_bits=bits, activation_bits=input_bits)
+    check(model, params)
+    if isinstance(library, Linen):
+        check(model, gossamer.pack_model(model, {"params": params}).params["params"])
+    else:
+        check(gossamer.pack_model(library.load(model, params)).module, None)
