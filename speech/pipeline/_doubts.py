@@ -5,7 +5,7 @@ whatever it says. Where it heard no speech, only the phrases stay of which the r
 since recognizers find words in music too. Loud sound that ends up without words is reported.
 
 Recognizers also leave out speech that the detector did hear. Such a gap is decoded again, alone.
-A piece of speech that still has no words at all is reported, however short it is.
+A phrase that still has no words at all is reported, however short it is.
 """
 
 import dataclasses
@@ -14,13 +14,12 @@ from collections.abc import Callable, Iterator, Sequence
 
 from ..audio.voice_activity import Heard, Span, join_spans
 from ..transcript import Word, of_words
-from . import _cues, _seams
+from . import _cues, _gaps, _seams
+from ._gaps import MARGIN, MIN_PHRASE_SECONDS
 from .engine import Result
 
 _PHRASE_PAUSE = 0.6  # s without a word that end a phrase
-_MARGIN = 0.5  # s, by which the detector and the times of words may be off
-_MIN_SKIPPED_SECONDS = 2.0  # of sound without words; anything shorter is not reported
-_MIN_PHRASE_SECONDS = 0.3  # of speech by the detector; less is a click or a breath
+_MIN_SKIPPED_SECONDS = 2.0  # of sound without words; anything shorter is reported if it is speech
 
 # Chosen on development scenes and on music, see docs/experiments/whisper.md.
 _SURE_CONFIDENCE = 0.6  # the mean over the characters of a phrase
@@ -48,37 +47,35 @@ def settle(
     if words != result.words:  # the other hypotheses have no times to judge them by
         transcripts = [of_words(words, result.transcripts[0].score)]
         result = dataclasses.replace(result, transcripts=transcripts, words=words)
-    skipped = _find_gaps(heard.sound, words)
-    if not (words or skipped):
-        skipped = [
-            (start, end)
-            for start, end in join_spans(heard.speech, _MARGIN)
-            if end - start >= _MIN_PHRASE_SECONDS
-        ]
-    return dataclasses.replace(result, skipped=skipped)
+    return dataclasses.replace(result, skipped=_find_skipped(heard, words))
 
 
 def _fill_gaps(
     words: list[Word], speech: Sequence[Span], decode_again: Callable[[Span], Sequence[Word]]
 ) -> list[Word]:
     """Adds the sure words of each gap; what is left of a gap is decoded again while that helps."""
-    gaps = _find_gaps(speech, words)
+    gaps = _gaps.find(join_spans(speech, MARGIN), words, MIN_PHRASE_SECONDS)
     while gaps:
         start, end = gaps.pop(0)
-        again = decode_again((max(0.0, start - _MARGIN), end + _MARGIN))
+        again = decode_again((max(0.0, start - MARGIN), end + MARGIN))
         found = [word for phrase in _split(again) if _is_sure(phrase) for word in phrase]
         # The part has a margin, in which it may hear the words around the gap once more.
         before = [word for word in words if word.start < start]
         words = _seams.join(_seams.join(before, found), words[len(before) :])
-        rest = _find_gaps([(start, end)], found)
-        gaps += [(first, last) for first, last in rest if last - first < end - start - _MARGIN]
+        rest = _gaps.find([(start, end)], found, MIN_PHRASE_SECONDS)
+        gaps += [(first, last) for first, last in rest if last - first < end - start - MARGIN]
     return words
 
 
-def _find_gaps(spans: Sequence[Span], words: Sequence[Word]) -> list[Span]:
-    """Finds the long parts of some spans that have no words."""
-    gaps = (gap for span in join_spans(spans, _MARGIN) for gap in _without_words(span, words))
-    return [(start, end) for start, end in gaps if end - start >= _MIN_SKIPPED_SECONDS]
+def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
+    """Finds the long gaps of any sound, and the phrases of speech that have no word at all."""
+    long_gaps = _gaps.find(join_spans(heard.sound, MARGIN), words, _MIN_SKIPPED_SECONDS)
+    phrases = [
+        (start, end)
+        for start, end in join_spans(heard.speech, MARGIN)
+        if not any(word.start < end and start < word.end for word in words)
+    ]
+    return _gaps.unite([*long_gaps, *_gaps.find(phrases, words, MIN_PHRASE_SECONDS)])
 
 
 def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
@@ -99,14 +96,5 @@ def _is_sure(phrase: list[Word]) -> bool:
 
 
 def _touches(phrase: list[Word], spans: Sequence[Span]) -> bool:
-    first, last = phrase[0].start - _MARGIN, phrase[-1].end + _MARGIN
+    first, last = phrase[0].start - MARGIN, phrase[-1].end + MARGIN
     return any(start <= last and first <= end for start, end in spans)
-
-
-def _without_words(span: Span, words: Sequence[Word]) -> Iterator[Span]:
-    """Yields the parts of a span that are not near any word; some may be empty or reversed."""
-    start, end = span
-    for word in words:
-        yield start, min(end, word.start - _MARGIN)
-        start = max(start, word.end + _MARGIN)
-    yield start, end

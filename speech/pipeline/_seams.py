@@ -12,13 +12,16 @@ No piece waits for the text of the one before it, so they can be decoded in one 
 """
 
 import dataclasses
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from ..audio import pauses
+from ..audio.voice_activity import Span
 from ..transcript import Word, of_words
+from . import _gaps
 from .engine import Result
 
 _SAME_WORD_SECONDS = 0.4  # by which two pieces may differ in the end of one word; a rule of thumb
@@ -73,6 +76,7 @@ class Joiner:
 
     def __init__(self) -> None:
         self._ahead: list[Word] = []  # what the last piece has heard of the next one
+        self._skipped_ahead: list[Span] = []  # and where in it that piece has found no words
 
     def take(self, result: Result, next_start: float | None) -> Result:
         """Returns the part of a result that is final; its times are those of the recording.
@@ -82,6 +86,7 @@ class Joiner:
             next_start: s, where the piece after it begins, if the two overlap.
         """
         words, self._ahead = join(self._ahead, result.words), []
+        result = dataclasses.replace(result, skipped=self._take_skipped(result, words, next_start))
         if next_start is not None:
             # The words beyond the seam wait until the next piece has heard them too.
             own = sum(_middle(word) < next_start for word in words)
@@ -92,6 +97,16 @@ class Joiner:
             return result
         transcripts = [of_words(words, result.transcripts[0].score)]
         return dataclasses.replace(result, transcripts=transcripts, words=words)
+
+    def _take_skipped(
+        self, result: Result, words: Sequence[Word], next_start: float | None
+    ) -> list[Span]:
+        """Returns the sound up to the seam in which neither of two pieces has found `words`."""
+        spans = _gaps.unite([*self._skipped_ahead, *result.skipped])
+        gaps = _gaps.find(spans, words, _gaps.MIN_PHRASE_SECONDS)
+        seam = math.inf if next_start is None else next_start
+        self._skipped_ahead = [(max(start, seam), end) for start, end in gaps if end > seam]
+        return [(start, min(end, seam)) for start, end in gaps if start < seam]
 
 
 def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:

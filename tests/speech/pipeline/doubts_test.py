@@ -78,3 +78,25 @@ def test_a_word_beside_a_gap_is_not_written_twice():
     first, again = phrase("one two three", 0, 0.9), phrase("three four five", 0.7, 0.9)
     settled = settle(result_of(first), Heard([(0, 7)], [(0, 7)]), lambda _: again)
     assert settled.transcripts[0].text == "one two three four five"
+
+
+@pytest.mark.parametrize("pause", [0.2, 0.8])  # which the detector's spans bridge, or do not
+def test_a_short_sentence_that_the_model_drops_is_decoded_again(pause):
+    first, dropped = (
+        phrase("one two three", 0, 0.9),
+        phrase("and four more words", 0.9 + pause, 0.9),
+    )
+    spans = [(0, 0.9), (dropped[0].start, dropped[-1].end)]
+    settled = settle(result_of(first), Heard(spans, spans), lambda _: dropped)
+    assert settled.words == first + dropped
+    assert not settled.skipped
+
+
+def test_a_short_sentence_that_stays_without_words_is_reported():
+    first, spans = phrase("one two three", 0, 0.9), [(0, 1.5), (3.0, 3.8)]
+    assert settle(result_of(first), Heard(spans, spans), lambda _: []).skipped == [(3.0, 3.8)]
+
+
+def test_a_short_noise_is_neither_decoded_again_nor_reported():
+    first, heard = phrase("one two three", 0, 0.9), Heard([(0, 1.2)], [(0, 1.2), (3.0, 4.5)])
+    assert not settle(result_of(first), heard, lambda _: pytest.fail("decoded again")).skipped

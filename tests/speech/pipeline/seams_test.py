@@ -4,8 +4,9 @@ import numpy as np
 import pytest
 
 from gossamer.speech.pipeline import _seams
+from gossamer.speech.pipeline.engine import Result
 from gossamer.speech.pipeline.pipeline import Pipeline
-from gossamer.speech.transcript import Word
+from gossamer.speech.transcript import Word, of_words
 
 from . import reader
 from .reader import RATE
@@ -70,3 +71,22 @@ def test_a_word_that_is_said_twice_is_written_twice(text, lag, heard):
 
     found = _seams.join(quickly(text, 17)[:heard], quickly(text.capitalize(), 17 + lag))
     assert " ".join(word.text for word in found) == text
+
+
+def piece(found, *skipped):
+    return Result([of_words(found, 0.0)], found, skipped=skipped)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        (piece([], (2, 8)), piece(words("a b c", 5)), [(2, 5)]),
+        (piece(words("a b c", 5)), piece([], (5, 12)), [(8.3, 12)]),
+        (piece([], (2, 8)), piece([], (5, 12)), [(2, 5), (5, 12)]),
+        (piece([], (2, 8)), piece(words("a", 7)), [(2, 5), (5, 6.5)]),
+    ],
+)
+def test_only_sound_in_which_neither_piece_has_words_is_skipped(first, second, expected):
+    joiner = _seams.Joiner()
+    results = joiner.take(first, 5), joiner.take(second, None)
+    np.testing.assert_allclose([span for result in results for span in result.skipped], expected)
