@@ -3,6 +3,7 @@
 A comma may separate two entries, two columns, or the parts of a phrase, so the whole file decides.
 It is a table if it has known headings or a column of numbers. Otherwise it has a phrase on each
 line if commas are few, and is a list if they are many. A doubtful reading gives a warning.
+Titles above the headings of a table are left out.
 """
 
 import csv
@@ -25,6 +26,8 @@ _COMMA_IN_NUMBER = re.compile(r"(?<=\d),(?=\d)")
 _COMMA_IN_NAME = re.compile(r",(?= (?:D\.C|Inc|Ltd|LLC|Jr|Sr|Ph\.D)\b)|(?<=\d),(?= \d{4}\b)")
 # The default limit of `csv`, which any reader of tables may have raised for the whole process.
 _MAX_CELL_CHARACTERS = 2**17
+_SEPARATOR_HINT = re.compile(r'\s*"?sep=."?[,;\t]*\s*', re.IGNORECASE)  # a first line for Excel
+_MAX_TITLE_LINES = 5  # exports have a few; further down, a word such as "term" is a hotword
 _QUOTED = re.compile('"[^"]*"')
 
 # Headings of the column of hotwords. Those of the second set may be hotwords themselves.
@@ -52,8 +55,8 @@ def read(path: str | Path) -> list[str]:
     if re.match(r'\s*(\[\s*[{"\[\]]|\{)', text):
         return _read_json(path, text)
     lines = [_COMMENT.sub("", line) for line in _COMMA_IN_NAME.sub(_KEPT_COMMA, text).splitlines()]
-    lines = [line for line in lines if re.search(r"\w", line)]
     try:
+        lines = _without_titles(path, lines)
         table = _find_table(path, lines)
         entries, weights = _read_list(path, lines) if table is None else _read_table(path, table)
     except csv.Error:  # a cell beyond `_MAX_CELL_CHARACTERS`
@@ -65,12 +68,64 @@ def read(path: str | Path) -> list[str]:
     return [_restore_commas(entry) for entry in entries]
 
 
+def _without_titles(path: str | Path, lines: list[str]) -> list[str]:
+    """Returns the lines that have words, from the headings on if titles stand above a table."""
+    numbers = [number for number, line in enumerate(lines) if re.search(r"\w", line)]
+    if numbers and _SEPARATOR_HINT.fullmatch(lines[numbers[0]]):
+        numbers = numbers[1:]
+    filled = [lines[number] for number in numbers]
+    for count in range(1, min(_MAX_TITLE_LINES + 1, len(filled) - 1)):
+        is_set_apart = numbers[count] > numbers[count - 1] + 1
+        if _are_titles(path, filled[:count], filled[count:], is_set_apart=is_set_apart):
+            _warn(path, f"left out above the headings: {_restore_commas(filled[0])!r:.60}.")
+            return filled[count:]
+    return filled
+
+
+def _are_titles(
+    path: str | Path, above: list[str], below: list[str], *, is_set_apart: bool
+) -> bool:
+    """Tells whether the lines `below` are a table with headings, and those `above` its titles.
+
+    `is_set_apart` says whether an empty line stands between them.
+    """
+    delimiter = _find_delimiter(below)
+    first = _split(below[0], delimiter)
+    folded = set(map(_fold_heading, first))
+    if folded & _WORD_HEADINGS and folded & _WEIGHT_HEADINGS:
+        rows_above = [line for line in above if _WEIGHT.search(line)]  # as after sorting
+        if rows_above and not is_set_apart:
+            raise ValueError(
+                f"{path}: {_restore_commas(rows_above[0])!r:.60} looks like a row; move the "
+                "headings to the top, or put an empty line above them."
+            )
+        return True
+    if any(sum(map(bool, _split(line, delimiter))) > 1 for line in above):
+        return False
+    if len(first) == 1:  # a list may have the hotword "term"
+        return is_set_apart and _are_headings(first)
+    rows = [_split_row(line, delimiter, len(first)) for line in below[1:]]
+    if _are_headings(first):
+        return all(len(row) <= len(first) for row in rows)
+    if not all(first) or any(len(row) != len(first) for row in rows):
+        return False
+    # Headings of another language, or of the user's own, are told by the numbers below them.
+    columns = zip(*rows, strict=True)
+    has_numbers = any(map(_is_numeric, columns))
+    return has_numbers and not any(re.fullmatch(_NUMBER, cell) for cell in first)
+
+
+def _find_delimiter(lines: list[str]) -> str:
+    """Finds the mark between the cells of the first line; a tab if it has none."""
+    marks = _COMMA_IN_NUMBER.sub("", "\n".join(lines))
+    return next((mark for mark in "\t;|," if mark in lines[0] and mark in marks), "\t")
+
+
 def _find_table(path: str | Path, lines: list[str]) -> _Table | None:
     """Finds the table that the lines make; None if they are a list."""
     if len(lines) < 2:
         return None
-    marks = _COMMA_IN_NUMBER.sub("", "\n".join(lines))
-    delimiter = next((mark for mark in "\t;|," if mark in lines[0] and mark in marks), "\t")
+    delimiter = _find_delimiter(lines)
     first = _split(lines[0], delimiter)
     rows = [_split_row(line, delimiter, len(first)) for line in lines[1:]]
     if _are_headings(first):
@@ -87,6 +142,13 @@ def _find_table(path: str | Path, lines: list[str]) -> _Table | None:
     columns = list(zip(*rows, strict=True))
     above_numbers = [cell for cell, below in zip(first, columns, strict=True) if _is_numeric(below)]
     if not above_numbers:
+        # Lists have such lines too, but they are not saved as tables.
+        if Path(path).suffix.lower() in (".csv", ".tsv") or delimiter == "\t":
+            _warn(
+                path,
+                "each of its cells is read as a hotword; if it is a table, it needs a header, with "
+                "`word` above the hotwords.",
+            )
         return None
     if any(cell and not re.fullmatch(_NUMBER, cell) for cell in above_numbers):
         return _Table(first, columns)  # headings of another language, or of the user's own
@@ -107,6 +169,11 @@ def _read_table(path: str | Path, table: _Table) -> tuple[list[str], list[tuple[
     numeric = [index for index in filled if _is_numeric(table.columns[index])]
     named = [index for index in filled if headings[index] in _WORD_HEADINGS]
     candidates = named or [index for index in filled if index not in numeric]
+    if len(candidates) != 1 and table.headings is None:
+        raise ValueError(
+            f"{path}: is a table without a header, and needs one to show which column has the "
+            "hotwords; add a first line with `word` above them, or write one on each line."
+        )
     if len(candidates) != 1:
         raise ValueError(
             f"{path}: is a table that does not show which column has the hotwords; give that one "

@@ -53,6 +53,7 @@ def test_line_breaks_in_quotes_and_blank_lines(tmp_path):
     ("content", "message"),
     [
         (b"", "header must name the columns text, label.*; text, label is not among"),
+        (b"good,pos\nbad,neg\n", "the table needs a header above it"),
         (b"words,label\na,b\n", r"text is not among \['words', 'label'\]"),
         (
             b"text,label\na,b\nc,d,e\nf\n",

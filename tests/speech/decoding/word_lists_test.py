@@ -110,3 +110,44 @@ def test_many_commas_separate_entries(read):
     assert read("Word, Excel,\nAcme, Inc., Teams") == entries
     with pytest.warns(UserWarning, match="is split at its commas"):
         assert read("Word\nExcel, Acme, Inc., Teams") == entries
+
+
+@pytest.mark.filterwarnings("ignore:.*(weights are not used|is read as a table)")
+@pytest.mark.parametrize(
+    "top",
+    [
+        "Glossary of the ward,\nphrase,weight",
+        "Glossary\nof May, by the ward\nphrase,weight",
+        "Keywords,\n,\nphrase,weight",
+        "Exported: 2026\n\nphrase,weight",
+        "Glossary,\nterm,count",
+        "Glossar\nBegriff,Gewicht",
+    ],
+)
+def test_a_title_is_no_hotword(read, top):
+    with pytest.warns(UserWarning, match="left out above the headings"):
+        assert read(f"{top}\nmetoprolol,2\nLake Tahoe,3\n") == ["metoprolol", "Lake Tahoe"]
+
+
+def test_a_separator_for_excel_is_no_hotword(read):
+    with pytest.warns(UserWarning, match="weights are not used"):
+        assert read("sep=;\nphrase;weight\nmetoprolol;2\n") == ["metoprolol"]
+
+
+@pytest.mark.filterwarnings("ignore:.*is read as a table")
+def test_a_single_column_has_a_title_only_above_an_empty_line(read):
+    assert read("loan\nterm\nyield\n") == ["loan", "term", "yield"]
+    with pytest.warns(UserWarning, match="left out above the headings: 'Glossary'"):
+        assert read("Glossary\n\nterm\nyield\n") == ["yield"]
+
+
+def test_rows_above_the_headings_are_refused(read):
+    with pytest.raises(ValueError, match="'Acme,2' looks like a row; move the headings"):
+        read("Acme,2\nphrase,weight\nZeiss,3\n")
+
+
+def test_a_table_without_a_header_is_told_that_it_needs_one(read):
+    with pytest.raises(ValueError, match="without a header, and needs one"):
+        read("Acme,firm,2\nKubernetes,tool,3\n")
+    with pytest.warns(UserWarning, match="if it is a table, it needs a header"):
+        assert len(read("Acme\tfirm\nKubernetes\ttool\n")) == 4
