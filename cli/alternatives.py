@@ -111,6 +111,7 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
         letters=None,
         split_by="speakers",
         table_rules=CURRENT_RULES,
+        whole_recordings=True,
     )
     read = functools.partial(
         recognizer.transcribe_nbest,

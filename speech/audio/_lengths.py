@@ -3,30 +3,81 @@
 import pathlib
 import re
 import struct
+from typing import BinaryIO
 
 import soundfile
 
 from . import sphere
+from .file_bytes import MAX_STRAY_BYTES, Spliced, measure_tag
 
 UNKNOWN = (1 << 32) - (1 << 16)  # a declared length of at least this many bytes means unknown
 # How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.
 _CORRECTED = re.compile(r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M)
+_CHUNK_NAME = re.compile(rb"[A-Za-z0-9_ ]{4}")
+_SILENCE_BYTES = 1 << 20  # of zeros after the sound, beyond which the rest is not looked at
 
 
-def find_wave_data(path: pathlib.Path) -> tuple[int, int, int]:
+def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
     """Offset, declared size and actual size of a WAV file's data chunk, in bytes."""
-    with path.open("rb") as file:
-        if file.read(12)[:4] != b"RIFF":
-            return 0, 0, 0
-        while len(head := file.read(8)) == 8:
-            name, size = struct.unpack("<4sI", head)
-            if name == b"data":
-                return file.tell(), size, path.stat().st_size - file.tell()
-            file.seek(size + size % 2, 1)
+    end = file.seek(0, 2)
+    file.seek(0)
+    if file.read(12)[:4] not in (b"RIFF", b"RF64"):
+        return 0, 0, 0
+    while len(head := file.read(8)) == 8:
+        name, size = struct.unpack("<4sI", head)
+        if name == b"data":
+            return file.tell(), size, end - file.tell()
+        file.seek(size + size % 2, 1)
     return 0, 0, 0
 
 
-def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
+def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
+    """Returns the pieces of a file, with the length that a writer of WAV or RF64 has left at 0."""
+    file = Spliced(source, [span])
+    start, declared, present = find_wave_data(file)
+    file.seek(0)
+    head = file.read(36)
+    if head.startswith(b"RF64") and head[12:16] == b"ds64" and not any(head[20:]):
+        sizes = struct.pack("<QQ", len(span) - 8, present)  # of the file, and of its data
+        return [span[:20], sizes, span[36:]]
+    if declared == 0 and 0 < present < UNKNOWN:
+        return [span[: start - 4], struct.pack("<I", present), span[start:]]
+    return [span]
+
+
+def describe_surplus(source: BinaryIO, file: soundfile.SoundFile) -> str | None:
+    """Describes what follows the sound that a WAV file declares, unless that is chunks or tags.
+
+    A recorder that crashes leaves the length that it wrote last, and one that exceeds 4 GB cannot
+    write the right one.
+    """
+    start, declared, present = find_wave_data(source)
+    if file.format == "RF64" or not 0 < declared < present:
+        return None
+    end = start + present
+    position = start + declared
+    while end - position > MAX_STRAY_BYTES:
+        source.seek(position)
+        head = source.read(33)
+        if position % 2 and head[0] == 0:  # pads a chunk of odd length, which not all writers do
+            position, head = position + 1, head[1:]
+        size = 8 + int.from_bytes(head[4:8], "little")
+        if tag_size := measure_tag(head):
+            position += tag_size
+        elif _CHUNK_NAME.match(head) and position + size <= end:
+            position += size
+        elif any(head) or any(source.read(_SILENCE_BYTES)):
+            return (
+                f"its header ends the sound after {file.frames / file.samplerate:.1f} s, and the "
+                f"last {100 * (end - position) / end:.0f}% of the file are left out; if they are "
+                "sound, recover it by `ffmpeg -ignore_length 1 -i FILE whole.flac`"
+            )
+        else:
+            break
+    return None
+
+
+def describe_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> str | None:
     """Describes where a recording is truncated; None if it is complete or that is unknown.
 
     The result is a phrase such as "after 40%", from the length that the header promises and the
@@ -38,21 +89,8 @@ def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
     if file.format == "NIST":
         count = sphere.read_header(path).get("sample_count")
         promised, present = count if isinstance(count, int) else 0, file.frames
-    elif file.format == "MP3":
-        promised, present = _measure_mp3(path)
     elif corrected := _CORRECTED.search(file.extra_info):
         promised, present = map(int, corrected.groups())
     else:
-        _, promised, present = find_wave_data(path)
+        _, promised, present = find_wave_data(source)
     return f"after {100 * present // promised}%" if present < promised < UNKNOWN else None
-
-
-def _measure_mp3(path: pathlib.Path) -> tuple[int, int]:
-    """The size declared by the Xing header and the actual size of the frames, in bytes."""
-    with path.open("rb") as file:
-        tag = file.read(10)
-        size = sum(byte << 7 * (3 - place) for place, byte in enumerate(tag[6:]))
-        start = file.seek(10 + size if tag.startswith(b"ID3") else 0)
-        # The flags announce the frame and byte counts that follow them.
-        xing = re.search(rb"(?:Xing|Info)\0\0\0[\3\7\13\17].{4}(.{4})", file.read(64), re.DOTALL)
-    return int.from_bytes(xing[1], "big") if xing else 0, path.stat().st_size - start

@@ -1,59 +1,59 @@
 """Opens real-world audio files, treating container headers as hints.
 
 libsndfile is tried first.  A WAV file whose length field was never filled in takes its length from
-the file size.  The streams of a chained Ogg file are joined.  Other formats (M4A, AMR, WMA, video)
-are decoded by ffmpeg, if installed.
+the file size.  Files that were joined, as by `cat`, are read one after another, and so are the
+streams of a chained Ogg file.  Other formats (M4A, AMR, WMA, video) are decoded by ffmpeg, if
+installed.  Where sound is left out, a warning says so.
 """
 
 import contextlib
+import functools
 import io
 import math
 import os
 import pathlib
-import struct
 import tempfile
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
 import numpy as np
 import soundfile
 
 from ...core.guards.paths import as_bytes
-from . import _ffmpeg, _lengths, ogg_chains, sphere
+from . import _ffmpeg, _lengths, joined_files, mp3, ogg_chains, sphere
 from ._ffmpeg import TooLongError as TooLongError
 from ._lengths import UNKNOWN as UNKNOWN
+from .blocks import BLOCK as BLOCK
+from .blocks import MOST_FRAMES as MOST_FRAMES
+from .blocks import AudioError as AudioError
+from .blocks import Joined, OpenRecording, Part
+from .blocks import Sequential as Sequential
+from .blocks import read_blocks as read_blocks
+from .file_bytes import Spliced
 
-MOST_FRAMES = 1 << 40  # a greater length means unknown
-BLOCK = 1 << 16  # frames that are read at once
-
-
-class AudioError(ValueError):
-    """A file that cannot be read as speech; the message names it and the remedy."""
-
-
-class Sequential(soundfile.SoundFile):
-    """A recording read front to back, for sources that cannot seek or have no known length."""
-
-    def seekable(self) -> bool:
-        """Returns False."""
-        return False
+_NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
 
 
 @contextlib.contextmanager
 def open_audio(
-    path: pathlib.Path, *, audio_stream: int | None = None, upload_seconds: float | None = None
-) -> Iterator[soundfile.SoundFile]:
-    """Opens a recording; warns if it is truncated.
+    path: pathlib.Path,
+    *,
+    audio_stream: int | None = None,
+    upload_seconds: float | None = None,
+    whole: bool = True,
+) -> Iterator[OpenRecording]:
+    """Opens a recording; warns if it is truncated, or some of it cannot be read.
 
     Args:
         path: a file of any format that libsndfile or an installed ffmpeg reads.
         audio_stream: 1-based index, as in a video; by default the one that players choose.
         upload_seconds: if given, the file comes from a stranger. It must not refer to other files,
             and ffmpeg decodes little more than this much sound.
+        whole: False reads as releases up to 0.6.0 did, which took libsndfile's word for the end.
 
     Yields:
-        The open file; a `Sequential` one where it cannot seek or its length is unknown.
+        The open file, for `read_blocks`.
 
     Raises:
         AudioError: if the file is not readable audio.
@@ -65,14 +65,15 @@ def open_audio(
         file, reason = None, "libsndfile reads only the first audio stream"
         try:
             if audio_stream in (None, 1):
-                file = _open_plain(path, stack)
+                file = _open_whole(path, stack) if whole else _open_as_released(path, stack)
         except TypeError:  # of a name in .raw
             raise AudioError(
                 f"{path}: not readable as audio: of no known format; convert it to FLAC or WAV."
             ) from None
         except soundfile.LibsndfileError as error:
             reason = error.error_string.strip()
-        if file is not None and file.format == "OGG" and ogg_chains.is_chained(path):
+        is_ogg = file is not None and file.format == "OGG"
+        if isinstance(file, soundfile.SoundFile) and is_ogg and ogg_chains.is_chained(path):
             joined = stack.enter_context(tempfile.TemporaryFile())
             _join_links(path, file, joined, upload_seconds)
             joined.seek(0)
@@ -81,54 +82,112 @@ def open_audio(
             decoded = stack.enter_context(tempfile.TemporaryFile())
             file = _open_decoded(path, decoded, audio_stream, upload_seconds, reason)
             stack.enter_context(file)
+            _warn(path, joined_files.describe_undecoded(path))
         yield file
 
 
-def read_blocks(
-    file: soundfile.SoundFile, first: int, last: int | None, size: int = BLOCK
-) -> Iterator[np.ndarray]:
-    """Reads a range of frames in blocks, without trusting the header's length.
-
-    Args:
-        file: from `open_audio`, at its beginning.
-        first: first frame.
-        last: end frame, exclusive; None reads to the end.
-        size: frames per block.
-
-    Yields:
-        ``[frames, channels]`` float32; fewer frames if the recording ends early.
-    """
-    position = 0
-    # A file that cannot seek is read from its start, and the frames before `first` are dropped.
-    if first and file.seekable():
-        position = file.seek(first)
-    while last is None or position < last:
-        wanted = size if last is None else min(size, last - position)
-        block = file.read(wanted, dtype="float32", always_2d=True)
-        yield block[max(0, first - position) :]
-        position += len(block)
-        if len(block) < wanted:
-            break
+def _open_whole(path: pathlib.Path, stack: contextlib.ExitStack) -> OpenRecording:
+    """Opens a format that libsndfile supports, with all the sound that the file holds."""
+    source = stack.enter_context(path.open("rb"))
+    # MP3 comes first, since its decoder complains on standard error as it opens joined files.
+    if mp3.is_at_start(source) and (recording := _open_mp3(path, source)):
+        return recording
+    spans = joined_files.split(path, source)
+    if len(spans) > 1:
+        with _open_span(source, spans[0]) as first:
+            if _is_mpeg(first) and (recording := _open_mp3(path, source)):
+                return recording
+            return Joined(path, _find_parts(path, source, spans), first.format, first.subtype)
+    file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
+    if _is_mpeg(file):  # within WAV, after other bytes, or of a free bit rate
+        return _open_mp3(path, source) or stack.enter_context(Sequential(as_bytes(path)))
+    _warn(path, _lengths.describe_surplus(source, file))
+    return _mend(path, source, file, stack)
 
 
-def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
-    """Opens a format that libsndfile supports."""
-    name = as_bytes(path)
-    file = stack.enter_context(soundfile.SoundFile(name))
-    if cut := _lengths.describe_cut(path, file):
-        warnings.warn(f"{path}: is cut off {cut}.", stacklevel=4)
-    start, _, data_bytes = _lengths.find_wave_data(path)
-    if file.frames == 0 and 0 < data_bytes < UNKNOWN:  # the writer never filled in the length
-        return stack.enter_context(soundfile.SoundFile(_with_length(path, start, data_bytes)))
-    if file.frames > MOST_FRAMES or not file.seekable():
-        return stack.enter_context(Sequential(name))
+def _open_as_released(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
+    """Opens a format that libsndfile supports, up to where it ends; warns if more follows."""
+    source = stack.enter_context(path.open("rb"))
+    file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
+    if file.format == "RF64" and file.frames == 0:  # which a run may have skipped as empty
+        return file
+    file = _mend(path, source, file, stack)
+    if _is_mpeg(file) or len(joined_files.split(path, source)) > 1:
+        whole = _open_whole(path, stack)
+        seconds = file.frames / file.samplerate
+        if whole.frames / whole.samplerate > seconds + _NEGLIGIBLE_SECONDS:
+            _warn(
+                path,
+                f"is read only up to {seconds:.1f} s, as when this run began; a new run reads all",
+            )
     return file
 
 
-def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
-    """Makes an in-memory copy of a WAV file with its missing data length filled in."""
-    content = path.read_bytes()
-    return io.BytesIO(content[: start - 4] + struct.pack("<I", length) + content[start:])
+def _is_mpeg(file: soundfile.SoundFile) -> bool:
+    return file.subtype.startswith("MPEG")
+
+
+def _open_mp3(path: pathlib.Path, source: BinaryIO) -> Joined | None:
+    """Opens the MPEG frames of a file; None if none are found."""
+    layout = mp3.find_layout(path)
+    if not layout.streams:
+        return None
+    _warn(path, mp3.describe_damage(layout))
+    parts = [mp3.as_part(source, stream) for stream in layout.streams]
+    return Joined(path, parts, "MP3", "MPEG_LAYER_III")
+
+
+def _mend(
+    path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile, stack: contextlib.ExitStack
+) -> soundfile.SoundFile:
+    """Opens a file anew if its header has no length, or it cannot seek; warns if it is cut off."""
+    if cut := _lengths.describe_cut(path, source, file):
+        _warn(path, f"is cut off {cut}")
+    if file.frames == 0:
+        whole_span = range(path.stat().st_size)
+        return stack.enter_context(_open_span(source, whole_span))
+    if file.frames > MOST_FRAMES or not file.seekable():
+        return stack.enter_context(Sequential(as_bytes(path)))
+    return file
+
+
+def _find_parts(path: pathlib.Path, source: BinaryIO, spans: Sequence[range]) -> list[Part]:
+    """Makes a part of each of some joined files; warns of those that cannot be opened."""
+
+    def read(span: range, first: int, size: int) -> Iterator[np.ndarray]:
+        with _open_span(source, span) as file:
+            yield from read_blocks(file, first, None, size)
+
+    parts, damaged = [], []
+    for number, span in enumerate(spans, start=1):
+        try:
+            with _open_span(source, span) as file:
+                read_span = functools.partial(read, span)
+                parts.append(Part(file.samplerate, file.channels, file.frames, read_span))
+        except soundfile.LibsndfileError:
+            damaged.append(number)
+    if damaged:
+        _warn(
+            path,
+            f"of its {len(spans)} joined files, {len(damaged)} are damaged and left out, "
+            f"from number {damaged[0]} on",
+        )
+    return parts
+
+
+def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
+    """Opens some bytes of a file as a recording by themselves."""
+    pieces = _lengths.fill_in(source, span)
+    file = soundfile.SoundFile(Spliced(source, pieces))
+    if file.frames <= MOST_FRAMES and file.seekable():
+        return file
+    file.close()
+    return Sequential(Spliced(source, pieces))
+
+
+def _warn(path: pathlib.Path, fault: str | None) -> None:
+    if fault is not None:
+        warnings.warn(f"{path}: {fault}.", stacklevel=5)
 
 
 def _join_links(

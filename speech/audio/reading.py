@@ -13,8 +13,9 @@ import numpy as np
 import soundfile
 
 from ...core.guards import limits
-from .containers import BLOCK, MOST_FRAMES, open_audio, read_blocks
-from .containers import AudioError as AudioError
+from .blocks import BLOCK, MOST_FRAMES, OpenRecording, check_rate, read_blocks, resample
+from .blocks import AudioError as AudioError
+from .containers import open_audio
 
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]
@@ -30,6 +31,7 @@ def read(
     channel: int | None = None,
     max_seconds: float = MAX_SECONDS,
     audio_stream: int | None = None,
+    whole: bool = True,
 ) -> np.ndarray:
     """Reads a recording, or a part of it.
 
@@ -42,6 +44,8 @@ def read(
         channel: 0-based; ``None`` accepts mono files only.
         max_seconds: longest part to accept.
         audio_stream: 1-based index, as in a video; by default the one that players choose.
+        whole: False gives the samples of releases up to 0.6.0, on which their runs were trained.
+            Joined files and some MP3 files then end early, with a warning.
 
     Returns:
         ``[samples]`` float32 in [-1, 1].
@@ -58,7 +62,7 @@ def read(
     if sample_rate <= 0:
         raise ValueError(f"`sample_rate` must be positive, got {sample_rate}.")
     path = pathlib.Path(path)
-    with open_audio(path, audio_stream=audio_stream) as file:
+    with open_audio(path, audio_stream=audio_stream, whole=whole) as file:
         first, last = _find_range(path, file, start, end, max_seconds)
         chosen = _choose_channel(path, file.channels, channel)
         blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
@@ -92,7 +96,7 @@ def stream(
 
 def convert(
     path: pathlib.Path,
-    file: soundfile.SoundFile,
+    file: OpenRecording,
     sample_rate: int,
     first: int = 0,
     last: int | None = None,
@@ -117,17 +121,12 @@ def convert(
     Raises:
         AudioError: if the sound is damaged, empty or of an impossible sample rate.
     """
-    low, high = limits.SAMPLE_RATES
-    if not low <= file.samplerate <= high:
-        raise AudioError(
-            f"{path}: claims {file.samplerate:,} samples per second, not {low:,} to {high:,}; "
-            "correct its header, or convert it."
-        )
+    check_rate(path, file.samplerate)
     blocks = _read_finite(path, file, first, last, channels, size)
     if file.subtype in ("FLOAT", "DOUBLE"):
         blocks = _scale(path, blocks, first, last, channels)
     if file.samplerate != sample_rate:
-        blocks = _resample(path, blocks, file.samplerate, sample_rate)
+        blocks = resample(path, blocks, file.samplerate, sample_rate)
     is_empty = True
     for block in blocks:
         is_empty &= not len(block)
@@ -171,14 +170,14 @@ def convert_samples(
 
     checked = map(check, blocks)
     if given_rate != sample_rate:
-        checked = _resample(pathlib.Path("samples"), checked, given_rate, sample_rate)
+        checked = resample(pathlib.Path("samples"), checked, given_rate, sample_rate)
     for block in checked:
         yield np.clip(block, -1.0, 1.0)
 
 
 def _read_finite(
     path: pathlib.Path,
-    file: soundfile.SoundFile,
+    file: OpenRecording,
     first: int,
     last: int | None,
     channels: slice,
@@ -198,35 +197,16 @@ def _read_finite(
         raise AudioError(f"{path}: its sound is damaged or cut off; copy it again.") from None
 
 
-def _resample(
-    path: pathlib.Path, blocks: Iterable[np.ndarray], file_rate: int, sample_rate: int
-) -> Iterator[np.ndarray]:
-    try:
-        import soxr  # an exported recognizer works without, on recordings of its own rate
-    except ImportError:
-        raise AudioError(
-            f"{path}: has {file_rate} samples per second instead of {sample_rate}; convert it, or "
-            "install soxr."
-        ) from None
-    resampler, block = None, np.zeros((0, 1), np.float32)
-    for block in blocks:
-        if resampler is None:
-            channels = block.shape[1]
-            resampler = soxr.ResampleStream(file_rate, sample_rate, channels, quality="HQ")
-        yield resampler.resample_chunk(np.ascontiguousarray(block))
-    if resampler is not None:
-        yield resampler.resample_chunk(block[:0], last=True)
-
-
 def _find_range(
     path: pathlib.Path,
-    file: soundfile.SoundFile,
+    file: OpenRecording,
     start: float | None,
     end: float | None,
     max_seconds: float,
 ) -> tuple[int, int | None]:
     """The frame range, end exclusive; for an unknown length, one second past the limit."""
-    is_known = file.frames < MOST_FRAMES and file.format != "MP3"  # which has an estimate only
+    # Programs disagree on the length of an MP3 file by some frames, so an `end` may lie beyond it.
+    is_known = file.frames < MOST_FRAMES and file.format != "MP3"
     seconds = file.frames / file.samplerate
     if file.frames <= 0:
         raise AudioError(f"{path}: holds 0 samples; leave it out or record it again.")

@@ -30,6 +30,8 @@ class FineTuningData:
     learning that speech ends soon."""
     table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
     """Edition of the rules by which the list is read; a run keeps the one that it began with."""
+    whole_recordings: tyro.conf.Suppress[bool] = True
+    """Whether joined files and MP3 files are read to their end; not in runs up to release 0.6.0."""
 
 
 @dataclass(frozen=True)

@@ -58,6 +58,9 @@ class DataConfig:
     table_rules: tyro.conf.Suppress[TableRules | None] = None
     """Edition of the rules by which the list is read, set when a run begins. Runs and recognizers
     up to release 0.3.0 have None, which stands for the rules of that release."""
+    whole_recordings: tyro.conf.Suppress[bool | None] = field(default=None, compare=False)
+    """Whether joined files and MP3 files are read to their end, set when a run begins. Runs and
+    recognizers up to release 0.6.0 have None, and keep the samples that they began with."""
     replicas: bool = False
     """In place of drawing speed and tempo, have each recording in an epoch once as it is, and once
     at each end of the two ranges."""

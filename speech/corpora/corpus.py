@@ -164,7 +164,8 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
         'all circuits are busy now'
     """
     rows = prompt_rows()
-    reading = records.Reading(PROMPTS_SAMPLE_RATE)
+    # These files are read alike either way, so what earlier releases have prepared stays in use.
+    reading = records.Reading(PROMPTS_SAMPLE_RATE, whole=False)
     corpus = load_rows("telephone_prompts", rows, reading, data_dir, attribution=ATTRIBUTION)
     train = [row for row in rows if row.split == "train"]
     return dataclasses.replace(corpus, train_words=_read_words(PROMPTS / "words.tsv", train))
@@ -191,6 +192,7 @@ def manifest(
     on_error: Literal["raise", "skip"] = "raise",
     data_dir: str | os.PathLike[str] | None = None,
     rules: TableRules = CURRENT_RULES,
+    whole: bool = True,
 ) -> Corpus:
     """The user's own recordings.
 
@@ -215,6 +217,7 @@ def manifest(
             and warns with their count.
         data_dir: folder of prepared data; see the module docstring for the default.
         rules: the edition of the rules for reading tables; a run keeps the one it began with.
+        whole: False gives the samples of releases up to 0.6.0, see `audio.read`.
 
     Returns:
         The corpus, named after the file.
@@ -237,7 +240,7 @@ def manifest(
         unsplit=unsplit,
         rules=rules,
     )
-    reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error)
+    reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error, whole)
     name = pathlib.Path(path).stem
     corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
     return dataclasses.replace(corpus, has_splits=len(unsplit) < len(rows))

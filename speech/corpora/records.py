@@ -47,6 +47,8 @@ class Reading:
     min_seconds: float = 0.0
     max_seconds: float = MAX_SECONDS
     on_error: Literal["raise", "skip"] = "raise"
+    # See audio.read. It is not in the repr, so that data of earlier releases keep their digest.
+    whole: bool = dataclasses.field(default=True, repr=False)
 
 
 def store(
@@ -124,6 +126,7 @@ def _read(row: Row, reading: Reading) -> np.ndarray:
             end=row.end,
             channel=reading.channel if row.channel is None else row.channel,
             max_seconds=reading.max_seconds,
+            whole=reading.whole,
         )
     except audio.AudioError as error:
         raise audio.AudioError(f"{row.source}: {error}") from None
@@ -138,6 +141,8 @@ def _read(row: Row, reading: Reading) -> np.ndarray:
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
+    if reading.whole:
+        digest.update(b"whole")
     for row in rows:
         digest.update(repr(row).encode())
         if row.path.is_file():

@@ -57,6 +57,8 @@ def read_held_out(
 ) -> tuple[written_corpus.Written, str, list[str]]:
     """Reads a run's corpus or another, the split to score (test, else dev), and its languages."""
     data = written_corpus.as_begun(_read_config(folder).data, folder)
+    if not is_own_corpus(folder, corpus):
+        data = dataclasses.replace(data, whole_recordings=True)
     data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
     written = written_corpus.load(data, tokens, trains=False)
     if corpus is None:

@@ -38,7 +38,8 @@ def train(config: ParakeetRun) -> Path:
         raise ValueError(f"{config.start_from}: has no float weights; start from its original.")
     if config.blocks > checkpoint.num_blocks:
         raise ValueError(f"`--blocks` must be at most {checkpoint.num_blocks} for this model.")
-    written = written_corpus.load(config.data, TextTokens(checkpoint.tokens))
+    data = written_corpus.as_begun(config.data, folder)
+    written = written_corpus.load(data, TextTokens(checkpoint.tokens))
     lists = fine_tuning.read_alternatives(config, written)
     runner.open_run(config, folder, data_digest.digest(fine_tuning.describe_data(written, lists)))
     data_paths.note(folder, config.data.corpus, config.start_from)

@@ -1,8 +1,11 @@
 """Recordings of a command line: files, folders and standard input."""
 
+import re
 import shutil
+import struct
 import sys
 import tempfile
+import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -14,19 +17,27 @@ import soundfile
 from ...core.files import folder_walk
 from ...core.guards import texts
 from .. import audio
-from ..audio import ogg_chains, suffixes
+from ..audio import joined_files, ogg_chains, suffixes
 from ..audio.containers import Sequential, check_link
+from ..audio.file_bytes import MAX_STRAY_BYTES
 from ..audio.reading import convert
 from . import terminal
 
 STANDARD_INPUT = Path("-")
 SUFFIXES = suffixes.RECORDINGS  # searched for in folders
-HEADERS = (b"RIFF", b"RF64", b"fLaC", b"OggS", b"FORM", b".snd", b"NIST", b"caff", b"ID3", b"#!AMR")
+HEADERS = (
+    *(b"RIFF", b"RF64", b"riff", b"fLaC", b"OggS", b"FORM", b".snd", b"NIST", b"caff"),
+    *(b"ID3", b"#!AMR"),
+)
 END = 1 << 40  # bytes: the length reported for a pipe
 # libsndfile searches back from the end for the last page of Ogg, which takes seconds from `END`.
 OGG_END = 1 << 34  # bytes: twelve days of one title at 128 kbit/s
 KEPT = 1 << 17  # bytes of a pipe that can be read again
 NEAR = 1 << 16  # bytes that are skipped by reading
+_HEAD_BYTES = 64  # by which a format is told
+# Beyond the end of a pipe, libsndfile decodes the last block of these codecs again and again.
+_BLOCK_CODECS = re.compile("IMA_ADPCM|GSM|G72")
+_CHUNK_OR_TAG = re.compile(rb"\0?(?:[A-Za-z0-9_ ]{4}|ID3)")  # as may follow the sound of a file
 
 # Input without a header must look like speech in its first second of sound.
 _MIN_LEVEL = 0.01  # mean magnitude of a block that counts as sound; full scale is 1
@@ -137,16 +148,29 @@ class Pipe:
     """A pipe made seekable enough for libsndfile.
 
     libsndfile rereads headers and seeks to the end, which is reported as `END` or `OGG_END`.
+    Of several files in one pipe it is the first.
+
+    Args:
+        file: the pipe.
+        taken: bytes that have been read from it already.
     """
 
-    def __init__(self, file: BinaryIO):
+    def __init__(self, file: BinaryIO, taken: bytes = b""):
         self._file = file
-        self.head = file.read(64)
+        taken += file.read(max(0, _HEAD_BYTES - len(taken)))
+        self.head = taken[:_HEAD_BYTES]
+        self.is_dry = False  # whether the last read found nothing
         self._end = OGG_END if self.head.startswith(ogg_chains.MARK) else END
         # Some programs cannot know the length of a WAV file and write 0.
-        self._kept = self.head.replace(b"data\0\0\0\0", b"data\xff\xff\xff\xff")
+        head = self.head.replace(b"data\0\0\0\0", b"data\xff\xff\xff\xff")
+        if self.head.startswith(b"RF64") and not any(self.head[20:36]):  # and its sizes of 64 bits
+            head = head[:20] + struct.pack("<QQ", END - 8, END // 2) + head[36:]
+        self._kept = b""
         self._kept_from = 0  # offset in the pipe of the first byte that is kept
         self._position = 0
+        self._signature = joined_files.find_signature(self.head)
+        self._of_next = b""  # what has been read of the next file
+        self._keep(head + taken[_HEAD_BYTES:])
 
     def seek(self, offset: int, whence: int = 0) -> int:
         """See `io.IOBase.seek`."""
@@ -162,14 +186,38 @@ class Pipe:
         missing = self._position + size - self._kept_from - len(self._kept)
         if missing > size + NEAR:  # a seek far ahead, as to the end, finds nothing
             return b""
-        if missing > 0:
-            self._kept += self._file.read(missing)
+        if missing > 0 and not self._of_next:
+            self._keep(self._file.read(missing))
         start = self._position - self._kept_from
         piece = self._kept[start : start + size]
         self._position += len(piece)
+        self.is_dry = not piece
         surplus = max(0, len(self._kept) - KEPT)
         self._kept, self._kept_from = self._kept[surplus:], self._kept_from + surplus
         return piece
+
+    def skip_rest(self) -> int:
+        """Reads to the end of this file; returns how many bytes were left, unless they are tags."""
+        start = self._position
+        first_bytes = self.read(_HEAD_BYTES)
+        while self.read(NEAR):
+            pass
+        return 0 if _CHUNK_OR_TAG.match(first_bytes) else self._position - start
+
+    def open_next(self) -> "Pipe | None":
+        """Returns the file that follows this one in the pipe, once this one is read to its end."""
+        return Pipe(self._file, self._of_next) if self._of_next else None
+
+    def _keep(self, content: bytes) -> None:
+        """Appends bytes of the pipe to those that are kept, up to where another file begins."""
+        searched = max(1, len(self._kept) - joined_files.SIGNATURE_BYTES)
+        self._kept += content
+        if self._signature is None:
+            return
+        if self.head[:4] in self._kept[-joined_files.SIGNATURE_BYTES :]:  # it may be incomplete
+            self._kept += self._file.read(joined_files.SIGNATURE_BYTES)
+        if found := self._signature.search(self._kept, searched):
+            self._kept, self._of_next = self._kept[: found.start()], self._kept[found.start() :]
 
 
 def _open_input() -> BinaryIO:
@@ -215,7 +263,7 @@ def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
 
 def _follow_links(file: BinaryIO, pipe: Pipe, sample_rate: int) -> Iterator[np.ndarray]:
     """Decodes a pipe; in Ogg, internet radio begins a new stream with each title."""
-    path, links = Path("standard input"), iter([pipe])
+    path, links = Path("standard input"), _follow_files(pipe)
     if pipe.head.startswith(ogg_chains.MARK):
         links = map(Pipe, ogg_chains.split(file, pipe.head))
     channels = None
@@ -223,7 +271,24 @@ def _follow_links(file: BinaryIO, pipe: Pipe, sample_rate: int) -> Iterator[np.n
         with Sequential(cast(Any, link)) as sound:
             channels = channels or sound.channels
             check_link(path, number, sound, sound.samplerate, channels)  # each is resampled
-            yield from convert(path, sound, sample_rate, size=terminal.PIECE)
+            for block in convert(path, sound, sample_rate, size=terminal.PIECE):
+                yield block
+                if link.is_dry and _BLOCK_CODECS.search(sound.subtype):
+                    break
+
+
+def _follow_files(first: Pipe) -> Iterator[Pipe]:
+    """Yields the files in a pipe, each once the one before it is decoded; warns of other bytes."""
+    pipe = first
+    while pipe is not None:
+        yield pipe
+        if (unread := pipe.skip_rest()) > MAX_STRAY_BYTES:
+            warnings.warn(
+                f"standard input: {unread:,} bytes after the end that its header declares are "
+                "left out; if they are sound, send raw samples with `--raw`.",
+                stacklevel=2,
+            )
+        pipe = pipe.open_next()
 
 
 def _check_speech(samples: np.ndarray) -> None:

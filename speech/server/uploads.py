@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import IO
 
 import numpy as np
-import soundfile
 
 from ...core.guards import limits
 from ..audio import containers, reading
+from ..audio.blocks import OpenRecording
 from . import notices
 from .errors import ApiError, ClientGoneError
 from .settings import Limits
@@ -133,7 +133,7 @@ def _copy(upload: IO[bytes], claim: Claim) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _open(path: Path, max_seconds: float, claim: Claim) -> Iterator[soundfile.SoundFile]:
+def _open(path: Path, max_seconds: float, claim: Claim) -> Iterator[OpenRecording]:
     """Opens an upload, with a claim on all that ffmpeg may write for it.
 
     That size is not known beforehand, and claiming the most for each file would leave room for only
@@ -159,14 +159,14 @@ def _count_ffmpeg_bytes(seconds: float) -> int:
 
 
 def _read(
-    path: Path, file: soundfile.SoundFile, sample_rate: int, max_seconds: float
+    path: Path, file: OpenRecording, sample_rate: int, max_seconds: float
 ) -> Iterator[np.ndarray]:
     """Yields blocks ``[samples, channels]``; raises `TooLongError` as early as it is known."""
     if file.channels > limits.UPLOAD_CHANNELS:
         raise containers.AudioError(
             f"{path}: has {file.channels} channels; send at most {limits.UPLOAD_CHANNELS}."
         )
-    # The length of an MP3 file is an estimate, and a stream has none.
+    # The length of an MP3 file may be an estimate, and a stream has none.
     is_known = file.frames < containers.MOST_FRAMES and file.format != "MP3"
     if is_known and file.frames * file.channels > max_seconds * file.samplerate:
         raise containers.TooLongError

@@ -70,7 +70,8 @@ def as_begun(data: FineTuningData, folder: Path) -> FineTuningData:
         return data
     stored = run_folder.read_config(folder)["data"]
     rules = TableRules(stored.get("table_rules", TableRules.V0_3))  # that release stored none
-    return dataclasses.replace(data, table_rules=rules)
+    whole = stored.get("whole_recordings", False)
+    return dataclasses.replace(data, table_rules=rules, whole_recordings=whole)
 
 
 def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) -> Written:
@@ -83,10 +84,13 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
     rows, languages = _read_list(data, tokens, skipped)
     if trains and not any(row.split == "train" for row in rows):
         raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
+    reading = records.Reading(
+        RATE, min_seconds=0.1, max_seconds=30.0, on_error=data.on_error, whole=data.whole_recordings
+    )
     recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
         rows,
-        records.Reading(RATE, min_seconds=0.1, max_seconds=30.0, on_error=data.on_error),
+        reading,
         default_data_dir(),
         skipped=skipped,
         attribution=_ATTRIBUTIONS.get(data.corpus, ""),

@@ -139,3 +139,13 @@ def test_a_process_that_ends_at_once_can_remove_the_copies(tmp_path, monkeypatch
     monkeypatch.setattr(uploads.containers, "open_audio", end)
     with pytest.raises(SystemExit):
         decode(b"sound")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("container", ["MP3", "WAV", "FLAC"])
+def test_joined_files_are_decoded_whole_and_count_towards_the_limit(container):
+    file = io.BytesIO()
+    soundfile.write(file, TONE, 8000, format=container)
+    assert len(decode(3 * file.getvalue())) == 3 * len(TONE)
+    with pytest.raises(ApiError, match="more than 10 s"):
+        decode(6 * file.getvalue())

@@ -1,0 +1,158 @@
+"""Open recordings, which are read in blocks: those of libsndfile, and those made of parts."""
+
+import dataclasses
+import pathlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import soundfile
+
+from ...core.guards import limits
+
+MOST_FRAMES = 1 << 40  # a greater length means unknown
+BLOCK = 1 << 16  # frames that are read at once
+
+
+class AudioError(ValueError):
+    """A file that cannot be read as speech; the message names it and the remedy."""
+
+
+class Sequential(soundfile.SoundFile):
+    """A recording read front to back, for sources that cannot seek or have no known length."""
+
+    def seekable(self) -> bool:
+        """Returns False."""
+        return False
+
+
+class Part(NamedTuple):
+    """A stretch of a recording that is decoded by itself."""
+
+    samplerate: int  # Hz
+    channels: int
+    frames: int  # at least `MOST_FRAMES` if unknown
+    read: Callable[[int, int], Iterator[np.ndarray]]  # blocks, given first frame and block size
+
+
+@dataclasses.dataclass(frozen=True)
+class Joined:
+    """Parts that follow each other, at the highest of their sample rates and channel counts.
+
+    Its attributes have the names and meanings that `soundfile.SoundFile` gives them.
+    """
+
+    path: pathlib.Path
+    parts: Sequence[Part]
+    format: str
+    subtype: str
+
+    def __post_init__(self):
+        for part in self.parts:
+            check_rate(self.path, part.samplerate)
+
+    @property
+    def samplerate(self) -> int:
+        """Frames per second."""
+        return max(part.samplerate for part in self.parts)
+
+    @property
+    def channels(self) -> int:
+        """Samples per frame."""
+        return max(part.channels for part in self.parts)
+
+    @property
+    def frames(self) -> int:
+        """The length; at least `MOST_FRAMES` if that of a part is unknown."""
+        rate = self.samplerate
+        return sum(round(part.frames * rate / part.samplerate) for part in self.parts)
+
+    def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
+        """Yields blocks ``[frames, channels]`` of about `size` frames, from frame `first` on."""
+        rate, channels = self.samplerate, self.channels
+        unwanted = first  # frames that are still to be passed over
+        for part in self.parts:
+            if part.samplerate != rate:
+                given = part.read(0, max(1, size * part.samplerate // rate))
+                blocks = resample(self.path, given, part.samplerate, rate)
+            elif part.frames >= MOST_FRAMES:
+                blocks = part.read(0, size)
+            elif unwanted < part.frames:
+                blocks, unwanted = part.read(unwanted, size), 0
+            else:
+                blocks, unwanted = (), unwanted - part.frames
+            for block in blocks:
+                block, unwanted = block[unwanted:], max(0, unwanted - len(block))
+                if part.channels != channels:
+                    block = block.mean(axis=1, keepdims=True).repeat(channels, axis=1)
+                yield block
+
+
+OpenRecording = soundfile.SoundFile | Joined
+
+
+def read_blocks(
+    file: OpenRecording, first: int, last: int | None, size: int = BLOCK
+) -> Iterator[np.ndarray]:
+    """Reads a range of frames in blocks, without trusting the header's length.
+
+    Args:
+        file: from `open_audio`, at its beginning.
+        first: first frame.
+        last: end frame, exclusive; None reads to the end.
+        size: frames per block.
+
+    Yields:
+        ``[frames, channels]`` float32; fewer frames if the recording ends early.
+    """
+    if isinstance(file, Joined):
+        position = first
+        for block in file.read_from(first, size):
+            yield block if last is None else block[: last - position]
+            position += len(block)
+            if last is not None and position >= last:
+                break
+        return
+
+    position = 0
+    # A file that cannot seek is read from its start, and the frames before `first` are dropped.
+    if first and file.seekable():
+        position = file.seek(first)
+    while last is None or position < last:
+        wanted = size if last is None else min(size, last - position)
+        block = file.read(wanted, dtype="float32", always_2d=True)
+        yield block[max(0, first - position) :]
+        position += len(block)
+        if len(block) < wanted:
+            break
+
+
+def check_rate(path: pathlib.Path, file_rate: int) -> None:
+    """Refuses a sample rate that no recording has."""
+    low, high = limits.SAMPLE_RATES
+    if not low <= file_rate <= high:
+        raise AudioError(
+            f"{path}: claims {file_rate:,} samples per second, not {low:,} to {high:,}; "
+            "correct its header, or convert it."
+        )
+
+
+def resample(
+    path: pathlib.Path, blocks: Iterable[np.ndarray], file_rate: int, sample_rate: int
+) -> Iterator[np.ndarray]:
+    """Converts blocks ``[frames, channels]`` from `file_rate` to `sample_rate`."""
+    try:
+        import soxr  # an exported recognizer works without, on recordings of its own rate
+    except ImportError:
+        raise AudioError(
+            f"{path}: has {file_rate} samples per second instead of {sample_rate}; convert it, or "
+            "install soxr."
+        ) from None
+    resampler, block = None, np.zeros((0, 1), np.float32)
+    for block in blocks:
+        if resampler is None:
+            channels = block.shape[1]
+            resampler = soxr.ResampleStream(file_rate, sample_rate, channels, quality="HQ")
+        yield resampler.resample_chunk(np.ascontiguousarray(block))
+    if resampler is not None:
+        yield resampler.resample_chunk(block[:0], last=True)

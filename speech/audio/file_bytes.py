@@ -1,0 +1,122 @@
+"""The bytes of audio files: searched without loading them, spliced, and told from tags."""
+
+import bisect
+import functools
+import io
+import itertools
+import mmap
+import pathlib
+from collections.abc import Callable, Sequence
+from typing import Any, BinaryIO, TypeVar
+
+from .blocks import AudioError
+
+Found = TypeVar("Found")
+
+# Bytes of no known meaning that pass without a warning, such as a small tag of a rare kind. In MP3
+# at 128 kbit/s they would be an eighth of a second.
+MAX_STRAY_BYTES = 2048
+_MAX_PARTS = 10_000  # each costs the start of a decoder, however little sound it has
+_REMEMBERED_BYTES = 1 << 20  # a smaller file is searched again
+
+
+class Spliced(io.BytesIO):
+    """Pieces that are read as one file: ranges of an open file, or bytes.
+
+    Args:
+        source: the file.
+        pieces: in their order.
+        claimed_size: the size to report, if it is to be larger. Reading ends with the pieces, but
+            whoever seeks beyond them finds zeros.
+    """
+
+    def __init__(self, source: BinaryIO, pieces: Sequence[range | bytes], claimed_size: int = 0):
+        self._source, self._pieces = source, pieces
+        self._starts = [0, *itertools.accumulate(map(len, pieces))]
+        self._size = max(self._starts[-1], claimed_size)
+        self._position = 0
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        """See `io.IOBase.seek`."""
+        self._position = max(0, offset + (0, self._position, self._size)[whence])
+        return self._position
+
+    def tell(self) -> int:
+        """See `io.IOBase.tell`."""
+        return self._position
+
+    def read(self, size: int | None = -1) -> bytes:
+        """See `io.BufferedIOBase.read`."""
+        end = self._size if size is None or size < 0 else min(self._position + size, self._size)
+        if self._position > self._starts[-1]:
+            zeros = bytes(max(0, end - self._position))
+            self._position += len(zeros)
+            return zeros
+        chunks = []
+        while self._position < min(end, self._starts[-1]):
+            index = bisect.bisect_right(self._starts, self._position) - 1
+            start = self._starts[index]
+            wanted = self._pieces[index][self._position - start : end - start]
+            self._position += len(wanted)
+            if isinstance(wanted, range):
+                self._source.seek(wanted.start)
+                wanted = self._source.read(len(wanted))
+            chunks.append(wanted)
+        return b"".join(chunks)
+
+    def readinto(self, buffer: Any) -> int:
+        """See `io.BufferedIOBase.readinto`."""
+        content = self.read(len(buffer))
+        buffer[: len(content)] = content
+        return len(content)
+
+
+def search(path: pathlib.Path, find: Callable[..., Found], *arguments: object) -> Found:
+    """Calls ``find(content, *arguments)`` with the bytes of a file that is not empty.
+
+    The results for the last large files are remembered, since a list of recordings may name
+    thousands of segments of one file.
+    """
+    state = path.stat()
+    version = state.st_ino, state.st_size, state.st_mtime_ns, state.st_ctime_ns
+    run = _search_once if state.st_size >= _REMEMBERED_BYTES else _search
+    return run(path, version, find, *arguments)
+
+
+def _search(path: pathlib.Path, _version: object, find: Callable[..., Any], *arguments: object):
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return find(content, *arguments)
+
+
+_search_once = functools.lru_cache(maxsize=16)(_search)
+
+
+def check_part_count(path: pathlib.Path, count: int) -> None:
+    """Refuses a file that consists of too many others."""
+    if count > _MAX_PARTS:
+        raise AudioError(
+            f"{path}: is joined of more than {_MAX_PARTS:,} files; convert it to FLAC or WAV."
+        )
+
+
+def skip_tags(source: BinaryIO) -> BinaryIO:
+    """Returns a file at the position after the tags with which it begins."""
+    position = source.seek(0)
+    while size := measure_tag(source.read(32)):
+        position = source.seek(position + size)
+    source.seek(position)
+    return source
+
+
+def measure_tag(head: bytes) -> int:
+    """Returns the size of the ID3 or APE tag with which 32 bytes begin; 0 if there is none."""
+    if head.startswith(b"ID3") and len(head) >= 10 and max(head[6:10]) < 0x80:
+        size = sum(byte << 7 * (3 - place) for place, byte in enumerate(head[6:10]))
+        has_footer = bool(head[5] & 0x10)
+        return 10 + size + 10 * has_footer
+    if head.startswith(b"TAG"):
+        return 128
+    if head.startswith(b"APETAGEX") and len(head) >= 32:
+        is_header = bool(head[23] & 0x20)  # otherwise it is the footer, which ends the tag
+        return 32 + is_header * int.from_bytes(head[12:16], "little")
+    return 0
