@@ -19,6 +19,7 @@ import numpy as np
 
 from ...core.quantization.files import packing
 from ..audio import waveform_batches
+from ..config import private_paths
 from ..config.hybrid import AcousticModelConfig
 from ..config.hybrid_folder import PACKED
 from ..config.run import DataConfig, PolicyName
@@ -172,6 +173,7 @@ def load(path: str | os.PathLike) -> Hybrid:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
         fields = read_header(header)
+        fields["data"] = private_paths.restore_data(fields["data"], path)
         check_variables(packing.leaves_by_name(params), fields)
         return Hybrid(params=params, **fields)
 

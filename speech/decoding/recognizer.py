@@ -18,7 +18,7 @@ import numpy as np
 
 from ...core.quantization.files import packing
 from ..audio import pauses, waveform_batches
-from ..config import stored_paths
+from ..config import private_paths, stored_paths
 from ..config.packed_recognizer import (
     FORMAT,
     FORMATS,
@@ -276,7 +276,8 @@ def load(path: str | os.PathLike) -> Recognizer:
         return Recognizer(*read_header(header), params), header
 
     recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
-    recognizer = recognizer._replace(config=stored_paths.find_trunk(recognizer.config, path))
+    config = private_paths.restore_transducer(recognizer.config, path)
+    recognizer = recognizer._replace(config=stored_paths.find_trunk(config, path))
     name = recognizer.config.model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packing.refuse_damage(path, "recognizer"):

@@ -1,6 +1,7 @@
 """Export of a hybrid recognizer to a minimal folder for transcription."""
 
 import dataclasses
+import json
 import math
 import os
 import shutil
@@ -9,8 +10,9 @@ from pathlib import Path
 import numpy as np
 
 from ...core.files import whole_folder
-from ..config import stored_paths
-from ..config.hybrid_folder import GRAPH, LEXICON, PACKED
+from ...core.quantization.files import packed_file
+from ..config import private_paths, stored_paths
+from ..config.hybrid_folder import ENGLISH, GRAPH, LEXICON, PACKED, PRETRAINED
 from ..config.run import PolicyName, SpeechConfig
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
@@ -65,14 +67,30 @@ def export(
     known = lexicon.read(folder / LEXICON, language=None)
     spoken = Lexicon({**graph.lexicon.pronunciations, **known.pronunciations})
     rounded = None if quantize is None else _round(folder, quantize)
+    data = private_paths.hide_data(stored_paths.find_corpus(model.data, folder))
+    config = private_paths.hide_hybrid_run(json.loads((folder / "config.json").read_bytes()), data)
     with whole_folder.draft(path) as part:
-        for name in ("config.json", PACKED):
-            shutil.copyfile(folder / name, part / name)
-        if rounded is not None:
-            hybrid.save(part / PACKED, rounded)
+        (part / "config.json").write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
+        if rounded is None:
+            _copy_model(folder / PACKED, part / PACKED, data.corpus)
+        else:
+            hybrid.save(part / PACKED, rounded._replace(data=data))
         lexicon.write(part / LEXICON, spoken)
         decoding_graph.write(part / GRAPH, graph, small=True)
     return {file.name: file.stat().st_size for file in sorted(path.iterdir())}
+
+
+def _copy_model(source: Path, target: Path, corpus: str) -> None:
+    """Copies a packed hybrid; if it holds the path of its corpus, `corpus` takes that place."""
+    formats = packed_hybrid.FORMAT, packed_hybrid.WHISPER_FORMAT
+    header, tensors = packed_file.read_tensors(source, formats, "hybrid", packed_hybrid.REMEDY)
+    data = json.loads(header["data"])
+    is_bundled = source.parent in (ENGLISH, PRETRAINED)
+    if data["corpus"] == corpus or private_paths.is_hidden(data["corpus"]) or is_bundled:
+        shutil.copyfile(source, target)  # transducers know their frozen encoder by these bytes
+    else:
+        header = header | {"data": json.dumps(data | {"corpus": corpus})}
+        target.write_bytes(packed_file.serialize(tensors, header))
 
 
 def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:

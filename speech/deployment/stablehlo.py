@@ -6,8 +6,9 @@ The file is read by `jax.export.deserialize` wherever JAX runs, without gossamer
     labels, label_paddings, frames, scores = program.call(waveform, paddings)
 """
 
+import contextlib
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import jax
 import jax.numpy as jnp
@@ -58,7 +59,8 @@ def export(
 
     length = round(seconds * source.config.data.sample_rate)
     shape = jax.ShapeDtypeStruct((batch, length), jnp.float32)
-    program = jax.export.export(jax.jit(read), platforms=platforms)(shape, shape)
+    with _without_source_folders():
+        program = jax.export.export(jax.jit(read), platforms=platforms)(shape, shape)
     try:
         content = program.serialize()
     except ImportError as error:
@@ -67,3 +69,15 @@ def export(
         ) from error
     whole_file.write_bytes(path, content)
     return len(content)
+
+
+@contextlib.contextmanager
+def _without_source_folders() -> Iterator[None]:
+    """Keeps the user's folders out of a program, which notes the source line of each operation."""
+    option = "jax_hlo_source_file_canonicalization_regex"  # what matches it is taken out of paths
+    earlier = getattr(jax.config, option)
+    jax.config.update(option, ".*")
+    try:
+        yield
+    finally:
+        jax.config.update(option, earlier)

@@ -34,7 +34,7 @@ from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import data_paths, folder_lock, run_folder
 from ...core.training import runner
-from ..config import hybrid_folder
+from ..config import hybrid_folder, private_paths
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, TYING, WORDS
 from ..corpora.corpus import Utterances
@@ -137,7 +137,8 @@ def train(config: HybridRun) -> Hybrid:
         current = _fit(
             config, number, last - first, path, current, utterances, targets, denominator
         )
-    runner.write_once(lambda: hybrid.save(folder / PACKED, current))
+    shared = current._replace(data=private_paths.hide_data(current.data))
+    runner.write_once(lambda: hybrid.save(folder / PACKED, shared))
     result = hybrid.load(folder / PACKED)
     if runner.is_missing(folder / GRAPH):
         graph = word_search.open_run(folder, model=result).graph

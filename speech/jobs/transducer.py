@@ -27,7 +27,7 @@ from ...core.training.engines import MAX_RESTARTS as MAX_RESTARTS
 from ...core.training.engines import PATIENCE as PATIENCE
 from ...core.training.engines import Engine as Engine
 from ...core.training.runner import Model, Task
-from ..config import stored_paths
+from ..config import private_paths, stored_paths
 from ..config.run import AugmentationConfig, SpeechConfig
 from ..corpora.corpus import Corpus
 from ..decoding import recognizer
@@ -109,7 +109,8 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     )
     trained = runner.train(task, config, folder)
     best = recognizer_of(trained.model)
-    runner.write_once(lambda: recognizer.save(folder / PACKED, best))
+    shared = best._replace(config=private_paths.hide_transducer(config))
+    runner.write_once(lambda: recognizer.save(folder / PACKED, shared))
     return score(folder, recognizer.load(folder / PACKED), data, command, trained.seconds)
 
 

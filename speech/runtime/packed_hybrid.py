@@ -9,6 +9,7 @@ import cattrs
 import numpy as np
 
 from ...core.quantization.files import packed_file
+from ..config import private_paths
 from ..config.hybrid import AcousticModelConfig
 from ..config.run import DataConfig
 from ..features.filter_bank import HOP_SECONDS, STACK
@@ -121,6 +122,7 @@ def read(path: str | os.PathLike) -> PackedHybrid:
     )
     with packed_file.refuse_damage(path, "hybrid recognizer"):
         fields = read_header(header)
+        fields["data"] = private_paths.restore_data(fields["data"], path)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
         check_variables(numbers, fields)
         return PackedHybrid(layers=Layers(numbers, fields.pop("quantize")), **fields)

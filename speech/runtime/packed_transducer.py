@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import numpy as np
 
 from ...core.quantization.files import packed_file
-from ..config import packed_language_model, stored_paths
+from ..config import packed_language_model, private_paths, stored_paths
 from ..config.language_model import LanguageModelConfig
 from ..config.packed_recognizer import FORMATS, REMEDY, read_header
 from ..config.transducer import TransducerConfig
@@ -43,7 +43,7 @@ def read(
     with packed_file.refuse_damage(path, "recognizer"):
         config, vocabulary = read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
-    name = stored_paths.find_trunk(config, path).model.trunk
+    name = stored_paths.find_trunk(private_paths.restore_transducer(config, path), path).model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size

@@ -7,6 +7,7 @@ begins and stored in its configuration. `as_begun` restores them when the same c
 import dataclasses
 import functools
 import math
+import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ import cattrs
 
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.runs import data_digest, run_folder
+from ..config import private_paths
 from ..config.run import DataConfig, SpeechConfig
 from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
@@ -37,6 +39,11 @@ def load_corpus(config: SpeechConfig) -> Corpus:
     if config.data.corpus == "prompts":
         prompts = corpus.telephone_prompts()
         return dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
+    if private_paths.is_hidden(config.data.corpus):
+        raise ValueError(
+            "outside its run folder, a model does not tell which recordings it was trained on; "
+            "name the run folder, or a list of recordings by `--data`."
+        )
     return corpus.manifest(
         config.data.corpus,
         sample_rate=config.data.sample_rate,
@@ -45,6 +52,7 @@ def load_corpus(config: SpeechConfig) -> Corpus:
         split_by=config.data.split_by or "texts",
         rules=config.data.table_rules or TableRules.V0_3,
         on_error=config.data.on_error,
+        whole=bool(config.data.whole_recordings),
     )
 
 
@@ -111,17 +119,21 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
         data = dataclasses.replace(data, letters=data.letters or kept.letters)
     split_by = data.split_by or ("speakers" if kept is None else kept.split_by)
     rules = data.table_rules or (CURRENT_RULES if kept is None else kept.table_rules)
-    return dataclasses.replace(data, split_by=split_by, table_rules=rules)
+    whole = True if kept is None else kept.whole_recordings
+    return dataclasses.replace(data, split_by=split_by, table_rules=rules, whole_recordings=whole)
 
 
 def with_corpus(data: DataConfig, name: str) -> DataConfig:
     """The data options of a run for any corpus; only its own is read by the rules it began with."""
-    rules = data.table_rules if is_same_list(data.corpus, name) else CURRENT_RULES
-    return dataclasses.replace(data, corpus=name, table_rules=rules)
+    if is_same_list(data.corpus, name):
+        return dataclasses.replace(data, corpus=name)
+    return dataclasses.replace(data, corpus=name, table_rules=CURRENT_RULES, whole_recordings=True)
 
 
 def is_same_list(one: str, other: str) -> bool:
-    """Whether two options name the same corpus."""
+    """Whether two options name the same corpus; the first may be that of a shared model."""
+    if private_paths.is_hidden(one):
+        return os.path.exists(other) and one == private_paths.hide_corpus(other)
     return one == other or Path(one).resolve() == Path(other).resolve()
 
 

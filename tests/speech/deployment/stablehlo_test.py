@@ -1,3 +1,6 @@
+import os
+from pathlib import Path
+
 import jax
 import numpy as np
 import pytest
@@ -14,6 +17,7 @@ def test_the_program_is_that_of_the_process(make_recognizer, noise, tmp_path, qu
     path = tmp_path / "recognizer.stablehlo"
     size = stablehlo.export(made, path, batch=2, seconds=1.0, beam=beam)
     assert path.stat().st_size == size
+    assert os.fsencode(Path(stablehlo.__file__).parents[1]) not in path.read_bytes()
     waveform = np.stack([noise(1.0), noise(1.0, seed=1)])
     paddings = np.zeros_like(waveform)
     paddings[1, 5000:] = 1

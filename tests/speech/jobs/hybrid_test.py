@@ -101,6 +101,13 @@ def test_it_learns_where_the_tones_are(config, trained):
 
 
 @pytest.mark.release
+def test_the_path_of_the_corpus_stays_in_the_run(config, trained):
+    assert trained.data.corpus == config.data.corpus
+    for name in ("hybrid.safetensors", "words.graph", "words.arpa", "lexicon.txt"):
+        assert b"manifest.tsv" not in (config.run / name).read_bytes()
+
+
+@pytest.mark.release
 def test_a_finished_run_is_not_run_again(config, trained):
     again = hybrid_run.train(config)
     np.testing.assert_array_equal(again.log_priors, trained.log_priors)

@@ -52,7 +52,7 @@ def test_a_run_on_a_trunk_is_calibrated_trained_in_a_band_and_packed(noise, tmp_
     preset = CONFIGS["english-quantized"].config
     config = replace(
         preset,
-        data=replace(preset.data, buckets=((0.5, 1),)),
+        data=replace(preset.data, buckets=((0.5, 1),), corpus="patients.tsv"),
         model=replace(preset.model, encoder_layers=1, encoder_size=4, predictor_size=4),
         optimizer=replace(preset.optimizer, steps=10, peak_learning_rate=0.02, band=3),
         start_from=None,
@@ -62,4 +62,6 @@ def test_a_run_on_a_trunk_is_calibrated_trained_in_a_band_and_packed(noise, tmp_
     losses = [row["loss"] for row in metrics.read_log(tmp_path / "run") if "loss" in row]
     assert losses[-1] < losses[0] < 100  # a lattice without an alignment would cost 1e5
     assert transducer.read_run(tmp_path / "run").config.model.trunk == "english"
+    assert transducer.read_run(tmp_path / "run").config.data.corpus == "patients.tsv"
+    assert b"patients" not in (tmp_path / "run/recognizer.safetensors").read_bytes()
     assert len(list((tmp_path / "cache").rglob("*.npy"))) == 1

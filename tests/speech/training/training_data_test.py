@@ -133,3 +133,23 @@ def test_alternatives_and_the_step_are_read_where_asked_for(config, tmp_path, mo
 def test_the_bundled_corpus_has_no_path(config):
     config = replace(config, data=replace(config.data, corpus="prompts"))
     assert RemoteBatches.of(config).config == config
+
+
+@pytest.mark.slow
+def test_a_new_run_reads_joined_files_whole_and_a_stored_one_keeps_its_data(tmp_path, monkeypatch):
+    monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "prepared"))
+    soundfile.write(path := tmp_path / "a.mp3", 0.5 * np.sin(np.arange(8000)), 8000)
+    path.write_bytes(2 * path.read_bytes())
+    (tmp_path / "list.tsv").write_text("audio\ttext\tsplit\na.mp3\tyes\ttrain\n")
+    options = DataConfig(corpus=str(tmp_path / "list.tsv"))
+
+    def seconds(folder):
+        config = SpeechConfig(data=training_data.as_begun(options, folder))
+        return training_data.load_corpus(config).train.seconds.tolist()
+
+    stored = run_folder.as_json(training_data.as_begun(options, tmp_path))
+    del stored["whole_recordings"]
+    (tmp_path / "config.json").write_text(json.dumps({"data": stored}))
+    with pytest.warns(UserWarning, match="is read only up to 1.0 s"):
+        assert seconds(tmp_path) == [1]
+    assert seconds(tmp_path / "new") == [2]

@@ -1,0 +1,115 @@
+"""A model that is passed on does not tell where its maker keeps files; its run folder does.
+
+In the file of a recognizer, and in an export, the path of the corpus gives way to a digest of its
+list. By that the list is known again, so that its training rows are not taken for test rows. What
+the model needs, a frozen encoder or a lexicon, keeps a relative path or its last name. Within its
+run, a model gets its paths back from `config.json`.
+"""
+
+import dataclasses
+import hashlib
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+from . import bundled, hybrid_folder
+from .run import DataConfig, SpeechConfig
+
+_HIDDEN = "(private)"  # begins what stands for a path
+_BUNDLED_CORPUS = "prompts"
+
+
+def is_hidden(name: str | None) -> bool:
+    """Tells whether an option of a model stands for a path that the model does not hold."""
+    return name is not None and name.startswith(_HIDDEN)
+
+
+def hide_corpus(name: str) -> str:
+    """Returns what stands for a corpus: the same for any copy of its list or folder."""
+    path = Path(name)
+    if name == _BUNDLED_CORPUS or is_hidden(name):
+        return name
+    if path.is_dir():
+        files = sorted(file for file in path.rglob("*") if file.is_file())
+        listing = [(file.relative_to(path).as_posix(), file.stat().st_size) for file in files]
+        content = json.dumps(listing).encode()
+    elif path.is_file():
+        content = path.read_bytes()
+    else:
+        return _HIDDEN
+    return f"{_HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
+
+
+def hide_data(data: DataConfig) -> DataConfig:
+    """Returns data options without the path of their corpus."""
+    return dataclasses.replace(data, corpus=hide_corpus(data.corpus))
+
+
+def hide_transducer(config: SpeechConfig) -> SpeechConfig:
+    """Returns the configuration that the file of a transducer may hold."""
+    trunk, alternatives = config.model.trunk, config.label_noise.alternatives
+    is_bundled = config.start_from in bundled.shipped()
+    return dataclasses.replace(
+        config,
+        data=hide_data(config.data),
+        model=dataclasses.replace(config.model, trunk=trunk and _shorten(trunk)),
+        label_noise=dataclasses.replace(config.label_noise, alternatives=alternatives and _HIDDEN),
+        start_from=config.start_from if is_bundled else config.start_from and _HIDDEN,
+    )
+
+
+def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
+    """Returns the `config.json` that the export of a hybrid may hold; `data` are hidden already."""
+    return stored | {
+        "data": stored["data"] | {"corpus": data.corpus},
+        "lexicon": _shorten(stored["lexicon"]),
+        "start_from": stored.get("start_from") and _HIDDEN,
+        "run": None,
+    }
+
+
+def restore_data(data: DataConfig, model_file: str | os.PathLike[str]) -> DataConfig:
+    """Returns the data options of a model with their corpus, if its file lies in its run."""
+    if not is_hidden(data.corpus):
+        return data
+    corpus = _read_run(model_file).get("data", {}).get("corpus", data.corpus)
+    return dataclasses.replace(data, corpus=corpus)
+
+
+def restore_transducer(config: SpeechConfig, model_file: str | os.PathLike[str]) -> SpeechConfig:
+    """Returns the configuration of a transducer with its paths, if its file lies in its run."""
+    run = _read_run(model_file)
+    model, noise = config.model, config.label_noise
+    trunk = run.get("model", {}).get("trunk")
+    if trunk is not None and _shorten(trunk) == model.trunk:
+        model = dataclasses.replace(model, trunk=trunk)
+    if is_hidden(noise.alternatives):
+        alternatives = run.get("label_noise", {}).get("alternatives", _HIDDEN)
+        noise = dataclasses.replace(noise, alternatives=alternatives)
+    start_from = config.start_from
+    if is_hidden(start_from):
+        start_from = run.get("start_from", _HIDDEN)
+    data = restore_data(config.data, model_file)
+    return dataclasses.replace(
+        config, data=data, model=model, label_noise=noise, start_from=start_from
+    )
+
+
+def _shorten(name: str) -> str:
+    """Returns the last name of a path that leads out of the project; any other stays."""
+    path = Path(name)
+    return path.name if path.is_absolute() or ".." in path.parts else name
+
+
+def _read_run(model_file: str | os.PathLike[str]) -> dict[str, Any]:
+    """Reads the configuration of the run whose model a file is; empty if it is that of none."""
+    path = Path(model_file)
+    if path.name not in (bundled.PACKED, hybrid_folder.PACKED):
+        return {}
+    try:
+        stored = json.loads(path.with_name("config.json").read_bytes())
+    except (OSError, ValueError):
+        return {}
+    is_speech_run = isinstance(stored, dict) and isinstance(stored.get("data"), dict)
+    return stored if is_speech_run and "buckets" in stored["data"] else {}
