@@ -33,6 +33,8 @@ from .blocks import read_blocks as read_blocks
 from .file_bytes import Spliced
 
 _NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
+_MPEG_FORMAT_TAGS = (b"\x50\0", b"\x55\0")  # in the first chunk of WAV
+_HEAD_BYTES = 22  # up to the end of that tag
 
 
 @contextlib.contextmanager
@@ -84,6 +86,23 @@ def open_audio(
             stack.enter_context(file)
             _warn(path, joined_files.describe_undecoded(path))
         yield file
+
+
+def may_end_early(path: pathlib.Path) -> bool:
+    """Tells by the first bytes of a file whether `open_audio` may give more of it with `whole`.
+
+    That is so for MP3, and for WAV and AIFF of another size than they declare. Joined files of
+    other formats, such as FLAC, do not show it there.
+    """
+    try:
+        with path.open("rb") as source:
+            head, size = source.read(_HEAD_BYTES), source.seek(0, os.SEEK_END)
+            if path.suffix.lower() == ".mp3" or mp3.is_at_start(source):
+                return True
+    except OSError:  # which reading the sound will report
+        return False
+    is_mpeg_in_wave = head[12:16] == b"fmt " and head[20:22] in _MPEG_FORMAT_TAGS
+    return is_mpeg_in_wave or joined_files.read_size(head) not in (None, size)
 
 
 def _open_whole(path: pathlib.Path, stack: contextlib.ExitStack) -> OpenRecording:

@@ -29,7 +29,6 @@ _OF_FFMPEG = (
     rb"\x30\x26\xb2\x75\x8e\x66\xcf\x11\xa6\xd9",  # ASF: WMA and WMV
     rb"FLV\x01.\x00\x00\x00\x09",
 )
-_SIZED_MARKS = (b"RIFF", b"FORM")  # the size of the file follows them
 SIGNATURE_BYTES = 16  # of the longest one
 
 
@@ -37,6 +36,13 @@ def find_signature(head: bytes) -> re.Pattern[bytes] | None:
     """Returns the signature with which some bytes begin, if libsndfile reads that format."""
     signatures = map(_compile, _OF_LIBSNDFILE)
     return next((signature for signature in signatures if signature.match(head)), None)
+
+
+def read_size(head: bytes) -> int | None:
+    """Reads the size in bytes that a WAV or AIFF file declares; None for other formats."""
+    if head[:4] not in (b"RIFF", b"FORM"):
+        return None
+    return 8 + int.from_bytes(head[4:8], "little" if head[:4] == b"RIFF" else "big")
 
 
 def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
@@ -77,9 +83,8 @@ def _split(content: mmap.mmap, signature: re.Pattern[bytes]) -> list[range]:
 
 def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes]) -> int:
     """Returns the end of a file whose header has the right size, and otherwise its second byte."""
-    mark, size = content[start : start + 4], content[start + 4 : start + 8]
-    if mark in _SIZED_MARKS:
-        end = start + 8 + int.from_bytes(size, "little" if mark == b"RIFF" else "big")
+    if size := read_size(content[start : start + 8]):
+        end = start + size
         if end == len(content) or signature.match(content, end):
             return end
     return start + 1

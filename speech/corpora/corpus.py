@@ -164,8 +164,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
         'all circuits are busy now'
     """
     rows = prompt_rows()
-    # These files are read alike either way, so what earlier releases have prepared stays in use.
-    reading = records.Reading(PROMPTS_SAMPLE_RATE, whole=False)
+    reading = records.Reading(PROMPTS_SAMPLE_RATE)
     corpus = load_rows("telephone_prompts", rows, reading, data_dir, attribution=ATTRIBUTION)
     train = [row for row in rows if row.split == "train"]
     return dataclasses.replace(corpus, train_words=_read_words(PROMPTS / "words.tsv", train))

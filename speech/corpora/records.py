@@ -19,6 +19,7 @@ import numpy as np
 
 from ...core.files import record_folder
 from .. import audio
+from ..audio import containers
 from ..audio.reading import MAX_SECONDS
 
 SPLITS = record_folder.SPLITS
@@ -141,7 +142,8 @@ def _read(row: Row, reading: Reading) -> np.ndarray:
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
-    if reading.whole:
+    # What earlier releases have prepared stays in use, unless they may have left out sound.
+    if reading.whole and any(map(containers.may_end_early, {row.path for row in rows})):
         digest.update(b"whole")
     for row in rows:
         digest.update(repr(row).encode())
