@@ -178,8 +178,8 @@ def leave_out_bad(updates: Any) -> Any:
     What learners exchange passes through it, so that one learner's bad batch harms nobody: its
     gradient counts as zero in that step, and its weights still take part in the averages.
     """
-    # Zero times a number is zero, or else NaN. A sum needs no array of flags, and fewer kernels.
-    finite = jnp.array([jnp.sum(0 * x) == 0 for x in jax.tree.leaves(updates)], bool)
+    # x - x is zero, or else NaN. A sum needs no array of flags, and compiles to fewer kernels.
+    finite = jnp.array([jnp.isfinite(jnp.sum(x - x)) for x in jax.tree.leaves(updates)], bool)
 
     # On a CPU XLA would fuse anything but a loop with each array's selection, and recompile it. It
     # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
