@@ -3,6 +3,7 @@ from . import error_feedback as error_feedback
 from . import sparsification as sparsification
 from .local_muon import muloco as muloco
 from .low_rank import power_sgd as power_sgd
+from .matrices import find_matrices as find_matrices
 from .optimizers import low_rank_adamw as low_rank_adamw
 from .optimizers import sparse_adamw as sparse_adamw
 from .optimizers import sparse_sgd as sparse_sgd

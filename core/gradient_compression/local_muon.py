@@ -78,8 +78,9 @@ def muloco(
             place. That takes far less memory. The state is another, so decide before training.
         outer_momentum: in [0, 1), of the averaged changes.
         matrix_axes: from an array's name, such as "block_0/up/kernel", and its shape to
-            ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW. By default the usual names
-            of embeddings and output layers get None, and other arrays are read as one matrix each.
+            ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW. `find_matrices` gives
+            one. By default the usual names of embeddings and output layers get None, and other
+            arrays are read as one matrix each, even if they hold stacked layers or experts.
         axis_name: the axis of learners; None for a single learner, which gets dense Muon.
 
     Returns:

@@ -20,7 +20,8 @@ import optax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import trees
-from ..gossip import in_place
+from ..gossip import in_place, surroundings
+from ..wire import notes
 
 # From the name and the shape of an array to the axes of its matrix, or to None for AdamW.
 MatrixAxes = Callable[[str, tuple[int, ...]], MuonDimensionNumbers | None]
@@ -58,6 +59,16 @@ def hidden_matrix_axes(name: str, shape: tuple[int, ...]) -> MuonDimensionNumber
     return MuonDimensionNumbers(axes[:split], axes[split:])
 
 
+def is_narrow(shape: tuple[int, ...], axes: MuonDimensionNumbers) -> bool:
+    """Tells whether an array's matrices are only a few vectors each."""
+    return min(_count_sides(shape, axes)) < _NARROWEST
+
+
+def _count_sides(shape: tuple[int, ...], axes: MuonDimensionNumbers) -> list[int]:
+    """Counts the rows and the columns of an array's matrices."""
+    return [math.prod(shape[axis] for axis in jax.tree.leaves(side)) for side in axes]
+
+
 def scale_by_muon_or_adam(
     adam: optax.GradientTransformation,
     *,
@@ -82,17 +93,38 @@ def scale_by_muon_or_adam(
 
     def rescale(path: Any, direction: jax.Array) -> jax.Array:
         # An orthonormal matrix has an RMS of 1 / sqrt(its longer side).
-        sides = (jax.tree.leaves(axes) for axes in axes_of(path, direction))
-        longer = max(math.prod(direction.shape[axis] for axis in side) for side in sides)
+        longer = max(_count_sides(direction.shape, axes_of(path, direction)))
         return scale * _RMS * math.sqrt(longer) * direction
 
     muon = optax.chain(
         _scale_by_muon(axes_of, momentum, mu_dtype),
         optax.stateless(lambda directions, _: jax.tree.map_with_path(rescale, directions)),
     )
-    return optax.partition(
+    both = optax.partition(
         {"muon": muon, "adam": adam}, lambda tree: jax.tree.map_with_path(label, tree)
     )
+
+    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
+        if surroundings.are_nodes():
+            notes.note(*_describe(updates, axes_of))
+        return both.update(updates, state, params, **extra_args)
+
+    return optax.GradientTransformationExtraArgs(both.init, update)
+
+
+def _describe(tree: Any, axes_of: Callable[[Any, Any], Any]) -> list[notes.Fact]:
+    """Returns the lines of a report that tell what each array gets."""
+    names: dict[str, dict[str, None]] = {}  # by what they get, in their order
+    for path, array in jax.tree.leaves_with_path(tree):
+        rule = "AdamW takes"
+        if (axes := axes_of(path, array)) is not None:
+            rows, columns = _count_sides(array.shape, axes)
+            number = array.size // (rows * columns)
+            rule = f"Muon takes matrices of {rows} x {columns}, {number} in each of"
+        # Numbered layers share a name, or a deep model would fill a screen.
+        name = re.sub(r"\d+(?=/(?!value$))", "*", trees.join(path)).removesuffix("/value")
+        names.setdefault(rule, {})[name or "the array"] = None
+    return [notes.Difference(f"{rule} {', '.join(each)}") for rule, each in names.items()]
 
 
 def _scale_by_muon(

@@ -71,7 +71,6 @@ class _BoxedView:
     """A `WeightView` as a pytree, to pass `jax.jit`."""
 
     floats: jax.Array | None
-    gradient_source: jax.Array | None
     indices: list[jax.Array]  # of its picks
     description: _Description = dataclasses.field(metadata={"static": True})
 
@@ -100,8 +99,7 @@ def _box(value: Any) -> Any:
         start=value.view.start,
         picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
     )
-    indices = [pick.indices for pick in value.view.picks]
-    return _BoxedView(value.floats, value.gradient_source, indices, description)
+    return _BoxedView(value.floats, [pick.indices for pick in value.view.picks], description)
 
 
 def _unbox(value: Any) -> Any:
@@ -115,11 +113,4 @@ def _unbox(value: Any) -> Any:
     pairs = zip(described.picks, value.indices, strict=True)
     picks = tuple(pick._replace(indices=indices) for pick, indices in pairs)
     view = View(offsets, described.start, picks)
-    return WeightView(
-        described.name,
-        view,
-        described.like,
-        value.floats,
-        described.is_frozen,
-        value.gradient_source,
-    )
+    return WeightView(described.name, view, described.like, value.floats, described.is_frozen)

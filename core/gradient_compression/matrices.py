@@ -1,0 +1,133 @@
+"""Tells Muon which arrays of a model are matrices, and along which axes these are stacked.
+
+Scanned layers and experts put many matrices into one array, and make vectors look like matrices.
+The model itself knows best: `matrix_uses` reads its products. Where there is no model to trace, or
+a weight goes into a kernel, flax's annotations and the names of the arrays tell what they can.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import jax
+from optax.contrib import MuonDimensionNumbers
+
+from .. import annotations, trees
+from . import matrix_uses, muon
+
+_STACKING = re.compile(r"layers?|stage|exp|experts?")  # annotations of an axis
+# What holds stacked layers, unless the number of a single one follows.
+_STACK = re.compile(r"(.*\b(layers|blocks|stacked)/)(?!(layers?|blocks?)?_?\d)")
+_VECTOR = re.compile(r"bias$|(norm|\bln)[\d_]*/(w|weight|gain|gamma)\b")
+_TABLE = re.compile(r"emb(ed\w*)?(\b|_)|\b(wte|wpe)\b")  # which a product of one-hot rows may read
+
+
+class _Weight(NamedTuple):
+    """What a tree tells about one of its arrays."""
+
+    name: str  # without the key of a box
+    shape: tuple[int, ...]
+    annotation: annotations.Names
+
+
+def find_matrices(
+    params: Any, model: Callable[..., Any] | None = None, *examples: Any
+) -> muon.MatrixAxes:
+    """Finds the hidden matrices of a model, also in stacked layers and experts, for `muloco`.
+
+    Each layer and each expert becomes a matrix of its own. Tables, the output layer, vectors,
+    filters of single channels and matrices with fewer than 8 rows or columns get AdamW.
+
+    Args:
+        params: the weights that the optimizer gets, or their shapes; with flax's boxes, if any.
+        model: ``model(params, *examples)``, such as the loss. It is only traced, to see how each
+            array is used. Without it, axes that are annotated as "layers", "stage" or "experts"
+            stack matrices, as does the axis that all arrays under "layers", "blocks" or "stacked"
+            have in common. Tables and output layers are then known by their usual names.
+        *examples: a batch, or its shapes.
+
+    Returns:
+        The `matrix_axes` of `muloco`: a function from an array's name and shape to
+        ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW.
+
+    Example:
+        >>> params = {"gains": jnp.ones((12, 16)), "kernels": jnp.ones((12, 16, 16))}
+        >>> def loss(params, x):
+        ...     layer = lambda x, w: (jnp.tanh((x * w["gains"][None]) @ w["kernels"]), None)
+        ...     return jax.lax.scan(layer, x, params)[0].mean()
+        >>> matrix_axes = gossamer.find_matrices(params, loss, jnp.ones((4, 16)))
+        >>> matrix_axes("kernels", (12, 16, 16)), matrix_axes("gains", (12, 16))
+        (MuonDimensionNumbers(reduction_axis=(1,), output_axis=(2,)), None)
+        >>> optimizer = gossamer.muloco(1e-3, matrix_axes=matrix_axes)
+    """
+    weights = [
+        _Weight(trees.join(path), array.shape, annotations.names_of(node))
+        for path, node in jax.tree.leaves_with_path(params, is_leaf=annotations.is_box)
+        for array in filter(_is_array, jax.tree.leaves(node))
+    ]
+    uses = (
+        {}
+        if model is None
+        else matrix_uses.find_uses(_trace(model, params, examples), len(weights))
+    )
+    found = {}
+    for position, weight in enumerate(weights):
+        axes = uses[position] if position in uses else _read_description(weight, weights)
+        is_table = "vocab" in weight.annotation or _TABLE.search(weight.name.lower())
+        is_hidden = axes is not None and not is_table and not muon.is_narrow(weight.shape, axes)
+        found[weight.name, weight.shape] = axes if is_hidden else None
+
+    def matrix_axes(name: str, shape: tuple[int, ...]) -> MuonDimensionNumbers | None:
+        without_box = name.rpartition("/")[0]
+        for key in (name, tuple(shape)), (without_box, tuple(shape)):
+            if key in found:
+                return found[key]
+        raise ValueError(
+            f"`find_matrices` must be given the tree of weights that the optimizer gets, but it "
+            f"has seen no {name} of shape {shape}, only such as {weights[0].name}."
+        )
+
+    return matrix_axes
+
+
+def _is_array(leaf: Any) -> bool:
+    return hasattr(leaf, "shape") and hasattr(leaf, "dtype")
+
+
+def _trace(model: Callable[..., Any], params: Any, examples: tuple[Any, ...]) -> Any:
+    """Returns the jaxpr of a model, whose arguments are the arrays of its weights and examples."""
+    leaves, structure = jax.tree.flatten((params, *examples))
+    arrays = {position: leaf for position, leaf in enumerate(leaves) if _is_array(leaf)}
+
+    def run(arrays: dict[int, Any]) -> None:
+        model(*structure.unflatten(arrays.get(i, leaf) for i, leaf in enumerate(leaves)))
+
+    return jax.make_jaxpr(run)(arrays)
+
+
+def _read_description(weight: _Weight, weights: list[_Weight]) -> MuonDimensionNumbers | None:
+    """Reads an array without its stacking axes as `muon.hidden_matrix_axes` does."""
+    is_depthwise = "conv" in weight.name.lower() and weight.shape[-2:-1] == (1,)
+    if is_depthwise or _VECTOR.search(weight.name.lower()):
+        return None
+    stacking: set[int | None] = {
+        axis
+        for axis, name in enumerate(weight.annotation)
+        if isinstance(name, str) and _STACKING.fullmatch(name)
+    }
+    if stack := _STACK.match(weight.name):
+        shapes = [other.shape for other in weights if other.name.startswith(stack[1])]
+        if not {"layer", "layers"} & set(weight.annotation):
+            stacking.add(_find_common_axis(shapes))
+    others = [axis for axis in range(len(weight.shape)) if axis not in stacking]
+    axes = muon.hidden_matrix_axes(weight.name, tuple(weight.shape[axis] for axis in others))
+    if axes is None:
+        return None
+    return MuonDimensionNumbers(*(tuple(others[i] for i in jax.tree.leaves(x)) for x in axes))
+
+
+def _find_common_axis(shapes: list[tuple[int, ...]]) -> int | None:
+    """Finds the shortest axis on which all arrays agree, if any."""
+    lengths = [set(each) for each in zip(*shapes, strict=False)]
+    common = [axis for axis, each in enumerate(lengths) if len(each) == 1]
+    return min(common, key=shapes[0].__getitem__, default=None)
