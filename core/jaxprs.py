@@ -1,19 +1,22 @@
-"""What our interpreters of jaxprs need to know about JAX's own primitives, for all its versions."""
+"""The loop of our interpreters of jaxprs, and what they must know of JAX in all its versions."""
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from jax.extend import source_info_util
-from jax.extend.core import JaxprEqn
+from jax.extend.core import JaxprEqn, Literal
 from jax.interpreters import mlir
 
-# Primitives that only call a jaxpr once nothing differentiates them, and their names for it.
-_CALLS = {
-    *("jit", "closed_call", "eval_jaxpr", "remat2", "remat_opt"),
-    *("custom_jvp_call", "custom_vjp_call", "custom_vmap_call"),
-}
+# The primitives that call one jaxpr, by what is lost if its equations take their place.
+PLAIN_CALLS = frozenset({"jit", "closed_call", "eval_jaxpr"})  # only the shardings of `jit`
+CHECKPOINTS = frozenset({"remat2", "remat_opt"})  # what the derivative saves and recomputes
+CUSTOM_DERIVATIVES = frozenset({"custom_jvp_call", "custom_vjp_call"})
+CUSTOM_VMAP = "custom_vmap_call"
+CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP}
+# Their names for that jaxpr.
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
 KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
 WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
@@ -24,6 +27,48 @@ def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
     options = equation.primitive.get_bind_params(equation.params)
     results = equation.primitive.bind(*operands, **options)
     return results if equation.primitive.multiple_results else [results]
+
+
+def interpret(
+    jaxpr: Any,
+    arguments: Sequence[Any],
+    rule: Callable[[Any, list[Any]], Sequence[Any]] = bind,
+    of_constant: Callable[[Any, Any], Any] = lambda variable, value: value,
+) -> list[Any]:
+    """Runs the equations of a jaxpr in order, each in its own context, and returns the outputs.
+
+    Args:
+        jaxpr: closed or not. Among its equations may be other steps with `invars` and `outvars`.
+        arguments: of any kind that `rule` takes, such as arrays or labels.
+        rule: returns the results of an equation for its operands.
+        of_constant: makes an operand of a constant or a literal, given its variable and its value.
+    """
+    jaxpr, constants = open_jaxpr(jaxpr)
+    values = {x: of_constant(x, value) for x, value in zip(jaxpr.constvars, constants, strict=True)}
+    values |= zip(jaxpr.invars, arguments, strict=True)
+
+    def read(variable: Any) -> Any:
+        is_literal = isinstance(variable, Literal)
+        return of_constant(variable, variable.val) if is_literal else values[variable]
+
+    for equation in jaxpr.eqns:
+        is_of_jax = isinstance(equation, JaxprEqn)
+        with context_of(equation) if is_of_jax else contextlib.nullcontext():
+            results = rule(equation, [*map(read, equation.invars)])
+        values |= zip(equation.outvars, results, strict=True)
+    return [*map(read, jaxpr.outvars)]
+
+
+@contextlib.contextmanager
+def context_of(equation: JaxprEqn) -> Iterator[None]:
+    """Gives new operations the named scopes, the source line and the mesh that an equation had.
+
+    Errors and profiles then show the user's own names and lines, and not those of an interpreter.
+    """
+    source = equation.source_info
+    scopes = source_info_util.current_name_stack() + source.name_stack
+    with source_info_util.user_context(source.traceback, name_stack=scopes), equation.ctx.manager:
+        yield
 
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
@@ -44,7 +89,7 @@ def called_jaxpr(equation: JaxprEqn) -> Any:
     """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
     if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
         return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
-    if equation.primitive.name not in _CALLS:
+    if equation.primitive.name not in CALLS:
         return None
     return next(equation.params[key] for key in _BODIES if key in equation.params)
 

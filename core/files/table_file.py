@@ -101,9 +101,11 @@ def read(
     table = read_table(path, required, rules=rules)
     header = _resolve_aliases(table.header, aliases)
     if missing := [name for name in columns if name not in header]:
+        has_no_name = header and not {*columns, *any_of} & {*header}
+        remedy = " If that is a row, the table needs a header above it." if has_no_name else ""
         raise ValueError(
             f"{path}: the header must name the columns {', '.join(columns)}, separated by "
-            f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}."
+            f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}.{remedy}"
         )
     if any_of and set(any_of).isdisjoint(header):
         wanted = " or ".join(f"`{name}`" for name in any_of)

@@ -6,6 +6,8 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
+from ..jaxprs import open_jaxpr
+
 
 @jax.custom_jvp
 def softmax_or_zeros(scores: jax.Array) -> jax.Array:
@@ -28,8 +30,7 @@ def is_guarded_softmax(equation: JaxprEqn) -> bool:
     """Tells whether an equation is a call of `softmax_or_zeros` along its own last axis."""
     if equation.primitive.name != "custom_jvp_call":
         return False
-    closed = equation.params["call_jaxpr"]
-    body = getattr(closed, "jaxpr", closed)
+    body, _ = open_jaxpr(equation.params["call_jaxpr"])
     # Under `vmap` the name stays, but the mapped axis may be the last.
     sums = [x.params["axes"] for x in body.eqns if x.primitive.name == "reduce_sum"]
     is_transposed = any(x.primitive.name == "transpose" for x in body.eqns)

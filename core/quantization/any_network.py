@@ -65,6 +65,11 @@ class QuantizedNetwork:
         """Returns the function's outputs, with integer products."""
         return find_function(self).call(params, inputs, keywords)
 
+    def __repr__(self) -> str:
+        if not isinstance(quantized := getattr(self.apply, "__self__", None), QuantizedFunction):
+            return f"QuantizedNetwork{self[:]}"
+        return f"quantize({quantized.function!r}, {quantized.plan.describe_bits()!r})"
+
     # Programs use it as a named tuple. It is none, since `jax.jit` cannot take a callable tuple.
     _fields: ClassVar[tuple[str, ...]] = ("init", "apply", "deploy")
 
@@ -258,6 +263,7 @@ class QuantizedFunction:
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
             self.plan.complete(shapes)
+            self.plan.examine(_name_arrays(params), again=True)
 
         def attach(path: Any, leaf: Any) -> Any:
             if isinstance(leaf, Stored):
@@ -284,7 +290,10 @@ class QuantizedFunction:
             plan.check(traced.types)
         for name, parameter in traced.types.items():
             plan.note_small(name, parameter)
+        if traced.decisions and not plan.has_decisions and self.edition > Edition.V0_5:
+            traced.warn_of_closure()
         plan.record(traced.decisions)
+        plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
         return traced

@@ -19,6 +19,7 @@ from jax.extend.core import Jaxpr, JaxprEqn
 
 from .. import depthwise
 from ..files import text_table
+from ..jaxprs import open_jaxpr
 from ..trees import named_leaves
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Quantizer
@@ -185,7 +186,7 @@ def _products(
 
 def _programs(tree: Any) -> list[Jaxpr]:
     """The jaxprs among the leaves of a tree; jax 0.10 wraps some in a `ClosedJaxpr`."""
-    leaves = (getattr(leaf, "jaxpr", leaf) for leaf in jax.tree.leaves(tree))
+    leaves = (open_jaxpr(leaf)[0] for leaf in jax.tree.leaves(tree))
     return [leaf for leaf in leaves if isinstance(leaf, Jaxpr)]
 
 

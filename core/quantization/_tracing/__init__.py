@@ -1,1 +1,65 @@
-"""A jaxpr interpreter that finds the uses of each weight and multiplies its codes instead."""
+"""Runs a model's own code with rounded weights, by interpreting the jaxprs that it makes.
+
+A weight is not given to the model as an array. The reader follows it as a view of its parameter,
+through transposes, slices and loops, to its products, and multiplies its codes there. The first
+call shows which of its axes are inputs, and the plan keeps the rounding that this calls for.
+
+A call is
+
+    traced      whole, into one jaxpr: a function always, and a module's method under `jax.jit`;
+    eager       operation by operation: a method outside `jax.jit`, and a function whose Python
+                needs values, after its tracing has failed;
+    restarted   with its side effects undone: if an eager call meets a custom derivative under a
+                transform, if its later operations call for another rounding than its earlier ones,
+                or if a method changes weights.
+
+Calls:
+
+    traced              one call of a function: `init`, `apply`, `deploy` and `deployed`
+    call                one call of a module's method, or an eager one of a function
+    eager               hands single operations on weights to that call
+    compiled            keeps a jitted function compiled within an eager call
+    arguments           parts arrays from flags and names
+    effects, objects    carry a call's side effects over to the caller's objects
+
+Following weights:
+
+    reader              the interpreter, with its rules for control flow
+    views, operands     what stands for a weight between its parameter and its product
+    forwarding          finds the weights that calls and loops only hand on
+    shards              weights that enter a `shard_map`
+    all_gathers         weights that are gathered from their shards
+    sharding            explicit shardings of codes and results
+    survey              what the reader has seen of each weight
+
+Deciding:
+
+    plan                the decisions for a model, by weight
+    recipes             how a policy rounds a weight with given uses
+    candidates          tells weights and embeddings from other parameters, by their uses
+    constants           tells masks, sines and filters from weights, by their values
+    tensor_parallelism  the decision for a whole weight, from that for its shards
+    editions            the rules in which releases differ
+    structure           warns of weights that the rotation spoils
+    closures            warns of weights that are no parameters
+
+Rounding and multiplying:
+
+    layouts             a parameter as a stack of matrices
+    trainable           floats with their rounding
+    rotation, weights   round them, with and without a rotation
+    stored              codes, with their products and their values
+    activations         the sites, quantizers and clips of inputs
+    products            dot products, ragged products and convolutions, as rows times matrices
+    convolutions        the methods for packed kernels
+
+The reader has a second job, speed on CPUs. With a `Planner`, it replaces equations by faster ones:
+
+    inlining            a jaxpr as one list of equations, in which patterns show
+    attention_patterns  recognizes attention, whose axes `labels` follows
+    attention           plans and calls the native kernel for it
+    gelu                a faster form of the exact GELU
+    recurrence          small LSTM layers in their native kernel
+
+`gelu` matches its equations by hand. Write a new pattern as a function, as `fusion.idioms` does.
+"""

@@ -18,6 +18,7 @@ import numpy as np
 from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
+from ...jaxprs import called_jaxpr, context_of, open_jaxpr
 from ...kernels import calls
 from ...kernels.choice import native_on_cpu
 from ...onnx_graphs.guarded_softmax import is_guarded_softmax
@@ -98,7 +99,8 @@ class AttentionStep:
 
         def native(*arrays: Any) -> jax.Array:
             call = _KernelCall(self._attention, functools.partial(self._value_of, operands=arrays))
-            return call.run().astype(self.outvars[0].aval.dtype)
+            with context_of(self.original.eqns[-1]):
+                return call.run().astype(self.outvars[0].aval.dtype)
 
         @jax.custom_jvp
         def attend(*arrays: Any) -> jax.Array:
@@ -257,7 +259,7 @@ def _bodies(equation: JaxprEqn) -> Sequence[Any]:
     name, options = equation.primitive.name, equation.params
     if name in _BODIES:
         return options["branches"] if name == "cond" else [options[_BODIES[name]]]
-    return [options.get("jaxpr") or options["call_jaxpr"]] if is_plain_call(equation) else []
+    return [called_jaxpr(equation)] if is_plain_call(equation) else []
 
 
 def _has_exponential(closed: Any) -> bool:
@@ -266,5 +268,5 @@ def _has_exponential(closed: Any) -> bool:
         equation.primitive.name == "exp"
         or is_guarded_softmax(equation)
         or any(map(_has_exponential, _bodies(equation)))
-        for equation in getattr(closed, "jaxpr", closed).eqns
+        for equation in open_jaxpr(closed)[0].eqns
     )

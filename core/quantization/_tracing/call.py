@@ -65,12 +65,7 @@ class Call:
         with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
             closed = jax.make_jaxpr(capture)(*(view.like for view in views))
         self._observe(closed, views)
-        operands = [
-            view.floats
-            if isinstance(self._first_choices.get(view.name), str)
-            else self._round(view)
-            for view in views
-        ]
+        operands = [x.floats if self.leaves_in_float(x.name) else self._round(x) for x in views]
         values = compiled.make_reader(self._stored, make_planner()).evaluate(closed, operands)
         self._values = dict(zip(map(id, self.effects.tracers), values, strict=True))
 
@@ -84,6 +79,7 @@ class Call:
         for plan in plans.values():
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
+            plan.examine({x.name: x.value for x in own.values()})
         return all(
             first == choices[key] or (isinstance(first, str) and isinstance(choices[key], str))
             for key, first in self._first_choices.items()
@@ -104,6 +100,10 @@ class Call:
         if key not in self._undecided:
             return key in self._weights
         return any(use.axes or candidates.is_lookup(use) for use in self._survey.uses.get(key, ()))
+
+    def leaves_in_float(self, key: str) -> bool:
+        """Tells whether this call has found a reason not to round a new weight."""
+        return isinstance(self._first_choices.get(key), str)
 
     def is_rounded(self, key: str) -> bool:
         """Tells whether the function sees other values of a weight than its floats."""

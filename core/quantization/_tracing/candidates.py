@@ -26,6 +26,8 @@ _MAX_GRAM_INPUTS = 16_384  # whose Gram matrix takes 1 GB
 SMALL = f"fewer than {MIN_ELEMENTS:,} elements"
 UNUSED = "used by no call of the model"
 CONSTANT = "a mask or a table of sines"
+FILTER = "frozen and with many zeros, as a filter bank is"
+COMPLEX = "complex"
 _NOT_MULTIPLIED = "not multiplied as it stands, but added, scaled, normalized or the like"
 
 
@@ -78,7 +80,11 @@ def find_constants(params: Mapping[str, Any]) -> dict[str, str]:
 
 def is_large(x: Any) -> bool:
     """Returns whether a parameter is a matrix of floats that is worth quantizing."""
-    return jnp.ndim(x) > 1 and x.size >= MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
+    return (
+        len(getattr(x, "shape", ())) > 1
+        and x.size >= MIN_ELEMENTS
+        and jnp.issubdtype(x.dtype, jnp.floating)
+    )
 
 
 def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None) -> Candidate | str:
@@ -122,6 +128,7 @@ def picks_rows(view: View) -> bool:
 def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:
     """Returns what shows that a parameter is neither a weight nor an embedding, if anything."""
     uses = survey.uses[name]
+    constant = None if constant == constants.SPARSE else constant  # see `recipes.choose`
     if any(use.axes for use in uses):
         # Weights may be initialized as an identity matrix.
         is_weight = constant in (None, constants.ONE_HOT)

@@ -71,6 +71,7 @@ class _BoxedView:
     """A `WeightView` as a pytree, to pass `jax.jit`."""
 
     floats: jax.Array | None
+    gradient_source: jax.Array | None
     indices: list[jax.Array]  # of its picks
     description: _Description = dataclasses.field(metadata={"static": True})
 
@@ -99,7 +100,8 @@ def _box(value: Any) -> Any:
         start=value.view.start,
         picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
     )
-    return _BoxedView(value.floats, [pick.indices for pick in value.view.picks], description)
+    indices = [pick.indices for pick in value.view.picks]
+    return _BoxedView(value.floats, value.gradient_source, indices, description)
 
 
 def _unbox(value: Any) -> Any:
@@ -113,4 +115,11 @@ def _unbox(value: Any) -> Any:
     pairs = zip(described.picks, value.indices, strict=True)
     picks = tuple(pick._replace(indices=indices) for pick, indices in pairs)
     view = View(offsets, described.start, picks)
-    return WeightView(described.name, view, described.like, value.floats, described.is_frozen)
+    return WeightView(
+        described.name,
+        view,
+        described.like,
+        value.floats,
+        described.is_frozen,
+        value.gradient_source,
+    )

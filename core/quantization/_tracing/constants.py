@@ -1,4 +1,4 @@
-"""Recognizes masks and sinusoidal tables by their values.
+"""Recognizes masks, sinusoidal tables and sparse filters by their values.
 
 equinox and ONNX keep such buffers among the weights, and a program may look up their rows just as
 it looks up embeddings.
@@ -13,9 +13,18 @@ from jax.core import Tracer
 _SAMPLE_ROWS = 16  # from each of two places, so that a file's large table is not read whole
 # Sines in bfloat16 miss their recurrence by 0.003 of their size, random numbers by 1.4.
 _SINE_TOLERANCE = 0.01
-
+# Trained weights have no exact zeros; a triangular matrix has a half, a filter bank nine tenths.
+MIN_SHARE_OF_ZEROS = 0.25
 
 MASK, ONE_HOT, SINES = "mask", "one-hot", "sines"
+SPARSE = "sparse"  # a constant only if the program freezes it too
+
+
+def is_at_hand(array: Any) -> bool:
+    """Tells whether this process can read all values of an array now."""
+    if isinstance(array, jax.Array):
+        return not isinstance(array, Tracer) and array.is_fully_addressable
+    return isinstance(array, np.ndarray)
 
 
 def classify(table: Any) -> str | None:
@@ -23,8 +32,7 @@ def classify(table: Any) -> str | None:
 
     None if it may be a weight, or if its values are not at hand.
     """
-    is_on_device = isinstance(table, jax.Array) and not isinstance(table, Tracer)
-    if not (isinstance(table, np.ndarray) or (is_on_device and table.is_fully_addressable)):
+    if not is_at_hand(table):
         return None
     position_axis = int(np.argmax(table.shape[:-1]))
     rows = np.moveaxis(np.asarray(table), position_axis, 0)
@@ -40,7 +48,10 @@ def classify(table: Any) -> str | None:
     has_sines = (
         len(values) > 2 and np.isfinite(values).all() and all(map(_has_sine_columns, samples))
     )
-    return SINES if has_sines else None
+    if has_sines:
+        return SINES
+    is_sparse = len(values) > 2 and np.mean(np.concatenate(samples) == 0) >= MIN_SHARE_OF_ZEROS
+    return SPARSE if is_sparse else None
 
 
 def _has_sine_columns(rows: np.ndarray) -> bool:

@@ -16,9 +16,10 @@ class Edition(enum.IntEnum):
     not multiplied where it is concatenated, enters `shard_map`, or is carried or returned by a loop
     or branch. A weight that `init` does not use stays in float. Levels of `trainable` are fixed."""
     V0_6 = 2
-    """A weight counts as not multiplied behind `all_gather`. A product leaves the inputs of a
-    rotated weight in float if it takes several of its matrices as one, or one shard of its outputs.
-    """
+    """A weight counts as not multiplied behind `all_gather` and within `custom_vmap`, and a frozen
+    filter bank is a weight like others. A product leaves its inputs in float if its weight has
+    passed a custom derivative in training; and, for a rotated weight, if it takes several of its
+    matrices as one, or one shard of its outputs."""
     V0_7 = 3
     """As docs/quantization.md describes them."""
 

@@ -7,16 +7,13 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal
 
-from ...jaxprs import called_jaxpr, split_scan
-
-# Call primitives, which the reader inlines: jit and custom derivatives.
-CALLS = ("jit", "closed_call", "custom_jvp_call", "custom_vjp_call")
+from ...jaxprs import CALLS, called_jaxpr, open_jaxpr, split_scan
 
 
 def find_forwarded(equation: JaxprEqn) -> dict[int, int]:
     """Returns the place among the operands of each result that is one, by the result's place."""
     name, options = equation.primitive.name, equation.params
-    if name in (*CALLS, "remat2"):
+    if name in CALLS:
         return _of_body(called_jaxpr(equation))
     if name == "cond":
         common = set.intersection(*({*_of_body(x).items()} for x in options["branches"]))
@@ -44,7 +41,7 @@ def find_forwarded(equation: JaxprEqn) -> dict[int, int]:
 
 
 def _of_body(closed: Any) -> dict[int, int]:
-    jaxpr = getattr(closed, "jaxpr", closed)
+    jaxpr, _ = open_jaxpr(closed)
     places = {variable: place for place, variable in enumerate(jaxpr.invars)}
 
     def is_input(variable: Any) -> bool:

@@ -5,9 +5,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import jax
+from jax.extend import source_info_util
 from jax.extend.core import JaxprEqn, Literal, Var
 from jax.sharding import Sharding
 
+from ...jaxprs import PLAIN_CALLS, called_jaxpr, interpret, open_jaxpr
 from . import recurrence
 
 
@@ -29,14 +31,14 @@ def is_plain_call(equation: JaxprEqn) -> bool:
     if recurrence.suits_kernel(equation):  # it stays a call, by whose name the kernel is chosen
         return False
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
-    is_call = equation.primitive.name in ("jit", "pjit", "closed_call")
+    is_call = equation.primitive.name in PLAIN_CALLS
     return is_call and not any(isinstance(sharding, Sharding) for sharding in shardings)
 
 
 def _find_plain_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
     if not is_plain_call(equation):
         return None
-    return equation.params.get("jaxpr") or equation.params["call_jaxpr"], equation.invars
+    return called_jaxpr(equation), equation.invars
 
 
 def inline_calls(
@@ -50,27 +52,24 @@ def inline_calls(
     constants: dict[Any, Any] = {}
     equations: list[JaxprEqn] = []
 
-    def inline(closed: Any, arguments: Sequence[Any]) -> list[Any]:
-        jaxpr = getattr(closed, "jaxpr", closed)
-        constants.update(zip(jaxpr.constvars, getattr(closed, "consts", ()), strict=True))
-        renamed = dict(zip(jaxpr.invars, arguments, strict=True))
+    def keep_constant(variable: Any, value: Any) -> Any:
+        if not isinstance(variable, Literal):
+            constants[variable] = value
+        return variable
 
-        def rename(variables: Sequence[Any]) -> list[Any]:
-            return [x if isinstance(x, Literal) else renamed.get(x, x) for x in variables]
+    def add(equation: JaxprEqn, operands: list[Any]) -> list[Any]:
+        if call := find_body(equation.replace(invars=operands)):
+            return interpret(*call, add, keep_constant)
+        # All calls of a function share its jaxpr, so each gets variables of its own.
+        results = [Var(result.aval) for result in equation.outvars]
+        # Its scopes now begin with those of the calls around it.
+        source = equation.source_info.replace(name_stack=source_info_util.current_name_stack())
+        equations.append(equation.replace(invars=operands, outvars=results, source_info=source))
+        return results
 
-        for equation in jaxpr.eqns:
-            if call := find_body(equation):
-                body, operands = call
-                results = inline(body, rename(operands))
-            else:
-                # All calls of a function share its jaxpr, so each gets variables of its own.
-                results = [Var(result.aval) for result in equation.outvars]
-                equations.append(equation.replace(invars=rename(equation.invars), outvars=results))
-            renamed.update(zip(equation.outvars, results, strict=True))
-        return rename(jaxpr.outvars)
-
-    inputs = list(getattr(closed, "jaxpr", closed).invars)
-    outputs = inline(closed, inputs)
+    inputs = list(open_jaxpr(closed)[0].invars)
+    with source_info_util.reset_name_stack():
+        outputs = interpret(closed, inputs, add, keep_constant)
     needed = drop_unused(equations, outputs)
     return FlatProgram([*constants], [*constants.values()], inputs, needed, outputs)
 
@@ -82,7 +81,7 @@ def variables_among(operands: Sequence[Any]) -> list[Any]:
 
 def _is_softmax(closed: Any) -> bool:
     """Tells whether this is the body of `jax.nn.softmax`, whose derivative only saves memory."""
-    source = getattr(closed, "jaxpr", closed).debug_info
+    source = open_jaxpr(closed)[0].debug_info
     is_of_jax = Path(source.func_filename or "").is_relative_to(Path(jax.__file__).parent)
     return is_of_jax and source.func_name == "_softmax"
 

@@ -21,6 +21,8 @@ class WeightView:
     like: Any  # the type that the program expects
     floats: jax.Array | None  # the values of the view; None for a stored weight
     is_frozen: bool = False  # it has passed `stop_gradient`
+    # Of a stored weight that has passed a custom derivative: its values, which take its gradients.
+    gradient_source: jax.Array | None = None
 
     def is_whole(self, shape: Sequence[int]) -> bool:
         """Tells whether this is all of a parameter of that shape, in its own order."""

@@ -17,7 +17,8 @@ import jax.numpy as jnp
 from ..audit import site_of
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
-from . import activations, candidates, recipes, tensor_parallelism, weights
+from ..tensor import FLOAT
+from . import activations, candidates, constants, recipes, structure, tensor_parallelism, weights
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
@@ -62,6 +63,9 @@ class Plan(Opaque):
     agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
+    _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
+    _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
+    _spoiled: frozenset[str] = frozenset()  # and those that it has named
 
     def __init__(
         self,
@@ -90,7 +94,18 @@ class Plan(Opaque):
         return hash(self.sites)  # rules may be lists
 
     def __repr__(self) -> str:
-        return "Plan()"
+        return f"Plan({self.describe_bits()})"
+
+    def describe_bits(self) -> str:
+        """Returns the policy's widths of weights and activations, such as "W4A8" or "W4/8A32"."""
+        if not self.policy.weights:
+            return "as packed"
+
+        def list_widths(rules: Any) -> str:
+            widths = sorted({quantizer.bits for _, quantizer in rules if quantizer is not None})
+            return "/".join(map(str, widths or [FLOAT]))
+
+        return f"W{list_widths(self.policy.weights)}A{list_widths(self.policy.activations)}"
 
     @functools.cached_property
     def of_0_5(self) -> "Plan":
@@ -115,6 +130,13 @@ class Plan(Opaque):
         if wanted and not names:
             raise ValueError(recipes.NOTHING_TO_ROUND)
         activations.find_sites(self.policy, self.sites, names, {}, {})
+        of_complex = [name for name in wanted if jnp.iscomplexobj(params[name])]
+        if named := [name for name in of_complex if not wanted[name].chooses_weights]:
+            raise ValueError(
+                f"`policy` must name only real weights, but {recipes.abridge(named)} is complex; "
+                "leave it out of the rules."
+            )
+        self._complex = {name: params[name].shape for name in of_complex if params[name].ndim > 1}
         self._shapes = find_matrices(params)
 
     def find(self, name: str, shape: Shape) -> Decision | None:
@@ -155,15 +177,17 @@ class Plan(Opaque):
         assert quantizer is not None
         of_inputs = activations.find_quantizer(self.policy, self.sites, name)
         site = Site(self.sites(name), of_inputs, self.sites(name))
-        constants = {key: self.constants[name]} if name in self.constants else {}
-        return recipes.choose(key, shape, quantizer, site, survey, constants)
+        kinds = {key: self.constants[name]} if name in self.constants else {}
+        return recipes.choose(key, shape, quantizer, site, survey, kinds)
 
     def record(self, decisions: Decisions) -> None:
         """Keeps the decisions for weights that had none."""
         if not self.is_fallback:
             recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
-        for (name, shape), decision in decisions.items():
-            if self.find(name, shape) is None and not isinstance(decision, Grid):
+        new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
+        recipes.warn_of_filters({name: decision for (name, _), decision in new.items()})
+        for (name, shape), decision in new.items():
+            if not isinstance(decision, Grid):
                 self._note_shard(name, shape, decision)
         self._decisions = decisions | self._decisions
         if self.kind is not None:  # a function's plan is for its own `QuantizedNetwork` alone
@@ -171,12 +195,32 @@ class Plan(Opaque):
         # A model of 0.5.0 has been trained with what stays in float.
         if not self._has_warned and self.edition > Edition.V0_5:
             by_name = {name: x for (name, _), x in self._decisions.items()}
-            self._has_warned = recipes.warn_of_floats(self.policy, self._shapes, by_name)
+            by_name |= dict.fromkeys(self._complex, candidates.COMPLEX)
+            shapes = {**self._shapes, **self._complex}
+            self._has_warned = recipes.warn_of_floats(self.policy, shapes, by_name)
+
+    def examine(self, params: Mapping[str, Any], *, again: bool = False) -> None:
+        """Warns of weights that the rotation spoils, if their values are at hand.
+
+        Reading them takes time, so each is examined once, unless `again`; and named only once.
+        """
+        if self.edition == Edition.V0_5:  # such a model has been trained with its rounding
+            return
+        done = self._spoiled if again else self._examined
+        weights = {
+            name: (value, recipe)
+            for name, value in params.items()
+            if name not in done and constants.is_at_hand(value)
+            if isinstance(recipe := self.find(name, value.shape), Recipe)
+        }
+        self._examined |= {*weights}
+        self._spoiled |= structure.warn_of_losses(weights)
 
     def note_small(self, name: str, parameter: Any) -> None:
         """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
         is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
-        if is_too_small and name not in self._shards and find_matrices({name: parameter}):
+        is_noted = name in self._shards and self._shards[name].shape == parameter.shape
+        if is_too_small and not is_noted and find_matrices({name: parameter}):
             self._note_shard(name, parameter.shape, f"in shards of {candidates.SMALL}")
 
     def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
@@ -185,17 +229,21 @@ class Plan(Opaque):
             return
         shard = Shard(shape, decision, mesh_sizes)
         wholes = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
-        if wholes and not self.is_provisional:
-            if not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes):
-                warnings.warn(
-                    f"The first call took {name} whole, and this one rounds its shards in another "
-                    "way. `pack_model` follows the first, so if you train in shards, let that call "
-                    "come first, if only under `jax.eval_shape`.",
-                    stacklevel=2,
-                )
-        elif wholes or name not in self._shards:
-            self._decisions = {key: x for key, x in self._decisions.items() if key not in wholes}
+        first = self._shards.get(name)
+        of_other_mesh = [(name, first.shape)] if first and shard.is_other_split(first) else []
+        if self.is_provisional or not (first or wholes):
+            overruled = [*wholes, *of_other_mesh]
+            self._decisions = {key: x for key, x in self._decisions.items() if key not in overruled}
             self._shards = {**self._shards, name: shard}
+            return
+        differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
+        if differs or (first and of_other_mesh and not shard.rounds_like(first)):
+            warnings.warn(
+                f"The first call took {name} whole or in other shards, and this one rounds it in "
+                "another way. `pack_model` follows the first, so let the call that trains come "
+                "first, if only under `jax.eval_shape`.",
+                stacklevel=2,
+            )
 
     def _publish(self) -> None:
         """Shows the decisions to other plans of this process; see `_DECIDED`."""
@@ -234,10 +282,10 @@ class Plan(Opaque):
             if name in unused:
                 raise ValueError(
                     f"{name} has the shape {unused[name]}, but the model was called with {shape}. "
-                    "Pack one replica; or, if you map or scan over its first axis, do so within "
-                    "a method of the model."
+                    "If the devices hold shards of it, concatenate these. Pack one replica if they "
+                    "hold copies. If you map or scan over its first axis, do so within the model."
                 )
-        if names := [name for name in unused if name not in self.constants]:
+        if names := [x for x in unused if self.constants.get(x) in (None, constants.SPARSE)]:
             warnings.warn(
                 f"No call in this process has used {recipes.abridge(names)}, so the file has "
                 "floats there. Before you pack, call each method that you trained; or name these "
@@ -345,7 +393,9 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a `Trainable` for each `Parameter` among some weights that is rounded."""
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
-        plan.complete({x.name: x.value.shape for x in parameters.values() if x.plan is plan})
+        own = {x.name: x.value for x in parameters.values() if x.plan is plan}
+        plan.complete({name: value.shape for name, value in own.items()})
+        plan.examine(own, again=True)
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
     if reasons and len(reasons) == len(by_path):
         name, reason = next(iter(reasons.items()))

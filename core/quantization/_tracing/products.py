@@ -2,6 +2,7 @@
 
 import functools
 import math
+import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -114,6 +115,14 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
         every_column = matrices, rows, np.arange(stored.codes.shape[-1])
         return multiply(stored, x, every_column, rounding, use.name, dtype)[..., columns]
     # The codes are laid out for another product of this weight, so this one dequantizes them.
+    is_shard = any(pick.mesh_axes for pick in use.view.picks)
+    if is_shard and rounding[0] is not None and stored.smoothing is not None:
+        warnings.warn(
+            f"{use.name} was not rounded in these shards, so their products take its values in "
+            "float, and inputs that are not rounded. That is slower, and gives other outputs than "
+            "the training did. Split it as it was trained, or fetch it whole by `all_gather`.",
+            stacklevel=2,
+        )
     numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:
         x = round_rows(rounding[0], rounding[1], x)

@@ -6,25 +6,37 @@ On request, attention is recognized and computed by a native kernel.
 """
 
 import collections
-import contextlib
 import dataclasses
 import functools
+import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 import jax
 import jax.numpy as jnp
-from jax.extend.core import JaxprEqn, Literal
+from jax.extend.core import JaxprEqn
 from jax.sharding import PartitionSpec
 
 from ... import depthwise
-from ...jaxprs import bind, called_jaxpr, split_scan
+from ...jaxprs import (
+    CALLS,
+    CHECKPOINTS,
+    CUSTOM_DERIVATIVES,
+    CUSTOM_VMAP,
+    PLAIN_CALLS,
+    bind,
+    called_jaxpr,
+    interpret,
+    open_jaxpr,
+    split_scan,
+    split_while,
+)
 from ...trees import named_leaves
 from ..quantizer import Params
 from . import all_gathers, attention, products, recurrence, sharding, shards, views
 from .attention import AttentionStep, Planner
 from .editions import CURRENT_EDITION, PRETRAINED_EDITION, Edition
-from .forwarding import CALLS, find_forwarded
+from .forwarding import find_forwarded
 from .operands import (
     Concatenation,
     WeightView,
@@ -41,6 +53,9 @@ from .views import View
 
 Notes = dict[str, Any]
 
+# A checkpoint is built anew around its body, and `_keep_derivative` sees to custom derivatives.
+_INLINED = CALLS - CHECKPOINTS
+_ROUNDING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
 # Release 0.5.0 took the values of the weights that enter these,
 _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
 # and of those that are carried or returned by these. It read all others as they are read today.
@@ -177,24 +192,14 @@ class Reader:
 
     def _interpret(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """Runs the equations of a jaxpr or of a plan one after the other."""
-        program = getattr(closed, "jaxpr", closed)
-        values = dict(zip(program.constvars, getattr(closed, "consts", ()), strict=True))
-        values |= zip(program.invars, arguments, strict=True)
+        return interpret(closed, arguments, self._run_and_survey)
 
-        def value(variable: Any) -> Any:
-            return variable.val if isinstance(variable, Literal) else values[variable]
-
-        for equation in program.eqns:
-            # Its context has the mesh of that moment, whose axes may have been made automatic.
-            is_plain = isinstance(equation, JaxprEqn)
-            operands = [*map(value, equation.invars)]
-            with equation.ctx.manager if is_plain else contextlib.nullcontext():
-                outputs = self._run(equation, operands)
-            if self.survey is not None:
-                names = [x.name for x in operands if isinstance(x, WeightView)]
-                self.survey.add_equation(equation, names, operands, outputs)
-            values |= zip(equation.outvars, outputs, strict=True)
-        return [value(variable) for variable in program.outvars]
+    def _run_and_survey(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
+        results = self._run(equation, operands)
+        if self.survey is not None:
+            names = [x.name for x in operands if isinstance(x, WeightView)]
+            self.survey.add_equation(equation, names, operands, results)
+        return results
 
     def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
         """The results of one equation."""
@@ -205,14 +210,17 @@ class Reader:
         name, options = equation.primitive.name, equation.params
         if name in _OPAQUE_IN_0_5:
             operands = [x if self._follows(x) else self.as_array(x) for x in operands]
+        if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
+            return bind(equation, [*map(self.as_array, operands)])
         has_weights = any(map(is_tracked, operands))
-        if name in CALLS and self.survey is not None:
+        if name in _INLINED and self.survey is not None:
             has_weights |= any(map(self.survey.find_table, operands))
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
-        if name in ("custom_jvp_call", "custom_vjp_call") and self._trains(operands):
+        if name in CUSTOM_DERIVATIVES and self._trains(operands):
             return self._keep_derivative(equation, operands)
-        if name in CALLS:
+        if name in _INLINED:
+            self._warn_of_second_rounding(equation, operands)
             return self.evaluate(called_jaxpr(equation), operands)
         control_flow: dict[str, Callable[..., Sequence[Any]]] = {
             "scan": self._scan,
@@ -250,6 +258,21 @@ class Reader:
             return self.stored[weight.name].edition
         return CURRENT_EDITION if self.survey is None else self.survey.find_edition(weight.name)
 
+    def _enters_custom_vmap(self, equation: JaxprEqn, operands: list[Any]) -> bool:
+        """Whether to inline such a call. That loses its rule, which a callback, say, may need."""
+        is_followed = any(self._edition(x) > Edition.V0_6 for x in list_views(operands))
+        return is_followed and _has_product(called_jaxpr(equation))
+
+    def _warn_of_second_rounding(self, call: JaxprEqn, operands: list[Any]) -> None:
+        """Warns if the program is a quantized one itself, which takes codes for floats."""
+        names = [x.name for x in list_views(operands) if x.floats is None]
+        if names and call.params.get("name") in _ROUNDING_CALLS:
+            warnings.warn(
+                f"{names[0]} is quantized already, but the function rounds it once more, which "
+                "changes its outputs. Within `deployed`, call the float function or module.",
+                stacklevel=2,
+            )
+
     def _trains(self, operands: list[Any]) -> bool:
         """Whether any weight among some operands is being trained, and not packed for inference."""
         stored = (self.stored[x.name] for x in list_views(operands) if x.floats is None)
@@ -263,11 +286,20 @@ class Reader:
         stop = jax.lax.stop_gradient
         stored = {x.name: self.stored[x.name] for x in list_views(operands) if x.floats is None}
         frozen = [x if is_tracked(x) else stop(x) for x in operands]
-        frozen = map_views(lambda x: dataclasses.replace(x, floats=stop(x.floats)), frozen)
+        frozen = map_views(
+            lambda x: dataclasses.replace(x, floats=stop(x.floats), gradient_source=None), frozen
+        )
         reader = dataclasses.replace(self, stored=stop(stored))
         values = reader.evaluate(called_jaxpr(equation), frozen)
         sources = bind(equation, [*map(self._unwatched, operands)])
-        results = [*map(_with_derivative_of, map(reader.as_array, values), sources)]
+
+        def attach(value: Any, source: Any) -> Any:
+            is_stored = isinstance(value, WeightView) and value.floats is None
+            if is_stored and self._edition(value) > Edition.V0_6:  # its product is yet to come
+                return dataclasses.replace(value, is_frozen=True, gradient_source=source)
+            return _with_derivative_of(reader.as_array(value), source)
+
+        results = [*map(attach, values, sources)]
         self.notes = reader.notes
         return results
 
@@ -287,13 +319,16 @@ class Reader:
             results = views.follow(weight.view, equation, others)
         if any(view is None for view in results):
             return bind(equation, [self.as_array(weight), *others])
-        floats = [None] * len(results)
-        if weight.floats is not None:
-            floats = bind(equation, [weight.floats, *others])
+        floats, sources = (
+            [None] * len(results) if array is None else bind(equation, [array, *others])
+            for array in (weight.floats, weight.gradient_source)
+        )
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
-            WeightView(weight.name, view, result.aval, x, is_frozen)
-            for view, x, result in zip(results, floats, equation.outvars, strict=True)
+            WeightView(weight.name, view, result.aval, x, is_frozen, source)
+            for view, x, source, result in zip(
+                results, floats, sources, equation.outvars, strict=True
+            )
             if view is not None
         ]
         if equation.primitive.name != "gather":
@@ -345,6 +380,8 @@ class Reader:
         place = _find_weight(*operands[:2])
         weight = operands[place]
         plain = [x if n == place else self.as_array(x) for n, x in enumerate(operands)]
+        if isinstance(weight, WeightView) and jnp.iscomplexobj(plain[1 - place]):
+            return self._multiply_complex(equation, plain, place)
         product = None
         if isinstance(weight, WeightView):
             # Only a watcher reads these rows, whose reshape explicit sharding might refuse.
@@ -373,7 +410,26 @@ class Reader:
 
         others = [None if n == place else x for n, x in enumerate(plain)]
         like = equation.outvars[0].aval
-        return sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
+        y = sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
+        if weight.gradient_source is None:
+            return y
+        factors = [
+            weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in others
+        ]
+        return _with_derivative_of(y, y + bind(equation, factors)[0])
+
+    def _multiply_complex(self, equation: JaxprEqn, operands: list[Any], place: int) -> jax.Array:
+        """Multiplies the real and the imaginary part of the inputs apart, since codes are real."""
+        like: Any = equation.outvars[0].aval
+        options = equation.params | {"preferred_element_type": jnp.finfo(like.dtype).dtype}
+        of_reals = equation.replace(params=options)
+
+        def multiply(*arrays: Any) -> jax.Array:
+            parts = jnp.real(arrays[1 - place]), jnp.imag(arrays[1 - place])
+            real, imaginary = (bind(of_reals, _replace(arrays, {1 - place: x}))[0] for x in parts)
+            return jax.lax.complex(real, imaginary)
+
+        return self._call(multiply, *operands)
 
     def _find_cuts(self, weight: WeightView, product: Product) -> tuple[int, list[int]] | None:
         """See `Layout.find_cuts`; a weight that was trained in shards has a matrix for each."""
@@ -395,7 +451,8 @@ class Reader:
             return value.floats
         dequantize = functools.partial(read, name=value.name)
         dequantized = sharding.like_result(dequantize, value.like, value.view, self._stored(value))
-        return dequantized.astype(value.like.dtype)
+        array, source = dequantized.astype(value.like.dtype), value.gradient_source
+        return array if source is None else _with_derivative_of(array, source)
 
     def _unwatched(self, value: Any) -> Any:
         """A weight as a float array that is only handed on, which is no use of it."""
@@ -428,12 +485,14 @@ class Reader:
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
-            (state, notes), (index, floats) = carry, step
+            (state, notes), (index, floats, sources) = carry, step
             slices = [
-                dataclasses.replace(x, view=_step_of(x, index), like=like, floats=n)
+                dataclasses.replace(
+                    x, view=_step_of(x, index), like=like, floats=n, gradient_source=source
+                )
                 if isinstance(x, WeightView)
                 else n
-                for x, n, like in zip(scanned, floats, types, strict=True)
+                for x, n, source, like in zip(scanned, floats, sources, types, strict=True)
             ]
             arguments = [*constants, *_replace(state, unchanged), *slices]
             outputs, notes = self._within(options["jaxpr"], arguments, notes)
@@ -441,10 +500,11 @@ class Reader:
             return (outputs[: len(state)], notes), outputs[len(state) :]
 
         arrays = [x.floats if isinstance(x, WeightView) else x for x in scanned]
+        sources = [x.gradient_source if isinstance(x, WeightView) else None for x in scanned]
         (state, self.notes), outputs = jax.lax.scan(
             advance,
             (state, self.notes),
-            (jnp.arange(options["length"]), arrays),
+            (jnp.arange(options["length"]), arrays, sources),
             reverse=options["reverse"],
             unroll=options["unroll"],
         )
@@ -455,14 +515,14 @@ class Reader:
     ) -> Sequence[Any]:
         """A while loop that also carries the notes; see `_scan` for `unchanged`."""
         left_out = dict.fromkeys(unchanged)
-        first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
+        of_condition, of_body, state = split_while(options, operands)
 
         def condition(carry: Any) -> jax.Array:
-            arguments = operands[:first] + _replace(carry[0], unchanged)
+            arguments = of_condition + _replace(carry[0], unchanged)
             return self._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
 
         def advance(carry: Any) -> Any:
-            arguments = operands[first:last] + _replace(carry[0], unchanged)
+            arguments = of_body + _replace(carry[0], unchanged)
             state, notes = self._within(options["body_jaxpr"], arguments, carry[1])
             return _replace(state, left_out), notes
 
@@ -475,7 +535,7 @@ class Reader:
 
             return jax.tree.map(select, state, carry[0]), notes
 
-        state = [*map(self.as_array, _replace(operands[last:], left_out))]
+        state = [*map(self.as_array, _replace(state, left_out))]
         is_mapped = options["cond_jaxpr"].out_avals[0].shape != ()
         state, self.notes = jax.lax.while_loop(
             lambda carry: jnp.any(condition(carry)),
@@ -522,6 +582,7 @@ class Reader:
             if isinstance(x, WeightView) and shards.view_shard(x.view, specs[place], mesh)
         }
         arrays = [x.floats if n in weights else self.as_array(x) for n, x in enumerate(operands)]
+        sources = [weights[n].gradient_source if n in weights else None for n in range(len(arrays))]
         names = [x.name for x in weights.values()]
         stored, stored_specs = {}, {}
         for place, weight in weights.items():
@@ -532,7 +593,9 @@ class Reader:
                 stored[weight.name] = shards.place(whole, spec, mesh)
                 stored_specs[weight.name] = spec
 
-        def run(arguments: list[Any], stored: dict[str, Stored], notes: Notes) -> Any:
+        def run(
+            arguments: list[Any], sources: list[Any], stored: dict[str, Stored], notes: Notes
+        ) -> Any:
             for place, weight in weights.items():
                 like = body.invars[place].aval
                 if stored_specs.get(weight.name):
@@ -540,8 +603,8 @@ class Reader:
                     view = View.whole(like.shape)
                 else:
                     view = shards.view_shard(weight.view, specs[place])
-                floats = arguments[place]
-                arguments[place] = dataclasses.replace(weight, view=view, like=like, floats=floats)
+                own = {"floats": arguments[place], "gradient_source": sources[place]}
+                arguments[place] = dataclasses.replace(weight, view=view, like=like, **own)
             reader = dataclasses.replace(self, stored=stored, notes=shards.vary(notes, axes))
             outputs = reader.arrays_of(body, arguments)
             return outputs, jax.tree.map(lambda x: x[None], reader.notes)
@@ -549,11 +612,11 @@ class Reader:
         outputs, of_devices = jax.shard_map(
             run,
             mesh=mesh,
-            in_specs=([*specs], stored_specs, PartitionSpec()),
+            in_specs=([*specs], [*specs], stored_specs, PartitionSpec()),
             out_specs=([*options["out_specs"]], PartitionSpec(axes)),
             axis_names={*axes},
             check_vma=options["check_vma"],
-        )(arrays, stored, self.notes)
+        )(arrays, sources, stored, self.notes)
         if self.merge is not None:
             self.notes = jax.tree.map(self.merge, self.notes, of_devices)
         return outputs
@@ -571,6 +634,15 @@ _with_derivative_of.defjvp(lambda primals, tangents: (_with_derivative_of(*prima
 
 def _replace(values: Sequence[Any], by_place: Mapping[int, Any]) -> list[Any]:
     return [by_place.get(place, value) for place, value in enumerate(values)]
+
+
+def _has_product(closed: Any) -> bool:
+    """Whether a jaxpr multiplies matrices, itself or in plain calls."""
+    return any(
+        equation.primitive.name in products.KINDS
+        or (equation.primitive.name in PLAIN_CALLS and _has_product(called_jaxpr(equation)))
+        for equation in open_jaxpr(closed)[0].eqns
+    )
 
 
 def _find_weight(left: Any, right: Any) -> int:

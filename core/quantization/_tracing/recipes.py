@@ -14,6 +14,7 @@ from ..policy import Policy
 from ..quantizer import Quantizer
 from . import candidates, convolutions, weights
 from .activations import Site
+from .constants import ONE_HOT, SPARSE
 from .editions import Edition
 from .layouts import Layout
 from .products import Use
@@ -64,6 +65,10 @@ def choose(
             if any(use.is_convolved for use in survey.uses[name]):
                 return "convolved, and other runtimes round only matrices"
             return Recipe(quantizer, judged.layout, True, "", *of_inputs)
+        # The rotation would fill its zeros with errors of either sign, and no training mends them.
+        is_filter = name in survey.frozen and constants.get(name) in (SPARSE, ONE_HOT)
+        if is_filter and survey.find_edition(name) > Edition.V0_6:
+            return candidates.FILTER
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
@@ -107,7 +112,7 @@ def warn_of_floats(
     sizes = {
         name: math.prod(shape)
         for name, shape in shapes.items()
-        if decisions.get(name) != candidates.CONSTANT
+        if decisions.get(name) not in (candidates.CONSTANT, candidates.FILTER)
     }
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):
@@ -126,6 +131,16 @@ def warn_of_floats(
         stacklevel=2,
     )
     return True
+
+
+def warn_of_filters(decisions: Mapping[str, Any]) -> None:
+    """Tells of the filters among some weights, since a checkpoint may have had them rounded."""
+    if names := [name for name, decision in decisions.items() if decision == candidates.FILTER]:
+        warnings.warn(
+            f"This stays in float, being {candidates.FILTER}: {abridge(names)}. Name it in `keep`; "
+            'or, for a checkpoint that was trained with it rounded, write `release="0.6.0"`.',
+            stacklevel=2,
+        )
 
 
 def abridge(names: list[str]) -> str:

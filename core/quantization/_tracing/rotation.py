@@ -16,7 +16,7 @@ from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions
 from .layouts import Layout
-from .stored import Stored, basis_blocks, to_code_basis
+from .stored import Stored, basis_blocks, show_non_finite, to_code_basis
 
 _MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
 
@@ -61,6 +61,8 @@ def round_rotated(
     rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
     codes, steps, scale = quantizer.split_weight(rotated)
     unpacked = Quantized(codes, scale, quantizer.bits, quantizer.max_abs_code)
+    # The rotation has spread a NaN over its block, so one row of each block shows it.
+    unpacked = show_non_finite(unpacked, rotated[..., ::rotation, :])
     stored = Stored(
         unpacked,
         parameter.shape,

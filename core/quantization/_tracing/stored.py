@@ -153,6 +153,19 @@ def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: 
     return rotate(matrices.mT, rotation).mT * smoothing[..., None]
 
 
+def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
+    """Makes NaN the scales of outputs whose floats ``[..., rows, out]`` are not all finite.
+
+    Integers cannot hold NaN, and a CPU's maximum, from which a scale comes, may skip it.
+    """
+    is_finite = jnp.isfinite(floats).all(-2, keepdims=True)
+    shape = (1,) * (is_finite.ndim - codes.scale.ndim) + codes.scale.shape
+    shared = tuple(axis for axis, size in enumerate(shape) if size == 1)
+    is_finite = is_finite.all(shared, keepdims=True)
+    scale = jnp.where(is_finite, codes.scale.reshape(shape), jnp.nan)
+    return codes.replace(codes.codes, scale.reshape(codes.scale.shape))
+
+
 def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
     """Quantizes inputs ``[..., rows, in]``; a channel is a row."""
     if quantizer.blocks != CHANNEL:

@@ -10,7 +10,7 @@ from .views import View
 
 _COMPARISONS = ("eq", "ne", "lt", "le", "gt", "ge")
 # After these, rows that were looked up still have the values of their table.
-_REARRANGING = (
+REARRANGING = (
     *("reshape", "squeeze", "transpose", "broadcast_in_dim", "slice", "dynamic_slice", "gather"),
     *("split", "copy", "convert_element_type", "stop_gradient"),
 )
@@ -72,6 +72,6 @@ class Survey:
             return
         if primitive == "stop_gradient":
             self.frozen.update(weights, tables)
-        if primitive in _REARRANGING and tables:
+        if primitive in REARRANGING and tables:
             for result in results:
                 self.add_rows(result, tables[0])

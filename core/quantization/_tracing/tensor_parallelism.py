@@ -35,8 +35,26 @@ class Shard(NamedTuple):
             return False
         if any(size % part for size, part in zip(whole, self.shape, strict=True)):
             return False
+        return math.prod(whole) in self._list_whole_sizes()
+
+    def is_other_split(self, other: "Shard") -> bool:
+        """Tells whether both may be different parts of one weight, as on meshes of two sizes."""
+        if len(other.shape) != len(self.shape) or other.shape == self.shape:
+            return False
+        return not self._list_whole_sizes().isdisjoint(other._list_whole_sizes())
+
+    def rounds_like(self, other: "Shard") -> bool:
+        """Tells whether another split of the weight has the same codes: it cuts no other inputs."""
+        if isinstance(self.decision, str) or isinstance(other.decision, str):
+            return isinstance(self.decision, str) and isinstance(other.decision, str)
+        has_own_scales = self.decision.quantizer.blocks.kind in ("channel", "group")
+        inputs = {recipe.layout.matrices[-2] for recipe in (self.decision, other.decision)}
+        return has_own_scales and len(inputs) == 1
+
+    def _list_whole_sizes(self) -> set[int]:
+        """The numbers of elements that the devices along any axes of the mesh hold together."""
         choices = itertools.product(*((1, size) for size in self.mesh_sizes))
-        return math.prod(whole) // math.prod(self.shape) in map(math.prod, choices)
+        return {math.prod(self.shape) * math.prod(sizes) for sizes in choices}
 
     def join(self, whole: Shape) -> Recipe | str | None:
         """Returns the decision that gives the whole weight the codes of its shards, if any does."""

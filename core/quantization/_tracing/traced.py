@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import functools
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from jax.core import Tracer
 from ..native.packed_codes import PackedCodes
 from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
-from . import activations, all_gathers, candidates, recipes, sharding, weights
+from . import activations, all_gathers, candidates, closures, recipes, sharding, weights
 from .activations import Site
 from .arguments import is_array, split_static
 from .editions import Edition
@@ -145,6 +146,11 @@ class Traced:
             if decision != candidates.UNUSED
         }
         """For the weights that this call uses, or that the plan knew."""
+
+    def warn_of_closure(self) -> None:
+        """Warns if the function closes over many weights, besides those that are its parameters."""
+        num_weights = sum(map(math.prod, find_matrices(self._leaves).values()))
+        closures.warn_of_matrices(self._program, num_weights)
 
     def calibrate(self) -> Clips:
         """Returns the clips of weights and of activations."""

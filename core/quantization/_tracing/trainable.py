@@ -24,7 +24,14 @@ from ..tensor import Quantized, dequantize
 from . import convolutions, rotation, sharding, weights
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
-from .stored import Stored, attach_clips, from_code_basis, input_clips, to_code_basis
+from .stored import (
+    Stored,
+    attach_clips,
+    from_code_basis,
+    input_clips,
+    show_non_finite,
+    to_code_basis,
+)
 
 _ARRAYS = "weight", "weight_clips", "input_clips"
 # How far the weights of an output may outgrow its levels before these are stretched. Up to there,
@@ -226,7 +233,8 @@ def _round_to_grid(
         scale = _follow_growth(scale, jax.lax.stop_gradient(evened), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
     codes = round_clip(evened, spacings, low, high, True, False)
-    stored = dataclasses.replace(start, codes=start.codes.replace(codes, scale))
+    rounded = show_non_finite(start.codes.replace(codes, scale), evened)
+    stored = dataclasses.replace(start, codes=rounded)
     if packs:
         stored = rotation.pack_for_training(stored, steps, matrices)
     return apply_gains(stored, gains)

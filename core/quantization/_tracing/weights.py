@@ -20,7 +20,7 @@ from ..tensor import Quantized, dequantize, pack_leaf
 from . import sharding
 from .layouts import Layout
 from .products import Use
-from .stored import Stored
+from .stored import Stored, show_non_finite
 
 _MAX_CLIPPED_SHARE = 0.4  # of a weight's norm; the whole error of 4 bits is about a quarter of this
 _MIN_INPUTS_FOR_OUTLIERS = 128  # among fewer, a large weight is no outlier
@@ -92,7 +92,7 @@ def _round_weight(
         )
 
     clips = jax.tree.map(fit, clips, jax.eval_shape(quantizer.init, matrices)) if clips else clips
-    codes = quantizer.codes(clips, matrices)
+    codes = show_non_finite(quantizer.codes(clips, matrices), matrices)
     packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
     numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
     kept = codes if numbers is None else packed

@@ -4,11 +4,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
-from jax.extend.core import Literal
 
-from ...jaxprs import bind
+from ...jaxprs import bind, interpret
 from ...kernels import calls
-from .._tracing.inlining import FlatProgram
 from ..pretrained.network import deployed
 from .cpu_equations import list_equations
 from .epilogues import fuse_epilogues
@@ -27,21 +25,11 @@ def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
     def fused(*arguments: Any) -> Any:
         closed, shapes = jax.make_jaxpr(deployed(function), return_shape=True)(*arguments)
         program = fuse_epilogues(replace_idioms(list_equations(closed)))
-        results = _evaluate(program, jax.tree.leaves(arguments))
+        results = interpret(program, jax.tree.leaves(arguments), _run)
         return jax.tree.unflatten(jax.tree.structure(shapes), results)
 
     return fused
 
 
-def _evaluate(program: FlatProgram, arguments: Sequence[Any]) -> list[Any]:
-    values = dict(zip(program.constvars, program.consts, strict=True))
-    values |= zip(program.invars, arguments, strict=True)
-
-    def value(variable: Any) -> Any:
-        return variable.val if isinstance(variable, Literal) else values[variable]
-
-    for step in program.eqns:
-        operands = [*map(value, step.invars)]
-        results = [step.function(*operands)] if isinstance(step, Step) else bind(step, operands)
-        values |= zip(step.outvars, results, strict=True)
-    return [*map(value, program.outvars)]
+def _run(step: Any, operands: list[Any]) -> Sequence[Any]:
+    return [step.function(*operands)] if isinstance(step, Step) else bind(step, operands)

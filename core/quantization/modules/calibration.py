@@ -38,6 +38,7 @@ def calibrate(
     plan.record(
         {(name, shape): plan.propose(name, shape, traced.survey, name) for name, shape in used}
     )
+    plan.examine(covered)
     agreement.compare(plan, traced, {name: x.shape for name, x in covered.items()})
     clips = traced.calibrate()
     return {

@@ -116,8 +116,8 @@ def is_state(value: Any) -> bool:
 
 @functools.cache
 def _subclass(kind: type, has_init: bool, has_clips: bool) -> type:
-    field = functools.partial(_equinox().field, default=None, kw_only=True, repr=False)
-    fields = {MARK: field(static=True)} | ({CLIPS: field()} if has_clips else {})
+    field = functools.partial(_equinox().field, default=None, kw_only=True)
+    fields = {MARK: field(static=True)} | ({CLIPS: field(repr=False)} if has_clips else {})
     namespace = methods.intercept(kind, _equinox().Module, _run) | fields
     namespace["__annotations__"] = dict.fromkeys(fields, Any)
     if has_init and "init" not in getattr(kind, "__dataclass_fields__", ()):
@@ -126,7 +126,7 @@ def _subclass(kind: type, has_init: bool, has_clips: bool) -> type:
     return methods.subclass((_subclass, kind, has_init, has_clips), namespace)
 
 
-def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
+def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any:
     """Runs a method; the modules that it returns, as with a new cache, are quantized again."""
     weights = find_weights(module)
 
@@ -159,9 +159,9 @@ def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
 
     def bind_copy(call: Call, arrays: dict[str, Any]) -> Any:
         del call
-        return getattr(copy_in_float(module, arrays), name)
+        return method.bind(copy_in_float(module, arrays))
 
-    return marks.run_method(module, name, (inputs, keywords), weights, bind_copy, review)
+    return marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
 
 
 def _mark_like(module: Any, original: Any) -> None:

@@ -57,11 +57,23 @@ def _recast(module: Any, kind: type, further: Mapping[str, Any]) -> Any:
 
 @functools.cache
 def _subclass(kind: type) -> type:
-    namespace = {name: nn.nowrap(x) for name, x in vars(_Overrides).items() if callable(x)}
+    namespace: dict[str, Any] = {
+        name: nn.nowrap(x) for name, x in vars(_Overrides).items() if callable(x)
+    }
     namespace |= {"__annotations__": {MARK: Any}, MARK: dataclasses.field(default=None, repr=False)}
     # The class may have a hash of its own, since its fields have none.
     namespace["__hash__"] = lambda self: hash(in_float(self))
+    namespace["__init_subclass__"] = classmethod(_refuse_subclass)
     return methods.subclass((_subclass, kind), namespace)
+
+
+def _refuse_subclass(kind: type, **options: Any) -> None:
+    """Instances of a subclass would have no plan, which `quantize` gives to an instance."""
+    del options
+    raise TypeError(
+        f"{kind.__name__} cannot inherit from the class of a quantized module of linen; inherit "
+        "from the float class, and give the new module to `quantize`."
+    )
 
 
 class _Overrides:
@@ -113,6 +125,9 @@ class _Overrides:
     def tabulate(self: Any, *inputs: Any, **keywords: Any) -> str:
         """Describes the layers, which are those of the float module."""
         return in_float(self).tabulate(*inputs, **keywords)
+
+    def __repr__(self: Any) -> str:
+        return f"quantize({in_float(self)!r}, {getattr(self, MARK).describe_bits()!r})"
 
     def __post_init__(self: Any) -> None:
         super(type(self), self).__post_init__()  # pyright: ignore[reportAttributeAccessIssue]

@@ -6,6 +6,7 @@ method runs on a copy that has the float classes again, so the calls within it a
 
 import dataclasses
 import inspect
+import sys
 import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
@@ -38,6 +39,10 @@ class Mark(Opaque):
     def below(self, key: Any) -> "Mark":
         """Returns the mark of a part of this part."""
         return Mark(self.plan, extend(self.path, key), self.is_added)
+
+    def __pdoc__(self, **options: Any) -> Any:
+        """Returns the bits to wadler_lindig, by which equinox prints a module's fields."""
+        return sys.modules["wadler_lindig"].pdoc(self.plan.describe_bits(), **options)
 
 
 def find_mark(module: Any, from_above: Mark | None) -> Mark | None:
@@ -182,7 +187,7 @@ def make_init(library: Library) -> Callable[..., Any]:
 
 def run_method(
     module: Any,
-    name: str,
+    method: methods.Method,
     arguments: tuple[Any, Any],
     weights: Mapping[str, Any],
     bind_copy: Callable[[Call, dict[str, Any]], Any],
@@ -192,7 +197,7 @@ def run_method(
 
     Args:
         module: the quantized module.
-        name: of the method.
+        method: of its float class.
         arguments: its inputs and keywords.
         weights: those of `Library.find_weights`.
         bind_copy: returns the method of a float copy, with some arrays replaced.
@@ -200,7 +205,7 @@ def run_method(
     """
     inputs, keywords = arguments
     # On the quantized module: the methods that it calls are quantized, one by one.
-    as_written = getattr(super(type(module), module), name)
+    as_written, name = method.bind(module), method.name
     values = (x.value for x in weights.values() if isinstance(x, Parameter))
     has_only_shapes = any(isinstance(x, jax.ShapeDtypeStruct) for x in values)
     if not weights or has_only_shapes:

@@ -4,10 +4,29 @@ import copyreg
 import functools
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
-Runner = Callable[[Any, str, tuple[Any, ...], dict[str, Any]], Any]
-"""``(module, name of the method, inputs, keywords) -> outputs``"""
+
+class Method(NamedTuple):
+    """A method of a float class.
+
+    The module's own class does not tell which: it may be a subclass of the quantized one.
+    """
+
+    kind: type
+    name: str
+
+    def find(self) -> Any:
+        """Returns the unbound method; a library may have patched the class by now."""
+        return inspect.getattr_static(self.kind, self.name)
+
+    def bind(self, module: Any) -> Callable[..., Any]:
+        """Returns the method as it was written, bound to a module."""
+        return self.find().__get__(module, type(module))
+
+
+Runner = Callable[[Any, Method, tuple[Any, ...], dict[str, Any]], Any]
+"""``(module, method, inputs, keywords) -> outputs``"""
 
 _ORIGIN = "_quantized_from"
 
@@ -46,14 +65,14 @@ def intercept(kind: type, base: type, run: Runner) -> dict[str, Any]:
         is_callable = callable(method) or isinstance(method, functools.partialmethod)
         binds = hasattr(type(method), "__get__") and not isinstance(method, staticmethod)
         if is_callable and binds and name not in getattr(kind, "__dataclass_fields__", ()):
-            methods[name] = _wrap(name, method, run)
+            methods[name] = _wrap(Method(kind, name), run)
     return methods
 
 
-def _wrap(name: str, method: Any, run: Runner) -> Callable[..., Any]:
-    @functools.wraps(method, updated=())
+def _wrap(method: Method, run: Runner) -> Callable[..., Any]:
+    @functools.wraps(method.find(), updated=())
     def wrapped(module: Any, /, *inputs: Any, **keywords: Any) -> Any:
-        return run(module, name, inputs, keywords)
+        return run(module, method, inputs, keywords)
 
     return wrapped
 

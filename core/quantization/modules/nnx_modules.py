@@ -7,7 +7,6 @@ weight, such as ``kernel_input_clip_low`` beside ``kernel``. Packed weights are 
 
 import contextlib
 import functools
-import inspect
 import sys
 import threading
 import warnings
@@ -18,6 +17,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from flax import nnx
+from flax.nnx import reprlib
 
 from .._tracing import objects
 from .._tracing.arguments import is_array, is_key
@@ -141,8 +141,14 @@ def _subclass(kind: type, has_init: bool) -> type:
                 return value
         return base_class.__getattribute__(module, name)
 
+    def describe(module: Any) -> Iterator[Any]:
+        yield from base_class.__nnx_repr__(module)
+        if MARK in vars(module):
+            yield reprlib.Attr(MARK, vars(module)[MARK].plan.describe_bits())
+
     base_class: Any = kind
     namespace: dict[str, Any] = {"__setattr__": set_attribute, "__getattribute__": get_attribute}
+    namespace["__nnx_repr__"] = describe
     if issubclass(kind, nnx.Dict):  # whose attributes are its items
         namespace["__iter__"] = lambda self: (key for key in kind.__iter__(self) if key != MARK)
         namespace["__len__"] = lambda self: sum(1 for _ in self)
@@ -155,7 +161,7 @@ def _subclass(kind: type, has_init: bool) -> type:
     return methods.subclass((_subclass, kind, has_init), namespace, pytree=is_pytree)
 
 
-def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
+def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any:
     """Runs a method on a copy that shares all variables with the module, but for the weights."""
     weights = find_weights(module)
     variables = {place.path: place.node for place in _list_variables(module)}
@@ -165,7 +171,7 @@ def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
     def check_weights(call: Call) -> None:
         for path, (variable, array) in stand_ins.items():
             value = variable.get_raw_value()
-            if value is not array and call.is_in_use(path):
+            if value is not array and call.is_in_use(path) and not call.leaves_in_float(path):
                 if call.find_origin(value) != path:
                     nodes = objects.walk([module, inputs, keywords])
                     trains = any(isinstance(node, nnx.Optimizer) for node in nodes)
@@ -204,10 +210,10 @@ def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
             return new
 
         call.before_operation = lambda: check_weights(call)
-        method = inspect.getattr_static(methods.float_class(module), name)
-        if _captures(method):  # the method of the subclass has seen to this call
-            method = method.__wrapped__
-        bound = method.__get__(copy(module), methods.float_class(module))
+        unbound = method.find()
+        if _captures(unbound):  # the method of the subclass has seen to this call
+            unbound = unbound.__wrapped__
+        bound = unbound.__get__(copy(module), methods.float_class(module))
         return _running(pairs)(bound)
 
     def review(call: Call) -> None:
@@ -220,7 +226,7 @@ def _run(module: Any, name: str, inputs: Any, keywords: Any) -> Any:
             if isinstance(node, nnx.Variable) and (path := call.find_origin(node.get_raw_value())):
                 object.__setattr__(node, "_raw_value", variables[path].get_raw_value())
 
-    return marks.run_method(module, name, (inputs, keywords), weights, bind_copy, review)
+    return marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
 
 
 @contextlib.contextmanager

@@ -12,15 +12,15 @@ from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
-from jax.extend.core import JaxprEqn, Literal, jaxpr_as_fun
+from jax.extend.core import JaxprEqn, jaxpr_as_fun
 
 from ... import depthwise
-from ...jaxprs import bind, split_scan
+from ...jaxprs import PLAIN_CALLS, bind, called_jaxpr, interpret, split_scan
 from .._tracing import recurrence, views
 from .._tracing.reader import Program
 
-# Calls with a custom derivative stay whole, since their bodies need not be differentiable.
-_INLINED = ("jit", "pjit", "closed_call", "remat2")
+# Calls with a custom rule stay whole, since their bodies need not be fit for `grad` or `vmap`.
+_INLINED = PLAIN_CALLS | {"remat2"}
 # Of these, equal steps are merged, so that layers with the same input are seen to have it.
 _REARRANGING = ("reshape", "transpose", "convert_element_type")
 
@@ -145,26 +145,14 @@ class _Builder:
 
     def inline(self, closed: Any, arguments: Sequence[Value]) -> list[Value]:
         """Adds all equations of a jaxpr, and returns its outputs."""
-        jaxpr = getattr(closed, "jaxpr", closed)
-        constants = [Value(constant=x) for x in getattr(closed, "consts", ())]
-        values = dict(zip(jaxpr.constvars, constants, strict=True))
-        values |= zip(jaxpr.invars, arguments, strict=True)
-
-        def look_up(variable: Any) -> Value:
-            is_literal = isinstance(variable, Literal)
-            return Value(constant=variable.val) if is_literal else values[variable]
-
-        for equation in jaxpr.eqns:
-            results = self._add_equation(equation, [*map(look_up, equation.invars)])
-            values |= zip(equation.outvars, results, strict=True)
-        return [*map(look_up, jaxpr.outvars)]
+        return interpret(closed, arguments, self._add_equation, lambda _, x: Value(constant=x))
 
     def _add_equation(self, equation: JaxprEqn, operands: list[Value]) -> list[Value]:
         name, options = equation.primitive.name, equation.params
         self.has_effects |= bool(equation.effects)
         is_inlined = name in _INLINED and not recurrence.suits_kernel(equation)
         if is_inlined and any(operand.weights for operand in operands):
-            return self.inline(options.get("jaxpr") or options["call_jaxpr"], operands)
+            return self.inline(called_jaxpr(equation), operands)
         if name == "scan":
             _, _, scanned = split_scan(options, operands)
             if any(operand.weights and self._has_layers(operand) for operand in scanned):

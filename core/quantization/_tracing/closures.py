@@ -1,0 +1,66 @@
+"""Warns of matrices that a function closes over, which no policy can name and so none rounds."""
+
+import enum
+import math
+import warnings
+from collections.abc import Sequence
+from typing import Any
+
+from jax.extend.core import JaxprEqn, jaxprs_in_params
+
+from ... import jaxprs
+from . import candidates, constants, products, recipes
+from .reader import Program
+from .survey import REARRANGING
+
+# More than for parameters, since such a matrix may also be data, as the values of attention are.
+_MAX_SHARE = 0.5
+
+
+class _Origin(enum.Enum):
+    """What an array of a program is, unless it is a matrix of the closure."""
+
+    PARAMETER = enum.auto()
+    OTHER = enum.auto()
+
+
+def warn_of_matrices(program: Program, num_weights: int) -> None:
+    """Warns if closed-over matrices are a large share beside the `num_weights` of parameters."""
+    shapes = sorted((x.shape for x in _find_multiplied(program)), key=math.prod, reverse=True)
+    in_float = sum(map(math.prod, shapes))
+    if in_float > _MAX_SHARE * (in_float + num_weights):
+        warnings.warn(
+            f"{in_float / (in_float + num_weights):.0%} of the weights stay in float, since the "
+            f"function closes over them; their shapes are {recipes.abridge([*map(str, shapes)])}. "
+            "Pass them among its parameters to have them rounded, or else among its inputs.",
+            stacklevel=2,
+        )
+
+
+def _find_multiplied(program: Program) -> list[Any]:
+    """Lists the constants that multiply activations. One that meets a parameter is a batch."""
+    found: dict[int, Any] = {}
+
+    def of_constant(variable: Any, value: Any) -> Any:
+        is_matrix = candidates.is_large(variable.aval) and constants.is_at_hand(value)
+        return value if is_matrix else _Origin.OTHER
+
+    def follow(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        name = equation.primitive.name
+        if name in REARRANGING:
+            return [operands[0]] * len(equation.outvars)
+        if (body := jaxprs.called_jaxpr(equation)) is not None:
+            return jaxprs.interpret(body, operands, follow, of_constant)
+        if name in products.KINDS and not any(x is _Origin.PARAMETER for x in operands):
+            found.update({id(x): x for x in operands[:2] if not isinstance(x, _Origin)})
+        if name in ("scan", "cond", "shard_map"):
+            arguments = operands[1:] if name == "cond" else operands  # after the branch's index
+            for body in jaxprs_in_params(equation.params):
+                if len(body.invars) == len(arguments) and not body.constvars:
+                    jaxprs.interpret(body, arguments, follow, of_constant)
+        return [_Origin.OTHER] * len(equation.outvars)
+
+    num_inputs = len(program.jaxpr.in_avals) - len(program.names)
+    arguments = [_Origin.PARAMETER] * len(program.names) + [_Origin.OTHER] * num_inputs
+    jaxprs.interpret(program.jaxpr, arguments, follow, of_constant)
+    return [x for x in found.values() if constants.classify(x) is None]
