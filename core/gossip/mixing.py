@@ -231,10 +231,14 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     if len(shapes) == 1:
         return [_unpack(vector, shapes[0])]
     sizes = [math.prod(shape) for shape in shapes]
-    starts = np.cumsum([0, *sizes[:-1]], dtype=np.uint32)
+    starts = np.cumsum([0, *sizes[:-1]], dtype=np.int64)
 
     def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
         return jnp.split(vector, starts[1:], axis=-1)
+
+    if sum(sizes) > np.iinfo(np.int32).max:  # more than the offsets below can count
+        return list(map(_unpack, at_known_offsets(vector), shapes))
+    starts = starts.astype(np.uint32)
 
     # XLA for CPUs fuses a slice with what follows, and compiles that anew for each offset that it
     # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
