@@ -72,8 +72,9 @@ def assert_close(found, expected):
 
 
 @pytest.mark.slow
-def test_early_means_change_no_step_of_the_training():
-    saved, means = train(lean())
+@pytest.mark.parametrize("local_batch", [False, True])
+def test_early_means_change_no_step_of_the_training(local_batch):
+    saved, means = train(lean(), local_batch=local_batch)
     expected = by_loop(1.0).mean(axis=1)
     assert_close(means["kernel"], expected)
     steps_saved = np.array([1, 2, 3, 4, 5, 6, 6, 8, 8, 10, 10, 12])
