@@ -110,7 +110,7 @@ def run(
         shared, of_nodes = _map(step, arguments | own)
         differing = {path: array for path, array in of_nodes.items() if path in step.joined}
         local = {path: differing.pop(path) for path in step.local_metrics}
-        outputs = shared | of_nodes | _join(differing, step.joined, summed)
+        outputs = shared | of_nodes | _join(differing, step, summed)
         outputs |= _keep_own(local, step.nodes.on_automatic_axes())
         for model in step.models:
             outputs |= own_weights.settle(model, arguments, outputs, mean_every)
@@ -172,17 +172,18 @@ def _find_type(step: DividedStep, path: Path) -> jax.P:
     return jax.P(*spec)
 
 
-def _join(of_nodes: Arrays, held: dict[Path, Distribution], summed: Collection[str]) -> Arrays:
+def _join(of_nodes: Arrays, step: DividedStep, summed: Collection[str]) -> Arrays:
     """Concatenates the sharded ones among arrays [nodes, ...], and averages the others.
 
     Raises:
         ValueError: for an array that has no mean, and that `summed` does not name.
     """
-    joined, scalars = {}, {}
+    held, joined, scalars = step.joined, {}, {}
     for path, array in of_nodes.items():
+        is_own_sum = step.is_local and held[path] == VARYING and is_summed(path, summed)
         if held[path].kind == Kind.SHARDED:
             joined[path] = conversions.unshard(array, held[path])
-        elif not jnp.issubdtype(array.dtype, jnp.inexact):
+        elif is_own_sum or not jnp.issubdtype(array.dtype, jnp.inexact):
             joined[path] = _sum_if_named(array, path, summed)
         elif array.ndim > 1 or jnp.iscomplexobj(array):
             joined[path] = conversions.mean_of_nodes(array)
@@ -204,11 +205,16 @@ def _keep_own(of_nodes: Arrays, nodes: Nodes) -> Arrays:
     return on_each_node(own_rows, nodes.mesh, nodes.axis_name, (True,), False)(of_nodes)
 
 
+def is_summed(path: Path, summed: Collection[str]) -> bool:
+    """Tells whether the argument `summed` of `per_node` names an output."""
+    return any(key in summed for key in path)
+
+
 def _sum_if_named(of_nodes: jax.Array, path: Path, summed: Collection[str]) -> jax.Array:
-    if not any(key in summed for key in path):
+    if not is_summed(path, summed):
         raise ValueError(
-            f"{paths.show(path)} of the step is computed from a node's own gradient or weights, "
-            f"and {of_nodes.dtype} has no mean over the nodes; return it as a float, or pass "
-            f'`summed="{path[-1]}"` for its sum.'
+            f"{paths.show(path)} of the step is a node's own, as its gradient is, and "
+            f'{of_nodes.dtype} has no mean over the nodes; pass `summed="{path[-1]}"` for their '
+            "sum, or return it as a float for their mean."
         )
     return jnp.sum(of_nodes, axis=0, dtype=None if of_nodes.dtype == bool else of_nodes.dtype)

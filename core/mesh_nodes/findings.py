@@ -2,16 +2,16 @@
 
 import logging
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from ..wire import notes, volume
 from . import paths
-from .division import DividedStep
+from .division import DividedStep, is_summed
 from .partitioning import messages
 from .partitioning.distributions import PARTIAL, VARYING
 from .partitioning.update_call import UpdateCall
 
-_NAMED = 3  # results in a line of the report
+_NAMED = 8  # results in a line of the report
 # Shares of dense training's bytes from which a warning tells what undoes the compression. The
 # statistics of batch normalization are a five-hundredth of ResNet-50, so a tenth is gradients or
 # weights. Examples often need not move at all, as when each machine has loaded the whole batch.
@@ -27,7 +27,7 @@ _REMEDIES = {
 _OWN_EXAMPLES = " Or let each node train on its own examples: `per_node(..., local_batch=True)`."
 
 
-def report(step: DividedStep, updates: Mapping[UpdateCall, int]) -> None:
+def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collection[str]) -> None:
     """Leaves notes for `measure_traffic`, and warns if the step undoes the compression."""
     num_nodes = step.nodes.number
     gradient_bytes = sum(times * update.gradient_bytes for update, times in updates.items())
@@ -36,7 +36,8 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int]) -> None:
         return
     notes.note(*map(notes.Difference, step.planned.differences))
     varying = [x for x, held in step.joined.items() if held == VARYING]
-    means = [path for path in varying if path not in step.local_metrics]
+    sums = [path for path in varying if step.is_local and is_summed(path, summed)]
+    means = [path for path in varying if path not in (*step.local_metrics, *sums)]
     _note_results("the mean of the nodes' own values is returned for", means)
     _note_results("with `local_metrics`, each node returns its own estimate of", step.local_metrics)
     if not any(update.operands_vary[0] for update in updates):

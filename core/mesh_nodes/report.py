@@ -7,10 +7,12 @@ from typing import Any
 import jax
 import numpy as np
 
+from .. import annotations
 from ..guards.texts import one_line
 from ..wire import hlo, notes, volume
 from . import paths
 from .exchange import SCOPE
+from .local_batch.results import OWN_EXAMPLES
 from .mapping import Nodes
 from .state import find_roots, is_per_node
 
@@ -114,6 +116,8 @@ def measure_traffic(
     dense_bytes = volume.all_reduce_bytes(gradient_bytes, num_nodes)
     gathered = list(_find_gathered(lowered.out_info, compiled.output_shardings, num_nodes))
     misses = [note for note in noted if isinstance(note, notes.Miss)] + gathered
+    if nodes is not None and any(isinstance(note, notes.SlowAxis) for note in noted):
+        misses += _find_interleaved({"arguments": arguments} | keywords, nodes)
     return Traffic(
         num_bytes=volume.total_bytes(messages),
         num_messages=sum(message.times for message in messages),
@@ -191,10 +195,11 @@ def _find_causes(
     # The optimizer's messages have no name under `pmap`, nor if XLA merges them with others.
     are_told_apart = len(outside) < len(messages)
     if are_told_apart and outside_bytes > _MUCH_OUTSIDE * dense_bytes:
+        is_local = notes.Difference(OWN_EXAMPLES) in noted
         yield (
             f"{outside_bytes:,.0f} bytes are sent outside the optimizer, most by "
             f"{_describe(outside[0])}. Return no large results, and shard only the batch over the "
-            "nodes; or give `per_node` the option `local_batch=True`"
+            f"nodes{'' if is_local else '; or give `per_node` the option `local_batch=True`'}"
         )
     elif saves_nothing and not of_optimizer and not gathered:
         yield (
@@ -217,3 +222,15 @@ def _find_gathered(results: Any, shardings: Any, num_nodes: int) -> Iterator[not
             sent = array.size * array.dtype.itemsize * (num_nodes - 1) / num_nodes
             reason = "gathered from all nodes; shard its first dimension over them"
             yield notes.Miss(paths.show(path), sent, reason)
+
+
+def _find_interleaved(arguments: Any, nodes: Nodes) -> Iterator[notes.Miss]:
+    """Yields the arguments of which a node holds other rows than the consecutive ones it takes."""
+    for path, array in paths.flatten(arguments).items():
+        spec = getattr(getattr(array, "sharding", None), "spec", ())
+        for axes in map(annotations.as_axes, spec):
+            outer = axes[: axes.index(nodes.axis_name)] if nodes.axis_name in axes else ()
+            if any(nodes.mesh.shape[axis] > 1 for axis in outer):
+                sent = array.size * array.dtype.itemsize * (nodes.number - 1) / nodes.number**2
+                reason = f"is dealt to the nodes anew; put {nodes.axis_name!r} first in {axes}"
+                yield notes.Miss(paths.show(path), sent, reason)

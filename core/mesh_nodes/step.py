@@ -61,6 +61,7 @@ def per_node(
             [steps, examples, ...]. It is divided among the nodes.
         summed: the keys of integer results that are computed from a node's own gradient or
             weights, and are to be summed over the nodes. Counts of examples need not be named.
+            With `local_batch` it also takes floats for which the report names a mean.
         mean_every: for gossip, whose nodes never hold the same weights: after how many steps, at
             most, the program's weights become their mean. Early in a training that happens more
             often, with local steps too. None leaves all such means to your calls of `mean_model`.
@@ -122,7 +123,7 @@ def per_node(
         task = meanings.Task(call, traced, given, batch_roots, nodes)
         take = meanings.on_own_examples if local_batch else meanings.on_whole_batch
         divided, outputs = take(task, meanings.Options(summed, mean_every, local_metrics))
-        findings.report(divided, updates)
+        findings.report(divided, updates, summed)
         # Who has chosen another `mean_every` knows of the lag.
         if mean_every == _USUAL_MEAN_EVERY and findings.has_lag(divided):
             tell_of_lag()

@@ -67,8 +67,8 @@ def find_counterparts(part: Any, whole: Any, site: Site = ()) -> Counterparts:
     counterparts = {}
     for position, other in _match(own, others):
         counterparts[*site, position] = other
-        bodies = _bodies(other)
-        for key, body in _bodies(own[position]).items():
+        bodies = list_bodies(other)
+        for key, body in list_bodies(own[position]).items():
             if key in bodies:
                 counterparts |= find_counterparts(body, bodies[key], (*site, position, *key))
     return counterparts
@@ -93,7 +93,7 @@ def _match(own: Sequence[JaxprEqn], others: Sequence[JaxprEqn]) -> Iterator[tupl
         yield from enumerate(others[other_start : other_start + length], start)
 
 
-def _bodies(equation: JaxprEqn) -> dict[Site, Any]:
+def list_bodies(equation: JaxprEqn) -> dict[Site, Any]:
     """Returns the bodies of an equation, by what `control_flow` adds to a site for each."""
     name, options = equation.primitive.name, equation.params
     if name == "cond":

@@ -20,7 +20,7 @@ from ..partitioning import control_flow, operations
 from ..partitioning.dimensions import EXTREMES
 from ..partitioning.distributions import shape_of, size_of, type_of
 from ..partitioning.update_call import find_calls, update_p
-from .alignment import Counterparts
+from .alignment import Counterparts, list_bodies
 
 
 class Source(enum.IntEnum):
@@ -44,7 +44,9 @@ class Growth(NamedTuple):
 
 _SUMS = {"reduce_sum", "psum", "dot_general", "scatter-add", *CONVOLUTIONS}
 _EXPONENTS = {"sqrt": 0.5, "rsqrt": -0.5, "square": 2, "cbrt": 1 / 3}
+_EXTREMES = EXTREMES | {"scatter-max": "max", "scatter-min": "min"}
 _SCALING_ALIKE = {"abs", "max", "min", "clamp", "pvary", "psum_invariant", "device_put", *EXTREMES}
+_MOVING = {"convert_element_type", "broadcast_in_dim", "reshape", "squeeze", "pvary", "copy"}
 # The operands whose values enter the result, where others only choose among them.
 _VALUES = {
     **dict.fromkeys(("gather", "dynamic_slice"), slice(1)),
@@ -70,11 +72,7 @@ class Analysis:
         for position, equation in enumerate(jaxpr.eqns):
             context = around.enter(position, equation)
             whole = self._counterparts.get(context.site) or equation
-            others = _partners(equation.invars, whole.invars)
-            operands = [
-                self._of_literal(x, other) if isinstance(x, Literal) else _as_operand(found[x])
-                for x, other in zip(equation.invars, others, strict=True)
-            ]
+            operands = self._read(equation.invars, whole.invars, found)
             results = self._of_bodies(equation, whole, operands, context)
             if results is None:
                 results = self._of_plain(equation, whole, operands, context)
@@ -96,11 +94,19 @@ class Analysis:
         return power if math.isclose(self._num_nodes**power, ratio, rel_tol=2**-7) else None
 
     def _results(
-        self, body: Any, inputs: Sequence[Growth], context: control_flow.Context
+        self, body: Any, whole: Any, inputs: Sequence[Growth], context: control_flow.Context
     ) -> list[Growth]:
-        found, outputs = self.follow(body, inputs, context), jaxprs.open_jaxpr(body)[0].outvars
-        literal = Growth(Source.LITERALS)
-        return [literal if isinstance(x, Literal) else _as_operand(found[x]) for x in outputs]
+        own, others = (jaxprs.open_jaxpr(x)[0].outvars for x in (body, whole))
+        return self._read(own, others, self.follow(body, inputs, context))
+
+    def _read(
+        self, own: Sequence[Any], others: Sequence[Any], found: dict[Any, Growth]
+    ) -> list[Growth]:
+        """Returns the growths of variables and literals, whose partners are `others`."""
+        return [
+            self._of_literal(x, other) if isinstance(x, Literal) else _as_operand(found[x])
+            for x, other in zip(own, others if len(others) == len(own) else own, strict=True)
+        ]
 
     def _of_bodies(
         self,
@@ -110,19 +116,22 @@ class Analysis:
         context: control_flow.Context,
     ) -> list[Growth] | None:
         name, options = equation.primitive.name, equation.params
-        called = options["jaxpr"] if name == "shard_map" else jaxprs.called_jaxpr(equation)
-        if called is not None:
-            return self._results(called, operands, context)
+        bodies = list_bodies(equation)
+        partners = bodies | list_bodies(whole)
+        if name == "shard_map" or jaxprs.called_jaxpr(equation) is not None:
+            return self._results(bodies[()], partners[()], operands, context)
         if name == "cond":
             branches = [
-                self._results(branch, operands[1:], context.enter(number, equation))
+                self._results(
+                    branch, partners[number,], operands[1:], context.enter(number, equation)
+                )
                 for number, branch in enumerate(options["branches"])
             ]
             return [_unite(alternatives) for alternatives in zip(*branches, strict=True)]
         if name == "while":
             _, constants, carry = jaxprs.split_while(options, operands)
             inside = context.enter(1, equation)
-            results = self._results(options["body_jaxpr"], constants + carry, inside)
+            results = self._results(bodies[1,], partners[1,], constants + carry, inside)
             return [_unite(pair) for pair in zip(carry, results, strict=True)]
         if scans_steps(equation):  # whose results have been joined in each step
             return list(map(of_argument, equation.outvars, whole.outvars))
@@ -138,16 +147,21 @@ class Analysis:
         are_totals = control_flow.find_totals(scan)
         zero = Growth(Source.LITERALS)
         first = [zero if is_total else x for x, is_total in zip(carry, are_totals, strict=True)]
-        results = self._results(scan.params["jaxpr"], [*constants, *first, *scanned], context)
+        inputs = [*constants, *first, *scanned]
+        results = self._results(scan.params["jaxpr"], whole.params["jaxpr"], inputs, context)
 
         for index, (start, end) in enumerate(zip(carry, results, strict=False)):
-            if not are_totals[index]:
-                results[index] = _unite([start, end]) if longer == 0 else Growth(Source.OWN, None)
+            if end.source == Source.ROWS:
                 continue
-            if longer != 0:
-                source = Source.OWN if context.computes_gradient else Source.SUMMARY
-                end = Growth(max(end.source, source), _add_powers([end.power, longer]))
-            results[index] = _added_to(start, len(constants) + index, end)
+            if are_totals[index]:
+                if longer != 0:
+                    source = Source.OWN if context.computes_gradient else Source.SUMMARY
+                    end = Growth(source, _add_powers([end.power, longer]))
+                results[index] = _added_to(start, len(constants) + index, end)
+            elif (extreme := _find_extreme(scan, index)) and (longer != 0 or end.extreme):
+                results[index] = Growth(Source.SUMMARY, None, extreme)
+            else:
+                results[index] = _unite([start, end]) if longer == 0 else Growth(Source.OWN, None)
         if longer != 0:
             results[len(carry) :] = [_as_rows(x) for x in results[len(carry) :]]
         return results
@@ -169,8 +183,8 @@ class Analysis:
             found = self._of_rows(equation, whole, operands)
         elif not takes_rows:
             found = _of_operation(equation, operands)
-        elif name in EXTREMES and operands[0].power == 0:
-            found = Growth(Source.SUMMARY, None, EXTREMES[name])
+        elif name in _EXTREMES and all(x.power == 0 for x in operands):
+            found = Growth(Source.SUMMARY, None, _EXTREMES[name])
         elif name in _SUMS:
             found = self._of_sum(equation, whole, operands, context)
         else:
@@ -184,11 +198,14 @@ class Analysis:
             x if x.source == Source.ROWS or size_of(variable) == 1 else _without_gain(x)
             for x, variable in zip(operands, equation.invars, strict=True)
         ]
+        name, num_terms = equation.primitive.name, self._count_terms(equation, whole) or 0
+        # A sum over pairs of examples lacks those of two nodes, and may be of the diagonal alone.
+        has_pairs = any(x.source == Source.ROWS and x.power is None for x in operands)
+        is_linear = name in operations.SUMS or name in ("mul", "div")
+        if (name == "reduce_sum" and num_terms) or (has_pairs and is_linear):
+            return Growth(Source.ROWS, None)
         power = _of_operation(equation, operands).power or 0
-        num_terms = self._count_terms(equation, whole) or 0
-        if equation.primitive.name == "reduce_sum":
-            power += num_terms
-        elif power < 0:  # a weighted mean of other rows, as in attention across the examples
+        if power < 0:  # a weighted mean of other rows, as in attention across the examples
             power = min(power + num_terms, 0)
         return Growth(Source.ROWS, power)
 
@@ -202,7 +219,9 @@ class Analysis:
         source = Source.OWN if context.computes_gradient else Source.SUMMARY
         is_scatter = equation.primitive.name == "scatter-add"
         term = operands[2] if is_scatter else _of_operation(equation, operands)
-        total = Growth(source, _add_powers([term.power, self._count_terms(equation, whole)]))
+        num_terms = self._count_terms(equation, whole)
+        is_over_pairs = num_terms is None or num_terms > 1
+        total = Growth(source, None if is_over_pairs else _add_powers([term.power, num_terms]))
         return _added_to(operands[0], 0, total) if is_scatter else total
 
     def _count_terms(self, equation: JaxprEqn, whole: JaxprEqn) -> float | None:
@@ -248,8 +267,18 @@ def differs(part: Any, whole: Any) -> bool:
     return np.asarray(part.val).tobytes() != np.asarray(whole.val).tobytes()
 
 
-def _partners(own: Sequence[Any], others: Sequence[Any]) -> Sequence[Any]:
-    return others if len(others) == len(own) else own
+def _find_extreme(scan: JaxprEqn, index: int) -> str | None:
+    """Returns "max" or "min" if that is how each iteration updates an array of the carry."""
+    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
+    latest = carry[index]
+    for equation in body.eqns:
+        takes_carry = any(x is latest for x in equation.invars)
+        if takes_carry and equation.primitive.name == "convert_element_type":
+            latest = equation.outvars[0]  # of a carry that has begun as a Python number
+        if takes_carry and equation.outvars[:1] == [body.outvars[index]]:
+            return equation.primitive.name if equation.primitive.name in ("max", "min") else None
+    return None
 
 
 def _num_terms(equation: JaxprEqn) -> float:
@@ -274,10 +303,16 @@ def _of_operation(equation: JaxprEqn, operands: list[Growth]) -> Growth:
         return Growth(source, _scale(powers[0], _EXPONENTS.get(name) or equation.params["y"]))
     if name in operations.SUMS or name in _SCALING_ALIKE:
         united = _unite(operands[_VALUES.get(name, slice(None))])
-        keeps_extreme = name in ("convert_element_type", united.extreme)
-        return Growth(source, united.power, united.extreme if keeps_extreme else None)
+        return Growth(source, united.power, _keep_extreme(name, operands))
     is_decision = getattr(type_of(equation.outvars[0]), "dtype", None) == np.bool_
     return Growth(source, 0 if is_decision or all(x == 0 for x in powers) else None)
+
+
+def _keep_extreme(name: str, operands: list[Growth]) -> str | None:
+    """Returns "max" if the result of an operation is the whole's for the largest operands."""
+    extremes = {x.extreme for x in operands if x.source > Source.ARGUMENTS}
+    extreme = extremes.pop() if len(extremes) == 1 else None
+    return extreme if name in _MOVING or _EXTREMES.get(name, name) == extreme else None
 
 
 def _unite(alternatives: Sequence[Growth]) -> Growth:

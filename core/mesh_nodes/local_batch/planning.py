@@ -57,7 +57,7 @@ class NodePlanner(Planner):
         if planned := control_flow.plan(self, equation, operands, context):
             return planned
 
-        held = join(x.held for x in operands)
+        held, is_sliced = join(x.held for x in operands), False
         if self._is_inside_map:
             run = functools.partial(inner_maps.bind_in_body, equation)
         elif name == "shard_map":
@@ -65,10 +65,11 @@ class NodePlanner(Planner):
             body, _ = inside.plan(equation.params["jaxpr"], operands, context)
             run, held = functools.partial(inner_maps.run_map, equation, body), VARYING
         elif whole is not None and (part := draws.find_slice(equation, whole, self.nodes.number)):
-            run, held = functools.partial(draws.draw_slice, whole, held, part), VARYING
+            run = functools.partial(draws.draw_slice, whole, held, part)
+            held, is_sliced = VARYING, True
         else:
             run = functools.partial(_bind, equation, [x.held for x in operands])
-        if name in draws.SAMPLERS and held == REPLICATED:
+        if name in draws.SAMPLERS and operands[0].held == REPLICATED and not is_sliced:
             is_shared = whole is not None and _has_shapes_of(equation, whole)
             if context.is_one_nodes or not is_shared:
                 run, held = functools.partial(self._draw_own, equation), VARYING

@@ -36,7 +36,7 @@ from .alignment import Counterparts, FlatJaxpr
 from .growth import Growth, Source
 from .planning import NodePlanner
 
-_DIFFERENCE = (
+OWN_EXAMPLES = (
     "each node computes the gradient of its own examples' loss, so sums, contrastive terms and "
     "statistics in that loss see a node's part"
 )
@@ -93,7 +93,7 @@ def _plan_with_totals(
 
     instructions = [*alone.instructions, *totals, *last.instructions]
     plan = Plan(own._replace(outvars=outputs), own.consts, instructions, last.results)
-    return StepPlan(plan, [_DIFFERENCE], planner.divides_gradients)
+    return StepPlan(plan, [OWN_EXAMPLES], planner.divides_gradients)
 
 
 class _StepPlanner(NodePlanner):
@@ -142,15 +142,19 @@ def _find_bookkeeping(
     jaxpr: FlatJaxpr, counterparts: Counterparts, growths: dict[Any, Growth]
 ) -> _Bookkeeping:
     """Goes back from the results to the sums over examples, and forward again for the whole."""
+    lacking = _find_lacking(jaxpr, counterparts, growths)
     wanted = {x for x in jaxpr.outvars if not isinstance(x, Literal)}
     for_arrays = {x for x in wanted if size_of(x) > 1}
     repeated = set()
     for position, equation in reversed(list(enumerate(jaxpr.eqns))):
-        if wanted.isdisjoint(equation.outvars) or (position,) not in counterparts:
+        if wanted.isdisjoint(equation.outvars) or not _is_plain(
+            equation, counterparts.get((position,))
+        ):
             continue
         operands = [x for x in equation.invars if not isinstance(x, Literal)]
         leads_to_array = not for_arrays.isdisjoint(equation.outvars)
-        if _can_repeat(equation, counterparts[position,], growths, leads_to_array):
+        arrays = [x for x in operands if size_of(x) > 1 and growths[x].source == Source.SUMMARY]
+        if lacking.isdisjoint(operands) and (leads_to_array or not arrays):
             repeated.add(position)
             wanted.update(operands)
             for_arrays.update(operands if leads_to_array else ())
@@ -174,21 +178,36 @@ def _find_bookkeeping(
     return found
 
 
-def _can_repeat(
-    equation: JaxprEqn, whole: JaxprEqn, growths: dict[Any, Growth], leads_to_array: bool
-) -> bool:
-    """Tells whether an equation is bookkeeping, whose operands may be joined first."""
+def _find_lacking(
+    jaxpr: FlatJaxpr, counterparts: Counterparts, growths: dict[Any, Growth]
+) -> set[Any]:
+    """Returns the variables that have no value for the whole batch, and so must meet no total."""
+    lacking = {x for x in jaxpr.invars if growths[x].source == Source.ROWS}
+    for position, equation in enumerate(jaxpr.eqns):
+        operands = [x for x in equation.invars if not isinstance(x, Literal)]
+        is_repeatable = _is_plain(equation, counterparts.get((position,)))
+        follows = is_repeatable and lacking.isdisjoint(operands)
+        # Arrays are joined only on their way to a returned array, and never for a single number.
+        if all(size_of(x) == 1 for x in equation.outvars):
+            follows &= all(size_of(x) == 1 for x in operands if growths[x].source == Source.SUMMARY)
+        for result in equation.outvars:
+            source = growths[result].source
+            has_value = source == Source.SUMMARY and (
+                follows or _has_total(result, growths[result])
+            )
+            if source > Source.ARGUMENTS and not has_value:
+                lacking.add(result)
+    return lacking
+
+
+def _is_plain(equation: JaxprEqn, whole: JaxprEqn | None) -> bool:
+    """Tells whether an equation has no body and no effect, and the same shapes for the whole."""
+    if whole is None or equation.effects:
+        return False
     own, others = ((*x.invars, *x.outvars) for x in (equation, whole))
-    if list(map(shape_of, own)) != list(map(shape_of, others)) or equation.effects:
-        return False
     has_body = any(shape_of(x) for body in jaxprs_in_params(equation.params) for x in body.invars)
-    if has_body or equation.primitive.name in ("scan", "while", "cond", update_p.name):
-        return False
-    for operand in (x for x in equation.invars if not isinstance(x, Literal)):
-        may_be_sent = leads_to_array or size_of(operand) == 1
-        if growths[operand].source > (Source.SUMMARY if may_be_sent else Source.ARGUMENTS):
-            return False
-    return True
+    is_control = equation.primitive.name in ("scan", "while", "cond", update_p.name)
+    return list(map(shape_of, own)) == list(map(shape_of, others)) and not (has_body or is_control)
 
 
 def _for_whole(own: Any, other: Any, joined: dict[Any, Any]) -> Any:

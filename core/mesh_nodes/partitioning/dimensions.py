@@ -41,7 +41,7 @@ _ELEMENTWISE = """
     clz complex conj convert_element_type copy cos cosh digamma div eq eq_to erf erf_inv erfc exp
     exp2 expm1 floor ge gt igamma igamma_grad_a igammac imag integer_pow is_finite le le_to lgamma
     log log1p logistic lt lt_to max min mul name ne neg nextafter not or polygamma population_count
-    pow random_clone random_fold_in random_gamma random_seed real reduce_precision
+    pow random_clone random_fold_in random_seed real reduce_precision
     regularized_incomplete_beta rem reshard round rsqrt select_n sharding_constraint shift_left
     shift_right_arithmetic shift_right_logical sign sin sinh sqrt square stage stop_gradient sub tan
     tanh xor zeta
@@ -324,7 +324,8 @@ def _scatter(equation: JaxprEqn, known: Known) -> Iterator[Split]:
 
 _PRIMITIVES: dict[Callable[[JaxprEqn], Iterator[Split]], str] = {
     _elementwise: _ELEMENTWISE,
-    _leading: "bitcast_convert_type random_bits random_split random_unwrap random_wrap",
+    _leading: "bitcast_convert_type random_bits random_gamma random_split random_unwrap "
+    "random_wrap",
     _stack_of_matrices: "cholesky eig eigh lu qr svd triangular_solve",
     _fft: "fft",
     _along_axes: "cumlogsumexp cummax cummin cumprod cumsum rev sort top_k",

@@ -20,6 +20,10 @@ from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions
 from .distributions import shape_of, type_of
 
+# XLA would gather their operands from all nodes. `vmap` makes the nodes groups of one convolution,
+# and the others it cannot divide even along a batch.
+_GATHERED_UNDER_VMAP = {*CONVOLUTIONS, "top_k", "approx_top_k", "fft"}
+
 
 def bind(
     equation: JaxprEqn, operands: Sequence[Any], nodes: Nodes, is_whole: bool
@@ -48,8 +52,7 @@ def bind(
         # along a sharded dimension: `roll(x, 1).at[0].set(0)` takes an element of the wrong node.
         operands = jax.lax.optimization_barrier(list(operands))
     run = functools.partial(jaxprs.bind, without_types(equation))
-    if name in CONVOLUTIONS and not is_whole:
-        # `vmap` would make the nodes groups of one convolution, for which XLA gathers the images.
+    if name in _GATHERED_UNDER_VMAP and not is_whole:
         results = conversions.apart(run, operands, nodes)
     elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
         results = _on_every_node(run, operands, nodes)

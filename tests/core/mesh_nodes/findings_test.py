@@ -1,5 +1,7 @@
 """What the report tells of a step: its differences from the unchanged one, and its bytes."""
 
+import functools
+
 import chex
 import equinox as eqx
 import flax.linen as nn
@@ -205,3 +207,47 @@ def test_the_line_at_which_examples_can_no_longer_be_divided_is_named():
 
     with pytest.warns(UserWarning, match=r"gathered, first for an array \[64\] at findings_test"):
         build(loss, SPARSE, make_mesh(2, 1))
+
+
+@pytest.mark.filterwarnings("ignore:the step may send")
+def test_gamma_draws_what_it_draws_for_the_whole_batch():
+    def loss(weights, rows):
+        shares = jax.random.gamma(jax.random.key(0), 1 + rows[:, :1] ** 2)
+        return jnp.mean(shares * (rows @ weights) ** 2)
+
+    (_, _, value, _), _ = build(loss, SPARSE, make_mesh(2, 1))
+    assert value == pytest.approx(float(jax.jit(loss)(WEIGHTS, ROWS)), rel=1e-5)  # sums in another order
+
+
+LIBRARY_CALLS = {
+    "top_k": lambda x: jax.lax.top_k(x, 2)[0],
+    "approx_top_k": lambda x: x * jax.lax.approx_max_k(jax.lax.stop_gradient(x), 1)[0],
+    "fft": lambda x: jnp.fft.rfft(x).real,
+    "cholesky": lambda x: jnp.linalg.cholesky(jnp.eye(8)[None] + x.reshape(-1, 8, 8) / 50),
+    "solve": lambda x: jnp.linalg.inv(jnp.eye(8)[None] + x.reshape(-1, 8, 8) / 50),
+    "svd": lambda x: jnp.linalg.svd(x.reshape(-1, 8, 8), compute_uv=False),
+    "eigh": lambda x: jnp.linalg.eigvalsh(x.reshape(-1, 8, 8)),
+    "qr": lambda x: jnp.linalg.qr(x.reshape(-1, 8, 8))[1],
+}
+
+
+@pytest.mark.sampled(0)
+@pytest.mark.parametrize("name", LIBRARY_CALLS)
+@pytest.mark.parametrize("local_batch", [False, True])
+def test_calls_of_libraries_stay_in_their_node(name, local_batch, monkeypatch):
+    per_node = functools.partial(gossamer.per_node, local_batch=local_batch)
+    monkeypatch.setattr(gossamer, "per_node", per_node)
+
+    def loss(weights, rows):
+        return jnp.sin(LIBRARY_CALLS[name](rows @ weights)).mean()
+
+    (_, _, value, _), traffic = build(loss, SPARSE, make_mesh(2, 2))
+    assert value == pytest.approx(float(jax.jit(loss)(WEIGHTS, ROWS)), abs=1e-6)
+    assert traffic.num_bytes < traffic.dense_bytes / 50
+
+
+def test_a_batch_whose_rows_alternate_between_the_nodes_is_named():
+    mesh = make_mesh(2, 2)
+    rows = jax.device_put(ROWS, jax.NamedSharding(mesh, jax.P(("fsdp", "learner"))))
+    _, traffic = build(squares, SPARSE, mesh, rows=rows)
+    assert "arguments/2: is dealt to the nodes anew; put 'learner' first" in str(traffic)

@@ -71,6 +71,10 @@ def metrics(rows, running):
         "running_over_parts": by_scan(running["count"], lambda part: part.size, halves),
         "in_a_branch": jax.lax.cond(running["count"] > 0, losses.sum, lambda: jnp.zeros([])),
         "mapped": jax.lax.map(jnp.sum, rows).sum(),
+        "by_slices": jax.lax.fori_loop(0, len(rows), lambda i, n: n + rows[i].sum(), 0.0)
+        / len(rows),
+        "largest_of_each_class": jax.ops.segment_max(losses, classes, CLASSES),
+        "largest_in_a_loop": jax.lax.scan(lambda x, y: (jnp.maximum(x, y), None), -1.0, losses)[0],
     }
 
 
@@ -83,13 +87,38 @@ def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):
 def test_what_examples_compute_together_is_the_mean_of_the_nodes():
     def together(rows):
         contrastive, pooled = jax.nn.logsumexp(rows @ rows.T, 1).mean(), jnp.tanh(rows.sum(0)).sum()
-        return contrastive, pooled, jax.nn.logsumexp(rows), jnp.median(rows), rows[0]
+        pairs, size = rows @ rows.T, len(rows)
+        return {
+            "contrastive": (
+                contrastive,
+                (jax.nn.logsumexp(pairs, 1).sum() - jnp.trace(pairs)) / size,
+            ),
+            "pairs": (pairs.sum() / size, (pairs / size).sum(), pairs.sum(1).mean(), pairs.mean()),
+            "by_python": sum(rows[i : i + 2].mean() for i in range(0, size, 2)) / (size // 2),
+            "others": (pooled, jax.nn.logsumexp(rows), jnp.median(rows), rows[0]),
+        }
 
     (found, rows), _ = run(lambda rows, running: (together(rows), rows))
     first, second = map(together, np.split(rows, 2))
     chex.assert_trees_all_close(
         found, jax.tree.map(lambda x, y: (x + y) / 2, first, second), rtol=1e-5
     )
+
+
+def test_a_sum_that_cannot_be_followed_is_summed_by_its_name():
+    def results(rows, running):
+        return {"tokens": sum((row > 0).sum(dtype=float) for row in rows)}
+
+    chex.assert_trees_all_close(*run(results, summed="tokens"))
+
+
+def test_sums_and_extremes_of_a_shard_map_are_those_of_the_whole_batch():
+    def of_shard(rows):
+        return jax.lax.psum((len(rows), rows.sum()), "learner"), jax.lax.pmax(rows.max(), "learner")
+
+    specs = {"mesh": make_mesh(2, 1), "in_specs": jax.P("learner"), "out_specs": jax.P()}
+    found, expected = run(lambda rows, running: jax.shard_map(of_shard, **specs)(rows))
+    chex.assert_trees_all_close(found, expected, rtol=1e-5)
 
 
 def test_local_metrics_are_estimates_of_the_whole():
@@ -136,13 +165,14 @@ def test_nodes_never_draw_the_same_noise_for_their_examples():
         return [
             jax.vmap(jax.random.normal)(by_position),
             jax.vmap(jax.random.normal)(jax.random.split(KEY, len(rows) + 1)[1:]),
+            jax.random.gamma(KEY, 2 + 0 * rows[:, 0]),
             jax.lax.scan(with_next_key, KEY, rows)[1],
             jax.random.normal(KEY, (len(rows), len(rows)))[0],
             jax.shard_map(of_shard, mesh=mesh, in_specs=spec, out_specs=spec)(rows),
         ]
 
     found, _ = run(noise)
-    assert [len(set(drawn.tolist())) for drawn in found] == [12] * 5
+    assert [len(set(drawn.tolist())) for drawn in found] == [12] * 6
 
 
 def test_a_result_for_each_pair_of_examples_is_refused():
