@@ -237,10 +237,14 @@ def keep_shifts_on_node(jaxpr: Any, growths: dict[Any, Growth]) -> dict[Any, Gro
     `logsumexp` subtracts a maximum from the rows, and adds it to their sum's logarithm. That must
     be one and the same number.
     """
-    for_rows = set()
+    # Unused equations do not count: `jax.grad` leaves such a return after every maximum.
+    used, for_rows = {x for x in jaxpr.outvars if not isinstance(x, Literal)}, set()
     for equation in reversed(jaxpr.eqns):
-        if any(x in for_rows or growths[x].source == Source.ROWS for x in equation.outvars):
-            for_rows.update(x for x in equation.invars if not isinstance(x, Literal))
+        results = used.intersection(equation.outvars)
+        operands = [x for x in equation.invars if results and not isinstance(x, Literal)]
+        used.update(operands)
+        if any(x in for_rows or growths[x].source == Source.ROWS for x in results):
+            for_rows.update(operands)
     own = {x for x in for_rows if growths[x].extreme is not None}
     for equation in jaxpr.eqns:
         if any(x in own for x in equation.invars if not isinstance(x, Literal)):

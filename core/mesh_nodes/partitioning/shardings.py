@@ -20,9 +20,9 @@ from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions
 from .distributions import shape_of, type_of
 
-# XLA would gather their operands from all nodes. `vmap` makes the nodes groups of one convolution,
-# and the others it cannot divide even along a batch.
-_GATHERED_UNDER_VMAP = {*CONVOLUTIONS, "top_k", "approx_top_k", "fft"}
+# Under `vmap` these send messages. The nodes become groups of one convolution, whose images XLA
+# gathers. It gathers the operands of the next three too, and gamma's loop waits for all nodes.
+_SENDING_UNDER_VMAP = {*CONVOLUTIONS, "top_k", "approx_top_k", "fft", "random_gamma"}
 
 
 def bind(
@@ -52,7 +52,7 @@ def bind(
         # along a sharded dimension: `roll(x, 1).at[0].set(0)` takes an element of the wrong node.
         operands = jax.lax.optimization_barrier(list(operands))
     run = functools.partial(jaxprs.bind, without_types(equation))
-    if name in _GATHERED_UNDER_VMAP and not is_whole:
+    if name in _SENDING_UNDER_VMAP and not is_whole:
         results = conversions.apart(run, operands, nodes)
     elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
         results = _on_every_node(run, operands, nodes)

@@ -216,7 +216,9 @@ def test_gamma_draws_what_it_draws_for_the_whole_batch():
         return jnp.mean(shares * (rows @ weights) ** 2)
 
     (_, _, value, _), _ = build(loss, SPARSE, make_mesh(2, 1))
-    assert value == pytest.approx(float(jax.jit(loss)(WEIGHTS, ROWS)), rel=1e-5)  # sums in another order
+    assert value == pytest.approx(
+        float(jax.jit(loss)(WEIGHTS, ROWS)), rel=1e-5
+    )  # sums in another order
 
 
 LIBRARY_CALLS = {

@@ -58,6 +58,7 @@ def metrics(rows, running):
         "size": jnp.asarray(len(rows)),
         "count": mask.sum(),
         "extremes": (losses.max(), losses.min(), (losses > 0.9).any(), (losses > -0.7).all()),
+        "beside_a_gradient": jax.grad(lambda x: (x, (x * losses).max()), has_aux=True)(1.0)[1],
         "record": jnp.maximum(running["total"] / 1000, losses.max()),
         "running": (running["total"] + losses.sum(), running["count"] + len(rows)),
         "moving": 0.9 * running["total"] + 0.1 * losses.sum(),
