@@ -72,6 +72,8 @@ def open_audio(
             raise AudioError(
                 f"{path}: not readable as audio: of no known format; convert it to FLAC or WAV."
             ) from None
+        except OSError as error:
+            raise AudioError(f"{path}: not readable as audio: {error.strerror}.") from None
         except soundfile.LibsndfileError as error:
             reason = error.error_string.strip()
         is_ogg = file is not None and file.format == "OGG"

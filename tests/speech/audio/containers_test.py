@@ -180,3 +180,13 @@ def test_a_comment_is_no_chunk_of_data(wave):
 
 def test_any_name_of_a_file_will_do(wave, odd_folder):
     assert len(audio.read(wave(16_000).rename(odd_folder / "a.wav"), 8000)) == 8000
+
+
+def test_a_file_that_may_not_be_read_is_unusable_like_any_other(wave, monkeypatch):
+    def refuse(*_):
+        raise PermissionError(13, "Permission denied")
+
+    path = wave(16_000)
+    monkeypatch.setattr(type(path), "open", refuse)  # the superuser may read any file
+    with pytest.raises(audio.AudioError, match="not readable as audio: Permission denied"):
+        audio.read(path, 8000)
