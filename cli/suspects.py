@@ -12,7 +12,7 @@ from ..language.config import Columns
 from ._parsing import parse
 
 if TYPE_CHECKING:
-    from ..language.explanation.label_review import Review
+    from ..language.explanation.label_review import Review, Verdict
     from ..language.explanation.suspects import Suspicions
     from ..language.texts.data import Text
 
@@ -20,7 +20,8 @@ DESCRIPTION = """Find the texts of a table whose labels look wrong.
 
 Every row is checked by cross-validation. The most suspect texts are printed with a suggested class
 and with texts that speak for it. `--output` writes all rows, the most suspect first, as a table to
-correct and train on.
+correct and train on. If the judging models do little better than always guessing the commonest
+label, the command says so, and neither counts wrong labels nor changes any.
 
 examples:
   gossamer suspects reviews.xlsx
@@ -116,8 +117,7 @@ def main(words: list[str]) -> int:
         most_suspect = [review.texts[row] for row in rows]
         _show(review, suspicions, suspects.find_opposing(model, train, most_suspect))
     _show_conflicts(review, label_review.find_conflicts(review.texts), arguments.number)
-    count = f"about {verdict.num_wrong:,} of {len(review.texts):,}" if verdict.num_wrong else "none"
-    show(f"Labels that are probably wrong: {count}.", file=sys.stderr)
+    _tell_verdict(verdict, words_only=arguments.words_only)
     if arguments.output is not None:
         relabeled = label_review.choose_relabeled(verdict, arguments.relabel, arguments.folds)
         if arguments.relabel:
@@ -127,6 +127,38 @@ def main(words: list[str]) -> int:
         whole_file.write_table(arguments.output, lines, separator=separator)
         show(arguments.output)
     return 0
+
+
+def _tell_verdict(verdict: "Verdict", *, words_only: bool) -> None:
+    """Tells how good the judges are, and then how many labels are wrong, or what would help."""
+    from ..language.texts.column_choice import SEPARATOR
+
+    agreement, texts = verdict.agreement, verdict.review.texts
+    what = "labels" if agreement.total == len(texts) else "choices for or against a label"
+    show(
+        f"The judging models agree with {agreement.of_judges / agreement.total:.1%} of the {what}; "
+        f"always guessing the commonest gives {agreement.of_commonest / agreement.total:.1%}.",
+        file=sys.stderr,
+    )
+    if agreement.is_enough:
+        count = f"about {verdict.num_wrong:,} of {len(texts):,}" if verdict.num_wrong else "none"
+        show(f"Labels that are probably wrong: {count}.", file=sys.stderr)
+        return
+
+    remedy = "More texts of each class would help, or fewer and clearer classes."
+    if words_only:
+        remedy = f"Leave out `--words-only`. {remedy}"
+    if any(SEPARATOR in text.text for text in texts):
+        remedy += (
+            " These linear models hardly see how the texts of a pair relate; for that, fine-tune "
+            "an encoder by `gossamer train classifier --model`, and read its mistakes."
+        )
+    show(
+        "That is too little to judge by: most suspects may have the right label, and none is "
+        f"changed. {remedy}",
+        file=sys.stderr,
+    )
+    show("Labels that are probably wrong: unknown.", file=sys.stderr)
 
 
 def _is_classifier(path: Path) -> bool:

@@ -17,6 +17,7 @@ import scipy.sparse
 from ..hub.minilm import SentenceEncoder, embed
 from ..texts.data import Text
 from ..texts.tokens import split_words
+from . import twins
 
 Report = Callable[[int, int], None]
 
@@ -27,6 +28,7 @@ _THREADS = 2  # of which each holds the features of its fold
 # From so many words on, a fit stops at a tolerance of 1e-2, in a third of the time. That moves no
 # probability of 20 Newsgroups by more than a tenth, and leaves the accuracy as it is.
 _MANY_FEATURES = 1_000_000
+_MAX_EPOCHS = 1000  # Tables with many twins need more than scikit-learn's 100.
 
 
 class Words(NamedTuple):
@@ -81,10 +83,7 @@ def predict(
     if encoder is not None:
         feature_sets.append(embed(encoder, [text.text for text in texts]))
 
-    # Equal texts share a fold, or they would judge each other.
-    different = sorted(set(words.folded))
-    fold_of_text = np.random.default_rng(seed).permutation(len(different)) % folds
-    fold_of = np.array([*map(dict(zip(different, fold_of_text, strict=True)).get, words.folded)])
+    fold_of = assign_folds(texts, words, targets, folds=folds, seed=seed)
 
     def predict_fold(features: Any, fold: int) -> np.ndarray:
         is_held = fold_of == fold
@@ -109,6 +108,31 @@ def predict(
     return probabilities
 
 
+def assign_folds(
+    texts: Sequence[Text], words: Words, targets: np.ndarray, *, folds: int, seed: int = 0
+) -> np.ndarray:
+    """Draws the fold of each text [N]; `twins` share one, or they would judge each other."""
+    number_of = {text: number for number, text in enumerate(sorted(set(words.folded)))}
+    equal = np.array([number_of[text] for text in words.folded])
+    groups = twins.group([text.text for text in texts], words.tf_idf, equal)
+    groups = np.where(_is_of_template(groups, targets, folds), equal, groups)
+    fold_of_group = np.random.default_rng(seed).permutation(len(number_of)) % folds
+    return fold_of_group[groups]
+
+
+def _is_of_template(groups: np.ndarray, targets: np.ndarray, folds: int) -> np.ndarray:
+    """Tells which texts [N] are in a group of twins that has more than a fold's share of a class.
+
+    Such are the messages of one template. They define their class, so that models which saw none of
+    them would reject them all.
+    """
+    classes = np.unique(targets, axis=0, return_inverse=True)[1].ravel()
+    cells, sizes = np.unique(np.stack([groups, classes]), axis=1, return_counts=True)
+    group_of_cell, class_of_cell = cells
+    shares = np.maximum(np.bincount(classes) / folds, 1)  # texts; a single one is no template
+    return np.isin(groups, group_of_cell[sizes > shares[class_of_cell]])
+
+
 def _fit(seen: Any, labels: np.ndarray, held: Any, num_classes: int, seed: int) -> np.ndarray:
     """Predicts probabilities [held, classes] by a logistic regression."""
     from sklearn.linear_model import LogisticRegression
@@ -118,7 +142,9 @@ def _fit(seen: Any, labels: np.ndarray, held: Any, num_classes: int, seed: int) 
     probabilities[:, classes] = 1
     if len(probabilities) and len(classes) > 1:
         is_large = scipy.sparse.issparse(seen) and seen.nnz > _MANY_FEATURES
-        model = LogisticRegression(solver="saga", tol=1e-2 if is_large else 1e-3, random_state=seed)
+        model = LogisticRegression(
+            solver="saga", tol=1e-2 if is_large else 1e-3, max_iter=_MAX_EPOCHS, random_state=seed
+        )
         probabilities[:, classes] = model.fit(seen, labels).predict_proba(held)
     return probabilities
 

@@ -17,7 +17,7 @@ from ..texts.label_names import open_labeled
 from ..texts.label_sets import LabelSets
 from . import cross_validation, suspects
 from .cross_validation import Words
-from .suspects import Suspicions
+from .suspects import Agreement, Suspicions
 
 _ADDED_COLUMNS = ("suggested", "suspicion", "line", "relabeled_from", "conflicts_with")
 _NUM_SIMILAR = 2  # texts that are shown beside a suspect
@@ -46,8 +46,9 @@ class Verdict(NamedTuple):
 
     review: Review  # with several labels a text, each set of them is a class, suggested ones too
     suspicions: Suspicions
-    num_wrong: int  # an estimate, of texts
+    num_wrong: int  # an estimate, of texts; it means nothing unless the agreement is enough
     members: np.ndarray  # [classes, labels] bool: the labels that make up each class
+    agreement: Agreement  # with several labels a text, on whether it has each of all labels
 
 
 def open_review(corpus: str, columns: Columns) -> Review:
@@ -115,7 +116,9 @@ def judge(
     probabilities = predict(labels)
     num_wrong = int(suspects.find_confidently_wrong(probabilities, labels).sum())
     members = np.eye(len(review.classes), dtype=bool)
-    return Verdict(review, suspects.compare(probabilities, labels), num_wrong, members)
+    suspicions = suspects.compare(probabilities, labels)
+    agreement = suspects.measure_agreement(suspicions, labels)
+    return Verdict(review, suspicions, num_wrong, members, agreement)
 
 
 def _judge_sets(
@@ -149,7 +152,10 @@ def _judge_sets(
     texts = [text._replace(label=numbers[x]) for text, x in zip(review.texts, sets, strict=True)]
     review = review._replace(classes=[*map(given.spell, numbers)], texts=texts)
     suspicions = Suspicions(np.array([numbers[labels] for labels in suggested]), doubts.max(1))
-    return Verdict(review, suspicions, int(np.any(is_wrong, axis=0).sum()), as_rows(numbers))
+    num_wrong = int(np.any(is_wrong, axis=0).sum())
+    of_commonest = np.maximum(has_label.sum(0), (~has_label).sum(0)).sum()
+    agreement = Agreement(int(np.sum(doubts <= 0)), int(of_commonest), has_label.size)
+    return Verdict(review, suspicions, num_wrong, as_rows(numbers), agreement)
 
 
 def find_conflicts(texts: Sequence[Text]) -> list[list[Text]]:
@@ -183,12 +189,15 @@ def choose_relabeled(verdict: Verdict, number: int, folds: int) -> set[int]:
     """Chooses which of the `number` most suspect texts get their suggested class.
 
     Cross-validation knows a rare class too little to judge it, so each class keeps half of its
-    texts, and at least `folds`.  Rows that the table marks as dev or test keep their labels.
+    texts, and at least `folds`.  Rows that the table marks as dev or test keep their labels, and
+    so do all if the judges agree with too few.
 
     Returns:
         Indices into `review.texts`.
     """
-    review, suspicions, _, members = verdict
+    if not verdict.agreement.is_enough:
+        return set()
+    review, suspicions, members = verdict.review, verdict.suspicions, verdict.members
     class_sizes = members[[text.label for text in review.texts]].sum(0)
     may_lose = np.minimum(class_sizes // 2, class_sizes - folds)  # texts, by class
     is_held_out = np.array(review.table.held_out())[review.rows]

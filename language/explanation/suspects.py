@@ -1,7 +1,8 @@
 """Training texts whose labels look wrong.
 
 A model that has memorized a text repeats its label, so labels are checked by `cross_validation`.
-Suspicion is p(best other class) - p(label).
+Suspicion is p(best other class) - p(label). It means little unless the judging models do clearly
+better than the commonest label, which `Agreement` tells.
 
 The evidence for a suspect is the training texts whose gradients oppose its own most.
 
@@ -10,6 +11,8 @@ References:
         Labels", 2021, arXiv:1911.00068.
 """
 
+import dataclasses
+import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -25,6 +28,11 @@ from . import cross_validation
 from .cross_validation import word_features as word_features
 from .evidence import raise_norms
 
+# The share of the commonest label's errors that the judges must surely avoid. Below it, their own
+# mistakes outnumber a tenth of wrong labels, and relabeling spoils more than it mends; see
+# docs/experiments/language.md.
+_MIN_SKILL = 1 / 3
+
 
 class Suspicions(NamedTuple):
     """Cross-validated judgments of the labels of N training texts."""
@@ -35,6 +43,30 @@ class Suspicions(NamedTuple):
     def first(self, number: int) -> np.ndarray:
         """Returns indices of the `number` most suspect texts, the most suspect first."""
         return np.argsort(-self.scores, kind="stable")[:number]
+
+
+@dataclasses.dataclass(frozen=True)
+class Agreement:
+    """How many labels the judging models predict, beside always guessing the commonest one."""
+
+    of_judges: int
+    of_commonest: int
+    total: int
+
+    @property
+    def is_enough(self) -> bool:
+        """Whether the judges are good enough to count wrong labels, and to change them."""
+        from scipy import stats
+
+        # The lower end of the 95% interval, since a small table may be predicted well by luck.
+        interval = stats.binomtest(self.of_judges, self.total).proportion_ci(method="wilson")
+        baseline = self.of_commonest / self.total
+        return bool(interval.low - baseline >= _MIN_SKILL * (1 - baseline))
+
+
+def measure_agreement(found: Suspicions, labels: np.ndarray) -> Agreement:
+    """Counts the labels [N] than which no other class is more probable."""
+    return Agreement(int(np.sum(found.scores <= 0)), int(np.bincount(labels).max()), len(labels))
 
 
 def judge_labels(
@@ -93,7 +125,16 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
     """Makes a table of a corpus, to correct and train on, with the most suspect texts first.
 
     The first `relabel` texts get the suggested class, where it is more probable than their label.
+    If the judging models do hardly better than the commonest label, none does, with a warning.
     """
+    labels = np.array([text.label for text in corpus.train])
+    if relabel and not measure_agreement(found, labels).is_enough:
+        warnings.warn(
+            "no label is changed, since the judging models do too little better than the commonest "
+            "label; give `judge_labels` more texts, or an `encoder`.",
+            stacklevel=2,
+        )
+        relabel = 0
     classes = corpus.classes
     rows: list[Sequence[Any]] = [("text", "label", "split", "suggested", "suspicion")]
     for rank, row in enumerate(found.first(len(corpus.train))):

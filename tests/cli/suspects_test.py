@@ -2,6 +2,7 @@
 
 import csv
 import json
+import random
 import re
 import tracemalloc
 
@@ -136,3 +137,24 @@ def test_a_classifier_of_transformers_is_not_needed(tmp_path, capsys):
 def test_refusals(tmp_path, capsys, options, message):
     assert main(["suspects", str(tmp_path / "none.csv"), *options]) == 2
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_judges_are_compared_with_the_commonest_label(tmp_path, rows, capsys):
+    found = review(tmp_path, ["ID", "text", "label"], rows)
+    agreed = sum(float(row["suspicion"]) < 0 for row in found)
+    commonest = max(sum(row[2] == label for row in rows) for label in OTHER)
+    shares = re.search(r"agree with (\S+) of the labels; .* gives (\S+)\.", capsys.readouterr().err)
+    assert shares.groups() == (f"{agreed / 400:.1%}", f"{commonest / 400:.1%}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("classes", [("yes", "no"), ("a", "b", "a, b")])
+def test_labels_that_words_do_not_tell_are_neither_counted_nor_changed(tmp_path, capsys, classes):
+    labels = random.Random(0).choices(classes, k=len(PHRASES))
+    rows = [[x.text, label] for x, label in zip(PHRASES, labels, strict=True)]
+    found = review(tmp_path, ["text", "label"], rows, "--relabel", "100")
+    assert [row["label"] for row in found] == labels
+    told = capsys.readouterr().err
+    assert "Leave out `--words-only`" in told
+    assert told.endswith("Labels that are probably wrong: unknown.\nLabels changed: 0.\n")

@@ -97,3 +97,26 @@ def test_what_cannot_be_judged_is_refused(phrases):
         suspects.judge_labels(train, encoder=None, folds=1)
     with pytest.raises(ValueError, match="texts of two classes"):
         suspects.judge_labels([train[0]] * 9, encoder=None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("counts", "is_enough"),
+    [
+        ((750, 500, 1000), True),
+        ((15, 10, 20), False),  # the same shares, which may be luck
+        ((950, 940, 1000), False),  # high, but so is that of the commonest label
+        ((550, 100, 1000), True),
+    ],
+)
+def test_judges_must_do_clearly_better_than_the_commonest_label(counts, is_enough):
+    assert suspects.Agreement(*counts).is_enough == is_enough
+
+
+@pytest.mark.slow
+def test_a_table_is_not_relabeled_by_guesses(phrases):
+    corpus = phrases["corpus"]
+    labels = np.array([text.label for text in corpus.train])
+    guesses = suspects.Suspicions(1 - labels, np.resize([0.5, -0.5], len(labels)))
+    with pytest.warns(UserWarning, match="no label is changed"):
+        assert suspects.as_table(corpus, guesses, relabel=50) == suspects.as_table(corpus, guesses)
