@@ -7,9 +7,11 @@ they meant is noted beside it:
 
 Runs up to release 0.5.0 have no such note, and that of a moved project is outdated. Their paths
 are tried from the working folder, and then from each folder above the run. `data_digest` tells
-whether what is found there are the run's data.
+whether what is found there are the run's data. A run that was copied together with its data takes
+the copy of them.
 """
 
+import filecmp
 import json
 import os
 from pathlib import Path
@@ -40,14 +42,47 @@ def find(
     """
     exists = os.path.exists if is_model else may_be_data
     above_run = [str(folder / name) for folder in Path(run).resolve().parents]
-    candidates = [noted or _read_note(Path(run)).get(name), name, *above_run]
+    noted = noted or _read_note(Path(run)).get(name)
+    copied = _list_copies(Path(noted), Path(run).resolve()) if noted else []
+    candidates = [*copied, noted, name, *above_run]
     found = next((os.path.realpath(x) for x in candidates if x and exists(x)), name)
     return name if found == os.path.realpath(name) else found
+
+
+def tell_apart(name: str, run: str | os.PathLike[str], found: str) -> str | None:
+    """Words a remark if the data that `find` has `found` are not those of that name by the run."""
+    if Path(name).name in ("", ".."):  # which every folder has
+        return None
+    above_run = (folder / name for folder in Path(run).resolve().parents)
+    nearby = [os.path.realpath(path) for path in above_run if may_be_data(str(path))]
+    if not nearby or os.path.realpath(found) in nearby:
+        return None
+    return f"The data of the run are {os.path.realpath(found)}, and not {nearby[0]}."
 
 
 def may_be_data(path: str) -> bool:
     """Tells whether a path exists and is no run; runs/pets is often trained on pets."""
     return os.path.exists(path) and not os.path.exists(os.path.join(path, "versions.json"))
+
+
+def _list_copies(noted: Path, run: Path) -> list[str]:
+    """Lists where the `noted` data would be, if `run` was copied from a project that holds them."""
+    config = (run if run.is_dir() else run.parent) / "config.json"
+    mark = config if config.exists() else run  # the file by which the original is known
+    return [
+        str(project / noted.relative_to(original))
+        for project in run.parents
+        for original in noted.parents
+        if _is_copy(mark, original / mark.relative_to(project))
+    ]
+
+
+def _is_copy(file: Path, original: Path) -> bool:
+    try:
+        is_other = file.resolve() != original.resolve()
+        return is_other and filecmp.cmp(file, original, shallow=False)
+    except OSError:
+        return False
 
 
 def _read_note(run: Path) -> dict[str, str]:

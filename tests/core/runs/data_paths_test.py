@@ -1,5 +1,6 @@
 """A run finds its data from any working folder."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -38,3 +39,25 @@ def test_a_run_is_not_taken_for_the_data_after_which_it_is_named(project, monkey
     Path("runs/one/versions.json").touch()
     monkeypatch.chdir("runs")
     assert data_paths.find("one", "one") == str(project / "one")
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_a_copy_of_a_project_takes_its_own_data(is_absolute, project):
+    name = str(project / "pairs.tsv") if is_absolute else "pairs.tsv"
+    data_paths.note(Path("runs/one"), name)
+    Path("runs/one/config.json").write_text("{}")
+    copy = shutil.copytree(project, project.with_name("copy"))
+    assert data_paths.find(name, copy / "runs/one") == str(copy / "pairs.tsv")
+    assert data_paths.find(name, "runs/one") == name
+    (copy / "pairs.tsv").unlink()
+    assert data_paths.find(name, copy / "runs/one") == name
+
+
+def test_a_run_in_another_project_keeps_its_data_and_says_so(project):
+    other = shutil.copytree(project, project.with_name("other"))
+    Path("runs/one/config.json").write_text('{"seed": 0}')
+    (other / "runs/one/config.json").write_text('{"seed": 1}')
+    assert data_paths.find("pairs.tsv", other / "runs/one") == "pairs.tsv"
+    remark = data_paths.tell_apart("pairs.tsv", other / "runs/one", "pairs.tsv")
+    assert remark.endswith(f"{project / 'pairs.tsv'}, and not {other / 'pairs.tsv'}.")
+    assert data_paths.tell_apart("pairs.tsv", "runs/one", "pairs.tsv") is None
