@@ -168,9 +168,9 @@ def _by_variants(arguments: Arguments) -> _Method:
     from ..language.texts import data
 
     run = arguments.run
-    if arguments.corpus or arguments.classes or arguments.index or arguments.columns != Columns():
+    if arguments.classes or arguments.index or arguments.columns != Columns():
         raise ValueError(
-            f"{run}: a packed classifier takes no `--data`, `--classes`, `--index` or "
+            f"{run}: a packed classifier takes no `--classes`, `--index` or "
             "`--columns`; of a model of transformers give the folder."
         )
     if arguments.against:
@@ -179,6 +179,9 @@ def _by_variants(arguments: Arguments) -> _Method:
             "`--label`, or train with an `--model` of the hub."
         )
     model, columns = classifier.load(run), classifier.load_columns(run)
+    model = model._replace(corpus=arguments.corpus or model.corpus)
+    if not model.corpus:
+        raise ValueError(f"{run}: only its run knows its table; give the run, or add `--data`.")
     train = data.load_corpus(model.corpus, columns=columns).train
     options: dict[str, Any] = {
         "top": arguments.top,
@@ -230,7 +233,7 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
         explanation,
         path,
         command=command,
-        corpus=method.corpus,
+        corpus=Path(method.corpus).name,  # without its folder, since a page may be passed on
         indexed=method.indexed,
         against=against,
     )

@@ -87,6 +87,8 @@ def main(words: list[str]) -> int:
     model = classifier.load(arguments.run) if _is_classifier(arguments.run) else None
     if model is None:
         review, train = label_review.open_review(str(arguments.run), arguments.columns), []
+    elif not model.corpus:
+        raise ValueError(f"{arguments.run}: only its run knows its table; give one of those.")
     else:
         review = label_review.open_review(model.corpus, classifier.load_columns(arguments.run))
         data.check_texts(model.corpus, train := review.train(), model.texts)

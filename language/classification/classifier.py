@@ -1,7 +1,7 @@
 """A trained text classifier and its packed file.
 
 Beside the final parameters it holds variants near them (see `gossamer.core.attribution.variants`),
-the vocabulary and the names of the classes.
+the vocabulary and the names of the classes, but not the path of its table.
 """
 
 import functools
@@ -24,6 +24,7 @@ from ..config import Columns, EncoderConfig
 from ..networks import Classifier
 from ..texts import stored_columns
 from ..texts.tokens import TEXTS, Tokenizer
+from . import corpus_path
 from .losses import Predict
 
 PACKED = "classifier.safetensors"
@@ -39,7 +40,7 @@ class TrainedClassifier(NamedTuple):
     params: Any
     variants: Sequence[Any]  # parameters near `params`, at least one
     gradient_norms: np.ndarray  # [N] of the loss of each training text, at `params`
-    corpus: str  # what it was trained on, see `data.load_corpus`
+    corpus: str  # what it was trained on, see `data.load_corpus`; "" for a table, away from its run
     texts: str = ""  # digest of the training texts, see `data.digest`; "" where it was not kept
 
     @property
@@ -101,8 +102,7 @@ def save(
         "classes": json.dumps(trained.classes),
         "vocabulary": json.dumps(trained.tokenizer.vocabulary, ensure_ascii=False),
         "max_length": str(trained.tokenizer.max_length),
-        "corpus": trained.corpus.encode(errors="replace").decode(),
-        "corpus_bytes": os.fsencode(trained.corpus).hex(),  # the name of a file need not be UTF-8
+        "corpus": corpus_path.anonymize(trained.corpus),
         "texts": trained.texts,
         "columns": json.dumps(cattrs.unstructure(columns)),
         "all_scripts": json.dumps(trained.tokenizer.all_scripts),
@@ -132,6 +132,8 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
         gradient_norms = tensors.pop("gradient_norms")
         trees = jax.tree.map(jnp.asarray, nest(tensors))
         trees.pop("common", None)  # of files of an earlier version
+        # Files up to release 0.6.0 have the path of their table, whose name need not be UTF-8.
+        corpus = os.fsdecode(bytes.fromhex(header.get("corpus_bytes", ""))) or header["corpus"]
         trained = TrainedClassifier(
             cattrs.structure(json.loads(header["config"]), EncoderConfig),
             tuple(json.loads(header["classes"])),
@@ -143,7 +145,7 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
             trees.pop("params"),
             [trees[name] for name in sorted(trees, key=lambda name: int(name.split("_")[1]))],
             gradient_norms,
-            os.fsdecode(bytes.fromhex(header.get("corpus_bytes", ""))) or header["corpus"],
+            corpus or corpus_path.find(path.parent),
             header.get("texts", ""),
         )
         packing.check_layers(trained.params, trained.config.layers)

@@ -19,7 +19,7 @@ from ..hub import bert, text_packing
 from ..hub.bert import RECORD as RECORD
 from ..networks import FirstTokenClassifier
 from ..texts import data
-from . import _reading
+from . import _reading, corpus_path
 
 
 def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> bert.PretrainedClassifier:
@@ -77,8 +77,8 @@ def accuracy(model: bert.PretrainedClassifier, texts: list[data.Text]) -> float:
 def save(
     run: Path, model: bert.PretrainedClassifier, name: str, corpus: data.Corpus, columns: Columns
 ) -> None:
-    """Atomically writes the model, with a record of where its training texts are."""
-    record = {"corpus": name, "columns": cattrs.unstructure(columns)}
+    """Atomically writes the model, with a record by which its training texts are recognized."""
+    record = {"corpus": corpus_path.anonymize(name), "columns": cattrs.unstructure(columns)}
     record["texts"] = data.digest(corpus.train)
     record["truncation_side"] = model.tokenizer.truncation_side
     with whole_folder.draft(run / bert.MODEL_FOLDER, keeps_others=True) as draft:

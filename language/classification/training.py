@@ -21,7 +21,7 @@ from ...core import hub, learners
 from ...core.attribution import Blocks, continued_variants
 from ...core.gossip.gossip import MixState
 from ...core.guards.texts import visible
-from ...core.runs import checkpoint, data_digest, folder_lock, progress, run_folder
+from ...core.runs import checkpoint, data_digest, data_paths, folder_lock, progress, run_folder
 from ...core.training import distribute, loop, runner
 from ...core.training.numbered_batches import NumberedBatches
 from ...core.training.runner import Model, Task, Trained
@@ -73,7 +73,7 @@ def train(config: LanguageRun) -> Result:
     if config.max_length is None:
         length = _reading.make_tokenizer(config, corpus).max_length
         config = dataclasses.replace(config, max_length=length)
-    folder = runner.open_run(config, config.folder, _digest(corpus))
+    folder = _open_run(config, corpus)
     if config.encoder == "minilm" and runner.is_new(folder):
         run_folder.note_revisions(folder, hub.pinned_revisions(minilm.FOLDER))
     start = initial_classifier(config, corpus)
@@ -124,7 +124,7 @@ def _fine_tune(config: LanguageRun) -> Result:
         # 4e-5 for BERT-base, within the range of 2e-5 to 5e-5 that BERT's paper recommends.
         config = dataclasses.replace(config, peak_learning_rate=0.03 / start.network.config.size)
     runner.check_run(config, config.folder)
-    folder = runner.open_run(config, config.folder, _digest(corpus))
+    folder = _open_run(config, corpus)
     if runner.is_new(folder):
         run_folder.note_revisions(folder, bert.open_files(config.encoder)[0].describe_revisions())
     _tell(config, corpus, fine_tuning.describe(start, corpus))
@@ -137,12 +137,19 @@ def _fine_tune(config: LanguageRun) -> Result:
     examples = fine_tuning.as_arrays(corpus.train, start)
     validate = functools.partial(accuracy, texts=corpus.dev) if corpus.dev else None
     run = runner.train(_task(config, loss, start.params, examples, validate), config, folder)
-    trained, name = start._replace(params=run.model.params), _absolute_corpus(config.corpus)
-    runner.write_once(lambda: fine_tuning.save(folder, trained, name, corpus, columns))
+    trained = start._replace(params=run.model.params)
+    runner.write_once(lambda: fine_tuning.save(folder, trained, config.corpus, corpus, columns))
     tested = corpus.test or corpus.dev
     result = Result(**accuracy(run.model, tested), majority=_majority(tested))
     runner.write_result(folder / "result.json", result._asdict(), run.seconds)
     return result
+
+
+def _open_run(config: LanguageRun, corpus: data.Corpus) -> Path:
+    """Opens the run's folder, and notes there where its table lies."""
+    folder = runner.open_run(config, config.folder, _digest(corpus))
+    data_paths.note(folder, config.corpus)
+    return folder
 
 
 def _tell(config: LanguageRun, corpus: data.Corpus, description: Iterable[str]) -> None:

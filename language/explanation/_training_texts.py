@@ -8,6 +8,7 @@ from pathlib import Path
 
 import cattrs
 
+from ..classification import corpus_path
 from ..classification.fine_tuning import RECORD
 from ..config import Columns
 from ..texts import data, label_names, label_sets, stored_columns
@@ -82,14 +83,17 @@ def _find_positive(corpus: str | os.PathLike[str], labels: set[str], name: str) 
 
 def recall(model: str) -> tuple[str, list[Text]]:
     """Reads the corpus name and the training texts that `gossamer train classifier` has noted."""
+    unknown = ValueError(f"{model}: give the table of its training texts, `--data train.csv`.")
     if not (path := Path(model) / RECORD).is_file():
-        raise ValueError(f"{model}: give the table of its training texts, `--data train.csv`.")
+        raise unknown
     try:
         record = json.loads(path.read_text(encoding="utf-8"))
         corpus, digest = str(record["corpus"]), str(record["texts"])
         columns = stored_columns.restore(record["columns"])
     except (ValueError, KeyError, TypeError, cattrs.BaseValidationError):
         raise ValueError(f"{path}: is damaged; give the training texts by `--data`.") from None
+    if not (corpus := corpus or corpus_path.find(Path(model).resolve().parent)):
+        raise unknown
     train = data.load_corpus(corpus, columns=columns).train
     data.check_texts(corpus, train, digest)
     return corpus, train

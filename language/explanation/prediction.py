@@ -245,7 +245,7 @@ def _check(
     if len(train) != len(model.gradient_norms):
         raise ValueError(
             f"`train` must hold the {len(model.gradient_norms)} texts that the model was trained "
-            f"on, got {len(train)}; {model.corpus!r} is their corpus."
+            f"on, got {len(train)}; {model.corpus or 'its table'!r} is their corpus."
         )
     check_texts(model.corpus, train, model.texts)
 

@@ -205,7 +205,11 @@ def write_folder(folder: Path, model: PretrainedClassifier) -> None:
         "torch_dtype": "float32",
     }
     config.pop("num_labels", None)
-    tokenizer_config = files.read_json("tokenizer_config.json")
+    tokenizer_config = {
+        key: value
+        for key, value in files.read_json("tokenizer_config.json").items()
+        if not key.endswith(("name_or_path", "_file"))  # paths on the machine that wrote it
+    }
     tokenizer_config["model_max_length"] = model.tokenizer.max_length
     tokenizer_config["truncation_side"] = model.tokenizer.truncation_side
     for name, settings in {"config": config, "tokenizer_config": tokenizer_config}.items():

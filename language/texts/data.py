@@ -132,8 +132,8 @@ def check_texts(name: str, train: Sequence[Text], kept: str) -> None:
     """Raises ValueError unless `train`, of the corpus `name`, has the digest `kept` (if any)."""
     if kept and digest(train) != kept:
         raise ValueError(
-            f"{name} changed since the model was trained on it: `train` must hold the same texts "
-            "in the same order. Put it back as it was, or train anew."
+            f"{name or 'the table'} changed since the model was trained on it: `train` must hold "
+            "the same texts in the same order. Put it back as it was, or train anew."
         )
 
 

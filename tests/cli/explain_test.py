@@ -2,6 +2,7 @@
 
 import csv
 import json
+import shutil
 
 import pytest
 
@@ -80,6 +81,33 @@ def test_a_classifier_of_texts_is_not_scored_as_one_of_images(phrases, capsys):
     assert "is a text classifier; its accuracy is in result.json" in capsys.readouterr().err
 
 
+@pytest.mark.release
+def test_only_the_run_of_a_packed_classifier_knows_its_table(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
+    table = tmp_path / "some-user/complaints.csv"
+    table.parent.mkdir()
+    with table.open("w", newline="") as file:
+        rows = [(x.text, x.label) for x in data.make_phrases(60)]
+        csv.writer(file).writerows([("text", "label"), *rows])
+    monkeypatch.chdir(table.parent)
+    options = "--model.size 4 --model.heads 1 --model.hidden 4 --model.layers 1 --steps 2"
+    command = f"train classifier --data {table.name} {options} --variants 1 --variant-spacing 1"
+    assert main([*command.split(), "--run", str(tmp_path / "run")]) == 0
+    monkeypatch.chdir(tmp_path)
+    assert classifier.load("run").corpus == str(table.resolve())
+
+    shutil.copy(f"run/{classifier.PACKED}", "alone.safetensors")
+    content = (tmp_path / "alone.safetensors").read_bytes()
+    for name in (b"some-user", b"complaints"):
+        assert name not in content
+        assert name.hex().encode() not in content
+    explain = ["explain", "alone.safetensors", "The soup was awful."]
+    for words in (explain, ["suspects", "alone.safetensors"]):
+        assert main(words) == 2
+        assert "only its run knows its table" in capsys.readouterr().err
+    assert main([*explain, "--data", str(table.relative_to(tmp_path))]) == 0
+
+
 def test_without_a_run_it_is_told_how_to_make_one(tmp_path, capsys):
     assert main(["explain", str(tmp_path), "A text."]) == 2
     assert (
@@ -108,6 +136,7 @@ def test_escapes_are_shown_and_formulas_stay_text(phrases, odd_folder, monkeypat
     with table.open("w", newline="") as file:
         csv.writer(file).writerows([("text", "label", "split"), *rows])
     model = phrases["model"]._replace(corpus=str(table), classes=names, texts="")
+    (odd_folder / "config.json").write_text(json.dumps({"corpus": str(table)}))
     classifier.save(odd_folder / classifier.PACKED, model)
     assert main(["suspects", str(odd_folder), "--words-only", "--output", str(mended)]) == 0
     assert main(["explain", str(odd_folder), "\x07 awful", "--top", "2", "--candidates", "2"]) == 0

@@ -32,3 +32,11 @@ def test_what_is_no_classifier_is_refused(tmp_path):
     save_file({"x": np.zeros(1)}, other, metadata={"format": "other"})
     with pytest.raises(ValueError, match="format 'other'"):
         classifier.load(other)
+
+
+@pytest.mark.slow
+def test_the_file_does_not_name_a_table(phrases, tmp_path):
+    path = tmp_path / "packed.safetensors"
+    classifier.save(path, phrases["model"]._replace(corpus="/home/some-user/texts.csv"))
+    assert b"some-user" not in path.read_bytes()
+    assert classifier.load(path).corpus == ""

@@ -61,6 +61,15 @@ def test_a_run_is_explained_by_texts_with_the_deciding_word(run):
 
 
 @pytest.mark.release
+def test_the_folder_of_the_model_names_no_path(run, tmp_path):
+    for file in (run / "model").iterdir():
+        assert run.parent.name.encode() not in file.read_bytes()
+        assert b"texts.tsv" not in file.read_bytes()
+    with pytest.raises(ValueError, match="give the table of its training texts"):
+        Explainer(shutil.copytree(run / "model", tmp_path / "model"))
+
+
+@pytest.mark.release
 def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch):
     monkeypatch.setattr(_index, "TEXTS_PER_PART", 128)
     model, table = bert.load(run), shutil.copy(run.parent / "texts.tsv", tmp_path)
