@@ -14,6 +14,8 @@ import math
 import numpy as np
 from PIL import Image, ImageOps
 
+ZOOM = 256 / 224  # of a large image before its middle is evaluated, as is usual for ImageNet
+
 
 def shift(
     image: np.ndarray, size: int, padding: int, generator: np.random.Generator | None
@@ -71,7 +73,7 @@ def random_part(
     return center(image, size, zoom=1.0)  # very long or very high
 
 
-def center(image: np.ndarray, size: int, *, zoom: float = 256 / 224) -> np.ndarray:
+def center(image: np.ndarray, size: int, *, zoom: float = ZOOM) -> np.ndarray:
     """The middle ``[size, size, channels]`` of an image, its shorter side ``zoom * size`` long."""
     height, width = image.shape[:2]
     factor = round(zoom * size) / min(height, width)
@@ -87,13 +89,20 @@ def place(image: np.ndarray, size: int) -> np.ndarray:
     return center(image, size)
 
 
-def fill(image: np.ndarray, size: int) -> np.ndarray:
+def shrink(image: np.ndarray, size: int) -> np.ndarray:
+    """Scales all of a large image to ``[size, size, channels]``; a small one stays as it is."""
+    return image if max(image.shape[:2]) <= size else _stretch(image, size, size)
+
+
+def fill(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
     """Enlarges or shrinks the largest square in the middle of an image to ``[size, size, 3]``.
 
-    A pretrained network knows objects of a certain size, in color.
+    A pretrained network knows objects of a certain size, in color. With `whole`, all of the image
+    is scaled to the square.
     """
     picture = Image.fromarray(image[..., 0] if image.shape[-1] == 1 else image)
-    square = ImageOps.fit(picture, (size, size), Image.Resampling.BICUBIC)
+    scale = Image.Image.resize if whole else ImageOps.fit
+    square = scale(picture, (size, size), Image.Resampling.BICUBIC)
     return np.asarray(square.convert("RGB"))
 
 

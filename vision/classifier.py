@@ -3,7 +3,8 @@
 A packed classifier is one safetensors file: parameters and statistics in half precision or as
 packed codes (see `packing`), and in the header the configuration, the names of the
 classes and the scale of pixels as JSON. After `post_training`, it is the file of a quantized
-network, which has that header among its notes.
+network, which has that header among its notes. The configuration names no folder or file of the
+user, see `origin`.
 """
 
 import json
@@ -19,7 +20,7 @@ import numpy as np
 from ..core.quantization.files import network_file, packed_file, packing
 from ..core.quantization.policy import is_quantized
 from ..core.quantization.pretrained.network import deployed
-from . import augmentation, models
+from . import augmentation, framing, models, origin
 from .config import NetworkConfig, VisionConfig, find_image_rules
 from .data import ImageData, Images, Scale
 from .models import Network
@@ -124,9 +125,8 @@ def choose_batch_size(classifier: Classifier, most: int) -> int:
 
 def prepare(classifier: Classifier, pixels: np.ndarray) -> np.ndarray:
     """Turns a uint8 image into the network's input, float32 ``[size, size, channels]``."""
-    config, scale = classifier.config, classifier.scale
-    resize = augmentation.fill if config.network.pretrained else augmentation.place
-    return augmentation.normalize(resize(pixels, config.data.size), scale.mean, scale.std)
+    scale = classifier.scale
+    return augmentation.normalize(framing.frame(pixels, classifier.config), scale.mean, scale.std)
 
 
 def compute_logits(
@@ -151,10 +151,10 @@ def is_rounded(classifier: Classifier) -> bool:
 
 
 def save(path: str | os.PathLike, classifier: Classifier) -> None:
-    """Packs a classifier into one file, atomically."""
+    """Packs a classifier into one file, atomically, without the paths in its configuration."""
     header = {
         "format": _PRETRAINED_FORMAT if classifier.config.network.pretrained else FORMAT,
-        "config": json.dumps(cattrs.unstructure(classifier.config)),
+        "config": json.dumps(cattrs.unstructure(origin.anonymize(classifier.config))),
         "classes": json.dumps(classifier.class_names, ensure_ascii=False),
         "scale": json.dumps(cattrs.unstructure(classifier.scale)),
     }
@@ -178,7 +178,8 @@ def load(path: str | os.PathLike) -> Classifier:
     Returns:
         The classifier, for `classify`. Unless it is of `gossamer quantize`,
         ``classifier.network.apply(classifier.variables, images)`` gives the logits of images that
-        are standardized by ``classifier.scale``.
+        are standardized by ``classifier.scale``. Its configuration names the folder of its images
+        only if the file lies in its run.
 
     Raises:
         ValueError: if there is no such classifier, or its file is damaged.
@@ -195,7 +196,27 @@ def load(path: str | os.PathLike) -> Classifier:
         >>> vision.load("classifier.safetensors").class_names[:2]
         ('T-shirt/top', 'trouser')
     """
-    path, formats = find_file(path), [FORMAT, _PRETRAINED_FORMAT]
+    file = find_file(path)
+    classifier = _read(file)
+    config, _ = origin.restore(classifier.config, [file.parent])
+    return classifier._replace(config=config)
+
+
+def load_with_run(path: str | os.PathLike) -> tuple[Classifier, Path]:
+    """Loads a classifier whose own images are needed, and seeks its run around its file too.
+
+    Returns:
+        The classifier, and the file from which its folder of images is sought: that of its run,
+        or else the given one.
+    """
+    file = find_file(path)
+    classifier = load(file)
+    config, run = origin.restore(classifier.config, origin.list_runs_near(file))
+    return classifier._replace(config=config), file if run is None else run / PACKED
+
+
+def _read(path: Path) -> Classifier:
+    formats = [FORMAT, _PRETRAINED_FORMAT]
     if packing.read_format(path) != network_file.FORMAT:
         return packing.read(path, formats, "classifier", _REMEDY, _build)
     variables, notes = network_file.read(path, None)

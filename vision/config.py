@@ -74,11 +74,16 @@ class DataConfig:
     image_rules: tyro.conf.Suppress[ImageRules] = CURRENT_RULES
     """Edition of the rules for images; a run and its model keep the one that they began with."""
     location: tyro.conf.Suppress[str | None] = None
-    """Absolute path of a folder of images; a new run records it, and the next two."""
+    """Absolute path of a folder of images; a new run records it, and the next three."""
     held_out: tyro.conf.Suppress[tuple[str, ...] | None] = None
     """Digests of the images that were drawn for tests; empty if the folder has a test set."""
     copies: tyro.conf.Suppress[tuple[str, ...]] = ()
     """The held-out files that are copies or near copies of training images."""
+    groups: tyro.conf.Suppress[tuple[tuple[str, ...], ...] | None] = None
+    """Digests of the held-out images that are copies or near copies of each other, in groups."""
+    whole_images: bool = False
+    """Scale all of each image to the network's square input, instead of cutting out its middle.
+    For classes that may show at the rim, such as defects."""
 
 
 @dataclass(frozen=True)

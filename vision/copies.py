@@ -105,14 +105,6 @@ def find_identical(train: Classes, test: Classes) -> set[Path]:
     return found
 
 
-def find_crossing(train: Classes, test: Classes, embed: Embed | None = None) -> set[Path]:
-    """Finds the test images that are copies or near copies of training images."""
-    found = find_identical(train, test)
-    for label in train.keys() & test.keys():
-        found |= find_near(describe([*train[label], *test[label]], embed), set(test[label]))
-    return found
-
-
 def word_warning(number: int, total: int, example: str | Path) -> str:
     """Words the warning of copies across splits."""
     return (

@@ -177,6 +177,11 @@ def open_data(
     )
 
 
+def names_folder(options: DataConfig) -> bool:
+    """Tells whether the data are a user's folder, and not a data set by its name."""
+    return options.name not in ("fashion", *NAMED)
+
+
 def open_configured(options: DataConfig) -> ImageData:
     """Opens the data of a run or a model, as it reads them."""
     return open_data(

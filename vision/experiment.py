@@ -14,7 +14,7 @@ metrics, but nothing is selected by them.
 
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,7 @@ from . import (
     copies,
     figures,
     fine_tuning,
+    framing,
     loader,
     pretrained,
     recipe,
@@ -43,7 +44,7 @@ from . import (
 from .classifier import PACKED as PACKED
 from .classifier import Classifier, Score
 from .config import VisionConfig, find_image_rules
-from .data import ImageData, for_scoring, open_configured
+from .data import ImageData, for_scoring, names_folder, open_configured
 from .policies import named_policy
 from .recipe import STATISTICS, Start
 from .run_data import DIGESTED as DIGESTED
@@ -150,9 +151,15 @@ def _open_images(
     if data is None:
         data = open_configured(replace(config.data, name=name))
     data = data.with_split_of(config.data).with_rules(rules)
-    if run_data.names_folder(config.data):
+    if names_folder(config.data):
         run_data.tell(run_data.describe_classes(data))
+        _tell_cut([*data.train.paths, *data.test.paths], config)
     return config, data
+
+
+def _tell_cut(files: Sequence[Path], config: VisionConfig) -> None:
+    if cut := framing.describe_cut(files, config):
+        run_data.tell(cut)
 
 
 def as_recorded(config: VisionConfig, folder: str | Path) -> VisionConfig:
@@ -188,6 +195,7 @@ def training_batches(config: VisionConfig, data: ImageData) -> Any:
         num_learners=config.learners.number,
         changes=config.data.changes,
         seed=config.seed,
+        whole_images=config.data.whole_images,
     )
 
 
@@ -283,16 +291,21 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
     config = model.config
     if data is None:
         data = run_data.open_own(config.data, folder)
-        data_digest.tell(folder, digest(data))
+        digests = digest(data)
+        data_digest.tell(folder, digests)
+        if data_digest.changes(folder, digests):  # New images may be copies, too.
+            config = replace(config, data=replace(config.data, groups=None))
     data = data.with_split_of(config.data)
     classifier.check_classes(model, data)
     logits = classifier.compute_test_logits(model, data.test)
     score = classifier.score(logits, data.test.labels)
-    low, high = _interval(score)
+    group_sizes = run_data.count_copies(config.data, data)
+    low, high = _interval(score.accuracy, group_sizes)
     result = {
         "network": config.network.name,
         "data": data.name,
         "images": score.number,
+        "groups": len(group_sizes),
         "loss": score.loss if math.isfinite(score.loss) else None,
         "accuracy": score.accuracy,
         "accuracy_low": low,
@@ -300,11 +313,11 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
         "top5": score.top5,
         "bytes": path.stat().st_size,
     }
-    if caveats := run_data.list_caveats(config.data, data):
+    if caveats := run_data.list_caveats(config.data, data) + _word_groups(group_sizes):
         result["warnings"] = caveats
     runner.write_result(Path(folder) / RESULT, result, seconds)
     runner.write_once(lambda: report.write(Path(folder) / REPORT, model, data, logits, result))
-    _say_score(data.name, score, path, caveats)
+    _say_score(data.name, score, group_sizes, path, caveats)
     return score
 
 
@@ -315,27 +328,42 @@ def score_model(path: Path, folder: Path | None = None) -> Score:
         path: a run folder, or a file that `classifier.load` opens.
         folder: of images, which may lack some classes; by default the run's own test images.
     """
-    model = classifier.load(path)
-    options, file = model.config.data, classifier.find_file(path)
+    model, in_run = classifier.load_with_run(path)
+    options = model.config.data
     if folder is None:
-        data = run_data.open_own(options, file)
+        data = run_data.open_own(options, in_run)
     else:  # The run's own folder may have no splits, and then holds its training images too.
-        data = run_data.open_if_own(options, file, folder)
+        data = run_data.open_if_own(options, in_run, folder)
     if data is not None:
         name, score = data.name, classifier.evaluate(model, data)
+        group_sizes = run_data.count_copies(options, data)
         caveats = run_data.list_caveats(options, data)
     else:
         assert folder is not None
         images = for_scoring(folder, model.class_names, len(model.scale.mean), options.image_rules)
         logits = classifier.compute_test_logits(model, images)
         name, score = str(folder), classifier.score(logits, images.labels)
-        caveats = run_data.list_caveats_of_other(options, file, folder)
-    _say_score(name, score, file, caveats)
+        group_sizes, caveats = run_data.inspect_other(options, in_run, images, model.class_names)
+        _tell_cut(images.paths, model.config)
+    caveats += _word_groups(group_sizes)
+    _say_score(name, score, group_sizes, classifier.find_file(path), caveats)
     return score
 
 
-def _say_score(name: str, score: Score, path: Path, caveats: list[str]) -> None:
-    low, high = _interval(score)
+def _word_groups(group_sizes: Sequence[int]) -> list[str]:
+    """Words the caveat of copies among the scored images, if there are any."""
+    if max(group_sizes) == 1:
+        return []
+    return [
+        f"The {sum(group_sizes):,} held-out images are copies or near copies of "
+        f"{len(group_sizes):,} pictures, and the interval counts only those."
+    ]
+
+
+def _say_score(
+    name: str, score: Score, group_sizes: Sequence[int], path: Path, caveats: list[str]
+) -> None:
+    low, high = _interval(score.accuracy, group_sizes)
     runner.say(
         f"{name}: accuracy {100 * score.accuracy:.1f}% ({100 * low:.1f} to {100 * high:.1f}, "
         f"{score.number} images), loss {score.loss:.3f}; {path.stat().st_size / 1e6:.2f} MB"
@@ -344,9 +372,11 @@ def _say_score(name: str, score: Score, path: Path, caveats: list[str]) -> None:
         run_data.tell(f"gossamer: warning: {caveat}")
 
 
-def _interval(score: Score) -> tuple[float, float]:
-    """Returns the 95% Wilson interval of the accuracy."""
-    n, p, z = score.number, score.accuracy, 1.96  # z: the 97.5% quantile of a normal law
+def _interval(accuracy: float, group_sizes: Sequence[int]) -> tuple[float, float]:
+    """Returns the 95% Wilson interval of an accuracy, if the images of a group fare alike."""
+    # Kish's effective sample size: the number of groups, and fewer if some outweigh the others.
+    n = sum(group_sizes) ** 2 / sum(size**2 for size in group_sizes)
+    p, z = accuracy, 1.96  # z: the 97.5% quantile of a normal law
     center = (p + z * z / (2 * n)) / (1 + z * z / n)
     half = z * math.sqrt(p * (1 - p) / n + z * z / (4 * n * n)) / (1 + z * z / n)
     return center - half, center + half

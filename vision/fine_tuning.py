@@ -23,7 +23,7 @@ from ..core.quantization.policy import fake_quantize
 from ..core.quantization.sites import CLIPS, WEIGHTS, deploy_variables
 from ..core.training import runner
 from ..core.training.numbered_batches import NumberedBatches
-from . import augmentation, calibration, classifier, linear_probe, recipe
+from . import augmentation, calibration, classifier, framing, linear_probe, recipe
 from .config import STAGES, VisionConfig
 from .data import ImageData
 from .loader import Batch
@@ -117,7 +117,7 @@ def _encode_all(
         for first in starts:
             # The last image fills up the batch.
             indices = np.minimum(np.arange(first, first + _IMAGES), total - 1)
-            pixels = np.stack([augmentation.fill(data.train.read(i), size) for i in indices])
+            pixels = np.stack([framing.frame(data.train.read(i), config) for i in indices])
             # [images, views, size, size, 3]; the second view is the mirror image.
             pixels = np.stack([pixels, pixels[:, :, ::-1]][:num_views], axis=1)
             maps, pooled = encode(augmentation.normalize(pixels, data.scale.mean, data.scale.std))

@@ -1,6 +1,7 @@
 """The images in a user's folder, with their classes and splits.
 
     PATH/train/CLASS/*  and  PATH/test/CLASS/*     or `val`, `valid`, `validation` for `test`
+    PATH/Training/CLASS/*  and  PATH/Testing/CLASS/*      these and the others in any case
     PATH/train/CLASS/*  or   PATH/CLASS/*          a tenth of each class is held out, see `holdout`
 
 Images may lie at any depth below their class. Hidden files and folders, such as macOS and Jupyter
@@ -24,6 +25,8 @@ from . import copies, holdout
 from .holdout import TEST_SHARE as TEST_SHARE
 
 _HELD_OUT = ("test", "val", "valid", "validation")  # The first that exists is taken.
+# Either may name a class too, so these count only as a pair, but in any case.
+_SPELLINGS = {"train": ("train", "training"), "test": ("test", "testing", *_HELD_OUT[1:])}
 _SUFFIXES_UP_TO_0_4 = (".jpg", ".jpeg", ".png", ".bmp", ".webp")
 _SUFFIXES_OF_0_5 = (*_SUFFIXES_UP_TO_0_4, ".gif", ".tif", ".tiff", ".avif")
 # What Windows, macOS's archives and Synology's servers add to folders, thumbnails among it.
@@ -53,9 +56,9 @@ def list_images(
     if rules < ImageRules.V0_6:
         list_splits = _list_splits_of_0_5 if rules == ImageRules.V0_5 else _list_splits_up_to_0_4
         return _check_classes(path, list_splits(path))
-    rows = _list_as_laid_out(path)
+    rows = _list_as_laid_out(path, rules)
     train, test = by_class(rows, "train"), by_class(rows, "test")
-    if has_test_set(path):
+    if has_test_set(path, rules):
         if held_out is None and (same := copies.find_identical(train, test)):
             total = sum(map(len, test.values()))
             warnings.warn(copies.word_warning(len(same), total, min(same)), stacklevel=2)
@@ -78,12 +81,14 @@ def list_images(
     return [row._replace(split="test") if row.path in tested else row for row in rows]
 
 
-def survey(path: pathlib.Path, embed: copies.Embed | None = None) -> holdout.Holdout:
-    """Splits a folder unless it has a test set, and finds the copies that cross the splits."""
-    rows = _list_as_laid_out(path)
+def survey(
+    path: pathlib.Path, embed: copies.Embed | None = None, rules: ImageRules = CURRENT_RULES
+) -> holdout.Holdout:
+    """Splits a folder unless it has a test set, and finds the copies of its held-out images."""
+    rows = _list_as_laid_out(path, rules)
     train, test = by_class(rows, "train"), by_class(rows, "test")
-    if has_test_set(path):
-        return holdout.Holdout((), copies.find_crossing(train, test, embed))
+    if has_test_set(path, rules):
+        return holdout.inspect(train, test, embed)
     return holdout.draw(train, embed)
 
 
@@ -91,7 +96,7 @@ def has_test_set(path: pathlib.Path, rules: ImageRules = CURRENT_RULES) -> bool:
     """Tells whether a folder has splits of its own."""
     if rules < ImageRules.V0_5:
         return (path / "train").is_dir() and (path / "test").is_dir()
-    return "test" in _find_roots(path)
+    return "test" in _find_roots(path, rules)
 
 
 def by_class(rows: Sequence[Row], split: str) -> copies.Classes:
@@ -125,7 +130,8 @@ def list_for_scoring(path: pathlib.Path) -> list[Row]:
     """Lists the held-out images of a folder, or all if it has no splits; ValueError for none."""
     if not path.is_dir():
         raise ValueError(f"{path}: there is no such folder of images.")
-    rows = _list_classes(_find_held_out(path) or path, "test")
+    root = _find_held_out(path) or _find_spelled_roots(path).get("test", path)
+    rows = _list_classes(root, "test")
     if not rows:
         raise ValueError(
             f"{path}: must hold images as CLASS/NAME{SUFFIXES[0]} or the like, perhaps in test; "
@@ -150,17 +156,30 @@ def find_images(root: pathlib.Path) -> list[pathlib.Path]:
     return images
 
 
-def _find_roots(path: pathlib.Path) -> dict[str, pathlib.Path]:
+def _find_roots(path: pathlib.Path, rules: ImageRules) -> dict[str, pathlib.Path]:
     """Finds the folder of classes of each split that the user has made; "train" is always there."""
-    if not (path / "train").is_dir() or _is_class(path / "train"):
-        return {"train": path}
-    held_out = _find_held_out(path)
-    return {"train": path / "train"} | ({} if held_out is None else {"test": held_out})
+    has_train = (path / "train").is_dir() and not _is_class(path / "train")
+    if has_train and (held_out := _find_held_out(path)):
+        return {"train": path / "train", "test": held_out}
+    if rules >= ImageRules.V0_7 and (roots := _find_spelled_roots(path)):
+        return roots
+    return {"train": path / "train" if has_train else path}
 
 
-def _list_as_laid_out(path: pathlib.Path) -> list[Row]:
+def _find_spelled_roots(path: pathlib.Path) -> dict[str, pathlib.Path]:
+    """Finds the folders of both splits under any of their names; empty unless there are both."""
+    folders = [entry for entry in sorted(path.iterdir()) if entry.is_dir()]
+    roots = {}
+    for split, names in _SPELLINGS.items():
+        named = (folder for name in names for folder in folders if folder.name.lower() == name)
+        if root := next((folder for folder in named if not _is_class(folder)), None):
+            roots[split] = root
+    return roots if len(roots) == len(_SPELLINGS) else {}
+
+
+def _list_as_laid_out(path: pathlib.Path, rules: ImageRules) -> list[Row]:
     """Lists a folder in the user's splits; without a test set, all images are for training."""
-    roots = _find_roots(path)
+    roots = _find_roots(path, rules)
     rows = [row for split, root in roots.items() for row in _list_classes(root, split)]
     if roots["train"] != path:
         used = [root.name for root in roots.values()]
@@ -186,7 +205,7 @@ def _refuse_other_layouts(root: pathlib.Path, classes: copies.Classes) -> None:
 
 def _list_splits_of_0_5(path: pathlib.Path) -> list[Row]:
     """Lists nine formats, without subfolders; a hash of the names splits a folder."""
-    roots = _find_roots(path)
+    roots = _find_roots(path, ImageRules.V0_5)
     return [
         Row(split if "test" in roots else _choose_split(file), _name_class(file.parent), file)
         for split, root in roots.items()

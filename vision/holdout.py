@@ -3,6 +3,8 @@
 Copies and near copies form a group, see `copies`, which stays on one side. Groups are drawn in the
 order of their files' digests, which is as good as random. A run records what was drawn by those
 digests, so it finds the same images after they were renamed, or moved to another class.
+
+Copies among the held-out images are right or wrong together, so an interval counts their groups.
 """
 
 import collections
@@ -13,9 +15,11 @@ from typing import Any, NamedTuple
 from . import copies
 
 TEST_SHARE = 0.1
-# A class of so many different files that all look alike, such as scans of one form, is taken for a
-# uniform class, and not for copies of one picture.
+# So many different files that look alike, such as scans of one form or frames of a fixed camera,
+# are taken for a uniform class, and not for copies of one picture, if they are nearly all of it.
 _UNIFORM_CLASS = 10
+# Beyond this share, most of the other images would have to be held out, and those are odd ones.
+_UNIFORM_SHARE = 1 - 2 * TEST_SHARE
 
 
 class Holdout(NamedTuple):
@@ -23,6 +27,7 @@ class Holdout(NamedTuple):
 
     keys: tuple[str, ...]  # of the images that were drawn; none if the folder has a test set
     crossing: set[Path]  # held-out images that are copies or near copies of training images
+    groups: tuple[tuple[str, ...], ...]  # digests of held-out images that are near copies
 
 
 def draw(classes: copies.Classes, embed: copies.Embed | None = None) -> Holdout:
@@ -31,13 +36,11 @@ def draw(classes: copies.Classes, embed: copies.Embed | None = None) -> Holdout:
     num_labels = collections.Counter(
         digest for files in classes.values() for digest in {digests[file] for file in files}
     )
-    held_out, crossing = set(), set()
+    held_out, crossing, all_groups = set(), set(), []
     for files in classes.values():
         looks = copies.describe(files, embed)
-        own_digests = [digests[file] for file in looks.files]
-        groups = _gather(looks.files, copies.group(looks, own_digests))
-        if len(groups) == 1 and len(set(own_digests)) >= _UNIFORM_CLASS:
-            groups = _gather(looks.files, own_digests)
+        groups = _group_class(looks, digests)
+        all_groups += groups
         # A file that lies in several classes is trained on in all of them.
         groups = [group for group in groups if all(num_labels[digests[x]] == 1 for x in group)]
         groups.sort(key=lambda group: digests[group[0]])
@@ -49,7 +52,28 @@ def draw(classes: copies.Classes, embed: copies.Embed | None = None) -> Holdout:
             held_out |= _take_share([[file] for file in files], len(files))
         crossing = held_out
     keys = _make_keys(digests)
-    return Holdout(tuple(sorted(keys[file] for file in held_out)), crossing)
+    drawn_keys = tuple(sorted(keys[file] for file in held_out))
+    return Holdout(drawn_keys, crossing, _name_groups(all_groups, held_out, digests))
+
+
+def inspect(
+    train: copies.Classes, test: copies.Classes, embed: copies.Embed | None = None
+) -> Holdout:
+    """Finds the copies across given splits, and those among the test images."""
+    crossing, groups = copies.find_identical(train, test), []
+    for label, tested in test.items():
+        looks = copies.describe([*train.get(label, ()), *tested], embed)
+        digests = {file: copies.digest(file) for file in looks.files}
+        crossing |= copies.find_near(looks, set(tested))
+        groups += _name_groups(_group_class(looks, digests), set(tested), digests)
+    return Holdout((), crossing, tuple(groups))
+
+
+def count_members(files: Iterable[Path], groups: Iterable[Sequence[str]]) -> list[int]:
+    """Counts the files in each of the `groups` of a `Holdout`; any other picture is its own."""
+    first_of = {digest: group[0] for group in groups for digest in group}
+    marks = (first_of.get(digest, digest) for digest in map(copies.digest, files))
+    return list(collections.Counter(marks).values())
 
 
 def recall(files: Iterable[Path], keys: Sequence[str]) -> set[Path]:
@@ -57,6 +81,24 @@ def recall(files: Iterable[Path], keys: Sequence[str]) -> set[Path]:
     wanted = set(keys)
     found = _make_keys({file: copies.digest(file) for file in files})
     return {file for file, key in found.items() if key in wanted}
+
+
+def _group_class(looks: copies.Looks, digests: Mapping[Path, str]) -> list[list[Path]]:
+    """Groups the copies and near copies in a class; of a uniform one, only equal files."""
+    groups = _gather(looks.files, copies.group(looks, [digests[file] for file in looks.files]))
+    largest = max(groups, key=len, default=[])
+    different = _gather(largest, [digests[file] for file in largest])
+    if len(largest) > _UNIFORM_SHARE * len(looks.files) and len(different) >= _UNIFORM_CLASS:
+        return different + [group for group in groups if group is not largest]
+    return groups
+
+
+def _name_groups(
+    groups: Iterable[list[Path]], held_out: set[Path], digests: Mapping[Path, str]
+) -> tuple[tuple[str, ...], ...]:
+    """Gives the digests of each group's held-out files, where there are several."""
+    named = (sorted({digests[file] for file in group if file in held_out}) for group in groups)
+    return tuple(tuple(group) for group in named if len(group) > 1)
 
 
 def _make_keys(digests: Mapping[Path, str]) -> dict[Path, str]:
@@ -84,4 +126,8 @@ def _take_share(groups: Sequence[list[Path]], total: int) -> set[Path]:
     for group in groups:
         if len(taken) + len(group) <= share:
             taken.update(group)
-    return taken or set(min(groups, key=len, default=()))
+    # A few odd images beside large groups would be no test of the class.
+    too_large = [group for group in groups if group[0] not in taken]
+    if 2 * len(taken) < share and too_large:
+        return set(min(too_large, key=len))
+    return taken

@@ -57,6 +57,7 @@ def batches(
     changes: Changes | None = None,
     seed: int = 0,
     num_threads: int = 2,
+    whole_images: bool = False,
 ) -> grain.DatasetIterator[Batch]:
     """Endless training batches, with ``get_state()`` and ``set_state(state)`` to resume.
 
@@ -68,6 +69,7 @@ def batches(
         changes: data augmentation; by default `Changes()`.
         seed: of the order and the augmentation.
         num_threads: background readers; 0 reads in the calling thread.
+        whole_images: whether large images are scaled to `size` and shifted, instead of cropped.
 
     Example:
         >>> from gossamer.vision import open_data
@@ -83,6 +85,7 @@ def batches(
         num_learners=num_learners,
         changes=changes,
         seed=seed,
+        whole_images=whole_images,
     )
     options = grain.ReadOptions(num_threads=num_threads, prefetch_buffer_size=4 * num_threads)
     return iter(grain.MapDataset.source(plan).map_with_index(load).to_iter_dataset(options))
@@ -104,6 +107,7 @@ def _prepare(
     num_learners: int | None = None,
     changes: Changes | None = None,
     seed: int = 0,
+    whole_images: bool = False,
 ) -> tuple[_Plan, Callable[[int, np.ndarray], Batch]]:
     """Checks the options; returns which images each batch has, and ``load(index, images)``."""
     changes = changes or Changes()
@@ -123,7 +127,10 @@ def _prepare(
         """Reads and augments the `chosen` training images as batch number `index`."""
         # Seeded by the batch's index, so that a resumed run augments its images alike.
         generator = np.random.default_rng([seed, 1, index])
-        images = np.stack([_change(data.train.read(i), size, changes, generator) for i in chosen])
+        originals = map(data.train.read, chosen)
+        if whole_images:
+            originals = (augmentation.shrink(image, size) for image in originals)
+        images = np.stack([_change(image, size, changes, generator) for image in originals])
         batch = _finish(data, images, data.train.labels[chosen])
         if changes.mixup:
             batch["images"], batch["targets"] = augmentation.mixup(

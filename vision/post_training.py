@@ -1,5 +1,6 @@
 """Post-training quantization of an image classifier, the work of ``gossamer quantize RUN``."""
 
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -33,13 +34,14 @@ def quantize_run(run: Path, samples: Path | None, output: Path, **options: Any) 
     if output.resolve() == original.resolve():
         raise ValueError(f"{output}: is a file of the model itself; give another `--output`.")
     whole_file.check_folder(output)
-    model = classifier.load(original)
+    model, in_run = classifier.load_with_run(original)
     if model.config.network.quantize or classifier.is_rounded(model):
         raise ValueError(f"{run}: is quantized already; use it as it is, or give a run in float.")
 
-    batches = _read_batches(model, original, samples)
+    batches = _read_batches(model, in_run, samples)
     if options.get("max_bytes") is not None:  # The file also lists the held-out images.
-        listed = (*(model.config.data.held_out or ()), *model.config.data.copies)
+        held_out, groups = model.config.data.held_out, model.config.data.groups
+        listed = itertools.chain(held_out or (), *(groups or ()))
         options["max_bytes"] -= sum(len(name) + _BYTES_AROUND_NAME for name in listed)
     small = quantize_pretrained(model.network.apply, model.variables, batches, **options)
     classifier.save(output, model._replace(variables=small.params))

@@ -12,7 +12,7 @@ from scipy import special
 
 from ..core.files import page, whole_file
 from ..core.guards.texts import one_line
-from . import run_data
+from . import framing, run_data
 from .classifier import Classifier
 from .data import ImageData
 
@@ -38,7 +38,8 @@ def write(
             _show_mistakes(names, data, logits),
             _show_classes(data, logits.argmax(-1)),
         ]
-    if caveats := result.get("warnings"):
+    cut = framing.describe_cut([*data.train.paths, *data.test.paths], model.config)
+    if caveats := [*result.get("warnings", ()), *filter(None, [cut])]:
         listed = page.bullets(map(page.with_code, caveats))
         sections.insert(0, page.section("How far the accuracy holds", listed))
     percents = (100 * result[key] for key in ("accuracy", "accuracy_low", "accuracy_high"))
@@ -56,15 +57,20 @@ def write(
         overview=page.facts(
             {
                 "Network": ", ".join(filter(None, [network.name, network.quantize])),
-                "Started from": one_line(network.pretrained or "random weights"),
+                "Started from": _shorten(network.pretrained or "random weights"),
                 "Trained on": f"{len(data.train):,} images of {len(names):,} classes",
                 "File": f"{result['bytes'] / 1e6:.1f} MB",
             }
         ),
-        footer=page.command_line(one_line(f"gossamer evaluate {path.parent}")),
+        footer=page.command_line(f"gossamer evaluate {_shorten(path.parent)}"),
         style=Path(__file__).with_name("report.css"),
     )
     whole_file.write_text(path, text)
+
+
+def _shorten(path: str | Path) -> str:
+    """Keeps only the last name of an absolute path, since a report may be passed on."""
+    return one_line(Path(path).name if Path(path).is_absolute() else path)
 
 
 def _show_confusions(names: Sequence[str], labels: np.ndarray, guesses: np.ndarray) -> page.Markup:

@@ -1,7 +1,7 @@
 """A run's own folder of images: where it lies, what was held out, and what a score of it is worth.
 
-A new run surveys its folder once, and its configuration keeps the result. So the run and the file
-of its model find the same held-out images from any working folder, on any machine.
+A new run surveys its folder once, and its configuration keeps the result. So the run finds the same
+held-out images from any working folder, and the file of its model finds them in a given one.
 """
 
 import contextlib
@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import warnings
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,9 +20,9 @@ from ..core import processes
 from ..core.files.image_rules import ImageRules
 from ..core.guards.texts import one_line, show
 from ..core.runs import data_digest, data_paths
-from . import copies, folders
+from . import copies, folders, holdout, origin
 from .config import DataConfig
-from .data import NAMED, ImageData, open_configured
+from .data import ImageData, Images, names_folder, open_configured
 
 DIGESTED = 100  # images of a split whose pixels enter its digest
 _NAMED_CLASSES = 50  # in a terminal; the report has all
@@ -33,11 +34,6 @@ _OPTIMISTIC = (
 )
 
 
-def names_folder(options: DataConfig) -> bool:
-    """Tells whether the data are a user's folder, and not a data set by its name."""
-    return options.name not in ("fashion", *NAMED)
-
-
 def survey(options: DataConfig, embed: copies.Embed | None) -> DataConfig:
     """Records where the folder of a new run lies, what it holds out, and copies across splits."""
     path = Path(options.name).resolve()
@@ -47,19 +43,20 @@ def survey(options: DataConfig, embed: copies.Embed | None) -> DataConfig:
     if options.image_rules < ImageRules.V0_6:
         return options
     tell(f"{options.name}: looking for copies among the images.")
-    keys, crossing = folders.survey(path, embed)
+    keys, crossing, groups = folders.survey(path, embed, options.image_rules)
     copied = sorted(one_line(file.relative_to(path)) for file in crossing)
-    return replace(options, held_out=keys, copies=tuple(copied))
+    return replace(options, held_out=keys, copies=tuple(copied), groups=groups)
 
 
 def restore(options: DataConfig, stored: dict[str, Any], run: str | Path) -> DataConfig:
     """Takes over a run's survey from its `stored` options, and their name for the same folder."""
-    keys = stored.get("held_out")
+    keys, groups = stored.get("held_out"), stored.get("groups")
     options = replace(
         options,
         location=stored.get("location"),
         held_out=None if keys is None else tuple(keys),
         copies=tuple(stored.get("copies", ())),
+        groups=None if groups is None else tuple(map(tuple, groups)),
     )
     begun = replace(options, name=stored.get("name", options.name))
     are_folders = names_folder(options) and names_folder(begun)
@@ -75,12 +72,21 @@ def locate(options: DataConfig, model: str | Path) -> DataConfig:
 
 def open_own(options: DataConfig, model: str | Path) -> ImageData:
     """Opens the data of a run or of a model's file; ValueError if its folder is not found."""
+    if options.name == origin.PRIVATE:
+        raise ValueError(
+            f"{model}: only its run knows its folder of images; give the run, or name the folder "
+            "by `gossamer evaluate --data`."
+        )
     located = locate(options, model)
     if names_folder(options) and not data_paths.may_be_data(located.name):
         raise ValueError(
             f"{model}: its folder of images, {options.location or options.name}, is not found; put "
             "it back, or name it by `gossamer evaluate --data`."
         )
+    if names_folder(options) and (
+        remark := data_paths.tell_apart(options.name, model, located.name)
+    ):
+        tell(remark)
     return open_configured(located)
 
 
@@ -138,7 +144,10 @@ def list_caveats(options: DataConfig, data: ImageData) -> list[str]:
     tested = [one_line(file) for file in data.test.paths]
     endings = tuple(os.sep + name for name in options.copies)
     if copied := [file for file in tested if file.endswith(endings)]:
-        caveats.append(copies.word_warning(len(copied), len(tested), copied[0]))
+        # From the folder's name on, since the report of the run has this too.
+        name = next(name for name in options.copies if copied[0].endswith(os.sep + name))
+        example = os.path.join(one_line(data.name), name)
+        caveats.append(copies.word_warning(len(copied), len(tested), example))
     if unscored := [name for name, _, held_out in count_classes(data) if not held_out]:
         caveats.append(
             f"{len(unscored):,} of {len(data.class_names):,} classes have no held-out image, so "
@@ -147,30 +156,63 @@ def list_caveats(options: DataConfig, data: ImageData) -> list[str]:
     return caveats
 
 
-def list_caveats_of_other(options: DataConfig, model: Path, folder: Path) -> list[str]:
-    """Counts the images that are scored of another folder, although the model has learned them."""
-    if not names_folder(options):
-        return []
-    own = Path(locate(options, model).name)
-    try:
-        with warnings.catch_warnings(action="ignore"):  # Training and scoring have given them.
-            rows = folders.list_images(own, options.image_rules, options.held_out)
-            scored = folders.list_for_scoring(folder)
-        found = copies.find_crossing(
-            folders.by_class(rows, "train"), folders.by_class(scored, "test")
-        )
-    except (OSError, ValueError):
-        return [
-            f"All these images are scored. The model's own folder, {own}, is not found as it was, "
-            "so make sure yourself that it was trained on none of them."
-        ]
-    return [copies.word_warning(len(found), len(scored), min(found))] if found else []
+def count_copies(options: DataConfig, data: ImageData) -> list[int]:
+    """Counts the held-out images in each group of copies; most groups have one."""
+    if not _has_files(data.test):
+        return [1] * len(data.test)
+    groups = options.groups
+    if groups is None:  # The run has not recorded them.
+        train, test = (_by_class(split, data.class_names) for split in (data.train, data.test))
+        groups = holdout.inspect(train, test).groups
+    return holdout.count_members(data.test.paths, groups)
+
+
+def inspect_other(
+    options: DataConfig, model: Path, images: Images, class_names: Sequence[str]
+) -> tuple[list[int], list[str]]:
+    """Compares the images of another folder with each other, and with those that a model learned.
+
+    Returns:
+        The number of images in each group of copies, and caveats.
+    """
+    train, caveats = {}, []
+    if names_folder(options):
+        own = Path(locate(options, model).name)
+        try:
+            with warnings.catch_warnings(action="ignore"):  # Training has given them.
+                rows = folders.list_images(own, options.image_rules, options.held_out)
+            train = folders.by_class(rows, "train")
+        except (OSError, ValueError):
+            lost = f"The model's own folder, {own}, is not found as it was"
+            if options.name == origin.PRIVATE:
+                lost = "The model's file does not name its own folder"
+            caveats.append(
+                f"All these images are scored. {lost}, so make sure yourself that it was trained "
+                "on none of them."
+            )
+    _, crossing, groups = holdout.inspect(train, _by_class(images, class_names))
+    if crossing:
+        caveats.append(copies.word_warning(len(crossing), len(images), min(crossing)))
+    return holdout.count_members(images.paths, groups), caveats
 
 
 def tell(line: str) -> None:
     """Prints a line on standard error, once for all processes."""
     if processes.is_first():
         show(line, file=sys.stderr)
+
+
+def _has_files(images: Images) -> bool:
+    """Tells whether each image has its file; a program may have put others in their place."""
+    return len(images.paths) == len(images)
+
+
+def _by_class(images: Images, class_names: Sequence[str]) -> copies.Classes:
+    classes: dict[str, list[Path]] = {}
+    if _has_files(images):
+        for file, label in zip(images.paths, images.labels.tolist(), strict=True):
+            classes.setdefault(class_names[label], []).append(file)
+    return classes
 
 
 def _is_same(one: str | Path, other: str | Path) -> bool:

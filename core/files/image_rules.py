@@ -20,6 +20,8 @@ class ImageRules(enum.IntEnum):
     """What a viewer shows. Folders may have `val`, GIF, TIFF and AVIF; hidden files are ignored."""
     V0_6 = 4
     """The same pixels. Folders may have subfolders and more suffixes, and are split by class."""
+    V0_7 = 5
+    """The same pixels. Splits may be named `Training` and `Testing`, in any case."""
 
 
-CURRENT_RULES = ImageRules.V0_6
+CURRENT_RULES = ImageRules.V0_7

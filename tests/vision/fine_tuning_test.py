@@ -159,7 +159,7 @@ def test_a_run_resumes_bit_for_bit_but_not_from_other_weights(home, monkeypatch,
 
 
 @pytest.mark.parametrize(
-    "rules", [pytest.param(ImageRules.V0_5, marks=pytest.mark.release), ImageRules.V0_6]
+    "rules", [pytest.param(ImageRules.V0_5, marks=pytest.mark.release), ImageRules.V0_7]
 )
 def test_a_run_scores_its_held_out_images_from_anywhere(rules, home, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
@@ -179,6 +179,9 @@ def test_a_run_scores_its_held_out_images_from_anywhere(rules, home, tmp_path, m
     if rules == ImageRules.V0_5:  # which recorded no location
         config = dataclasses.replace(config, data=dataclasses.replace(config.data, location=None))
         classifier.save("runs/pets/classifier.safetensors", model._replace(config=config))
+        stored = json.loads((tmp_path / "runs/pets/config.json").read_text())
+        del stored["data"]["location"]
+        (tmp_path / "runs/pets/config.json").write_text(json.dumps(stored))
 
     def evaluate(words):
         status = main(["evaluate", *words.split()])
@@ -194,6 +197,80 @@ def test_a_run_scores_its_held_out_images_from_anywhere(rules, home, tmp_path, m
     moved = pets.rename(tmp_path / "moved/pets")
     assert "is not found; put it back" in evaluate(f"{run}")[2]
     assert evaluate(f"{run} --data {moved}")[:2] == (0, first.out)
+
+
+def test_a_model_names_nothing_private_and_a_copy_scores_its_own(
+    home, tmp_path, monkeypatch, capsys
+):
+    project = tmp_path / "some-user"
+    scans = shutil.copytree("pets", project / "scans")
+    shutil.copy(scans / "train/blue/0.png", scans / "val/blue/some-patient.png")
+    weights = shutil.copytree("timm", project / "weights")
+    assert main(f"{TRAIN} --data {scans} --model {weights} --run {project}/runs/a".split()) == 0
+    file = project / "runs/a" / experiment.PACKED
+    for name in (b"some-user", b"some-patient", b"scans"):
+        assert name not in file.read_bytes()
+    assert "some-user" not in (project / "runs/a/report.html").read_text()
+    assert vision.load(file).config.data.copies == ("val/blue/some-patient.png",)
+
+    copy = shutil.copytree(project, tmp_path / "copy")
+    shutil.rmtree(copy / "scans/val/green")
+    shutil.copy(file, copy / "near.safetensors")
+    shutil.copy(file, tmp_path / "far.safetensors")
+    monkeypatch.chdir(tmp_path)
+    capsys.readouterr()
+    for model, number in [
+        ("some-user/runs/a", 8),
+        ("copy/runs/a", 5),
+        ("copy/near.safetensors", 5),
+    ]:
+        assert main(["evaluate", model]) == 0
+        assert f", {number} images)" in capsys.readouterr().out
+    assert main(["evaluate", "far.safetensors"]) == 2
+    assert "name the folder by `gossamer evaluate --data`" in capsys.readouterr().err
+    assert main(["evaluate", "far.safetensors", "--data", str(scans)]) == 0
+    assert ", 8 images)" in capsys.readouterr().out
+
+
+@pytest.mark.release
+def test_the_ends_of_wide_images_are_told_of_or_seen(tmp_path, capsys):
+    generator = np.random.default_rng(0)
+    for label in ("good", "faulty"):
+        (tmp_path / "strips" / label).mkdir(parents=True)
+        for number in range(40):
+            pixels = generator.integers(60, 160, (16, 48, 3), np.uint8)
+            if label == "faulty":
+                pixels[:, :12] = (255, 0, 0)
+            Image.fromarray(pixels).save(tmp_path / "strips" / label / f"{number}.png")
+    command = f"{TRAIN} --data {tmp_path}/strips --network.frozen-stages 4 --run {tmp_path}/"
+    assert main(f"{command}middle".split()) == 0
+    for text in (capsys.readouterr().err, (tmp_path / "middle/report.html").read_text()):
+        assert "80 of 80 images have 67% of their area cut off" in text
+    assert main(f"{command}whole --data.whole-images".split()) == 0
+    assert "cut off" not in capsys.readouterr().err
+    middle, whole = (experiment.score_model(tmp_path / run) for run in ("middle", "whole"))
+    assert whole.loss < 0.2 < 0.6 < middle.loss  # Guessing has a loss of log 2.
+
+
+@pytest.mark.release
+def test_the_interval_counts_pictures_and_not_their_exposures(tmp_path, capsys):
+    for file in list(photos.write(tmp_path / "parts", {"good": 10, "bad": 10}).rglob("*.png")):
+        with Image.open(file) as image:
+            for gain in (0.85, 0.9, 0.95):
+                darker = Image.fromarray((gain * np.asarray(image)).astype("u1"))
+                darker.save(file.with_stem(f"{file.stem} {gain}"))
+    assert main(f"{TRAIN} --data {tmp_path}/parts --run {tmp_path}/run".split()) == 0
+    trained = capsys.readouterr()
+    assert "8 held-out images are copies or near copies of 2 pictures" in trained.err
+    result = json.loads((tmp_path / "run/result.json").read_text())
+    assert result["accuracy_low"] < result["accuracy_high"]
+    for end in (result["accuracy_low"], result["accuracy_high"]):  # Wilson's equation, for two
+        assert (result["accuracy"] - end) ** 2 == pytest.approx(1.96**2 * end * (1 - end) / 2)
+    assert main(["evaluate", f"{tmp_path}/run/{experiment.PACKED}"]) == 0
+    assert capsys.readouterr().out == trained.out
+    shutil.copytree(tmp_path / "parts/good", tmp_path / "other/good")
+    assert main(["evaluate", f"{tmp_path}/run", "--data", f"{tmp_path}/other"]) == 0
+    assert "40 held-out images are copies or near copies of 10 pictures" in capsys.readouterr().err
 
 
 @pytest.mark.release

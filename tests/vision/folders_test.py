@@ -25,6 +25,24 @@ def test_the_held_out_folder_has_several_names(name, tmp_path):
     assert listed(folders.list_for_scoring(tmp_path)) == [held_out]
 
 
+@pytest.mark.parametrize(
+    ("train", "test"), [("Training", "Testing"), ("TRAIN", "Validation"), ("train", "testing")]
+)
+def test_splits_have_other_spellings(train, test, tmp_path):
+    make(tmp_path, f"{train}/cat/a.png", f"{test}/cat/b.png")
+    held_out = ("test", "cat", "b.png")
+    assert listed(folders.list_images(tmp_path)) == [("train", "cat", "a.png"), held_out]
+    assert listed(folders.list_for_scoring(tmp_path)) == [held_out]
+    assert not folders.has_test_set(tmp_path, ImageRules.V0_6)
+
+
+@pytest.mark.parametrize("name", ["Training", "Testing"])
+def test_one_such_spelling_alone_is_a_class(name, tmp_path):
+    make(tmp_path, f"{name}/may/a.png", "Racing/may/b.png")
+    for rows in (folders.list_images(tmp_path), folders.list_for_scoring(tmp_path)):
+        assert [row.label for row in rows] == ["Racing", name]
+
+
 def test_test_goes_before_val(tmp_path):
     make(tmp_path, "train/cat/a.png", "val/cat/b.png", "test/cat/c.png")
     with pytest.warns(UserWarning, match="Left out 1 images such as .*val/cat/b.png"):
@@ -79,7 +97,7 @@ def test_other_files_and_classes_without_images_are_counted(tmp_path):
     assert "no image is read: ['fox']" in classes
 
 
-@pytest.mark.parametrize("tops", [["pets"], ["Training", "Testing"], ["seg_train", "seg_val"]])
+@pytest.mark.parametrize("tops", [["pets"], ["Training"], ["seg_train", "seg_val"]])
 def test_wrappers_and_splits_are_not_taken_for_classes(tops, tmp_path):
     make(tmp_path, *(f"{top}/{name}/a.jpg" for top in tops for name in ("cat", "dog")))
     with pytest.raises(ValueError, match="give the folder that holds the classes"):

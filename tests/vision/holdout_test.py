@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from PIL import Image, ImageOps
 
-from gossamer.vision import copies, folders
+from gossamer.vision import copies, folders, holdout
 
 from . import photos
 
@@ -78,6 +78,46 @@ def test_a_class_that_looks_all_alike_is_scored_and_counted(tmp_path):
         ramp = np.arange(100, dtype="u1").reshape(10, 10) + number
         Image.fromarray(ramp).save(tmp_path / f"form/{number}.png")
     assert [x.parent.name for x in folders.survey(tmp_path).crossing] == ["form", "form"]
+
+
+def write_frames(folder, name, number, seed):
+    """Writes frames of a fixed camera, which differ by noise alone."""
+    folder.mkdir(exist_ok=True)
+    generator = np.random.default_rng(seed)
+    scene = np.kron(generator.integers(30, 220, (4, 4, 3)), np.ones((4, 4, 1)))
+    for index in range(number):
+        pixels = scene + generator.normal(0, 2, scene.shape)
+        Image.fromarray(pixels.astype("u1")).save(folder / f"{name} {index}.png")
+
+
+@pytest.mark.parametrize(
+    ("scenes", "expected"),
+    [
+        ([99, 1], 10),  # a uniform class, with one odd frame
+        ([96, 3, 1], 10),
+        ([60, 39, 1], 39),  # the smaller scene, as without that frame
+        ([60, *[1] * 40], 10),
+    ],
+)
+def test_odd_frames_do_not_shrink_the_held_out_set(scenes, expected, tmp_path):
+    for seed, number in enumerate(scenes):
+        write_frames(tmp_path / "part", f"scene{seed}", number, seed)
+    files = held_out(tmp_path)
+    assert len(files) == expected
+    if scenes[0] == 60:  # With enough other pictures, no copy crosses the split.
+        assert not any(file.name.startswith("scene0 ") for file in files)
+
+
+def test_copies_among_test_images_are_grouped_unless_their_class_is_uniform(tmp_path):
+    photos.write(tmp_path, {"train/cat": 5, "test/cat": 3})
+    write_variants(tmp_path / "test/cat/0.png", tmp_path / "test/cat")
+    write_frames(tmp_path / "train/form", "early", 12, seed=0)
+    write_frames(tmp_path / "train/form", "late", 16, seed=0)
+    (tmp_path / "test/form").mkdir()
+    for name in ("late 14.png", "late 15.png"):
+        (tmp_path / "train/form" / name).rename(tmp_path / "test/form" / name)
+    groups = folders.survey(tmp_path).groups
+    assert sorted(holdout.count_members(tmp_path.glob("test/*/*"), groups)) == [1, 1, 1, 1, 4]
 
 
 def test_held_out_images_stay_so_when_the_folder_changes(tmp_path):
