@@ -65,6 +65,7 @@ def test_the_folder_of_the_model_names_no_path(run, tmp_path):
     for file in (run / "model").iterdir():
         assert run.parent.name.encode() not in file.read_bytes()
         assert b"texts.tsv" not in file.read_bytes()
+    assert Explainer(run).corpus == str((run.parent / "texts.tsv").resolve())
     with pytest.raises(ValueError, match="give the table of its training texts"):
         Explainer(shutil.copytree(run / "model", tmp_path / "model"))
 
