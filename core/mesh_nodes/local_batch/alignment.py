@@ -5,59 +5,46 @@ Python over the examples, adds or saves some, and these stay without a partner.
 """
 
 import difflib
+import functools
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal, Var
 
 from ... import jaxprs
-from ..partitioning.plans import Site
+from ..partitioning.plans import FlatJaxpr, Site
 
 Shape = tuple[int, ...]
 Counterparts = dict[Site, JaxprEqn]  # equations of the whole, by the sites of those of the part
-
-
-class FlatJaxpr(NamedTuple):
-    """A jaxpr without calls, in the form in which plans and `jaxprs.open_jaxpr` read one."""
-
-    constvars: Sequence[Any]
-    consts: Sequence[Any]
-    invars: Sequence[Any]
-    eqns: Sequence[JaxprEqn]
-    outvars: Sequence[Any]
 
 
 def inline_calls(closed: Any) -> FlatJaxpr:
     """Replaces the calls of a jaxpr by their equations; loops and branches stay."""
     constants, equations = {}, []
 
-    def add(closed: Any, arguments: Sequence[Any], scopes: Any) -> list[Any]:
-        jaxpr, values = jaxprs.open_jaxpr(closed)
+    def rename_constant(variable: Any, value: Any) -> Any:
+        if isinstance(variable, Literal):
+            return variable
+        renamed = Var(variable.aval)
+        constants[renamed] = value
+        return renamed
+
+    def add(scopes: Any, equation: JaxprEqn, operands: list[Any]) -> list[Any]:
+        source = equation.source_info
+        if scopes is not None:
+            source = source.replace(name_stack=scopes + source.name_stack)
+        called = jaxprs.called_jaxpr(equation)
+        # What `jax.checkpoint` repeats in a backward pass must stay behind its barrier.
+        if called is not None and not equation.params.get("differentiated"):
+            inside = functools.partial(add, source.name_stack)
+            return jaxprs.interpret(called, operands, inside, rename_constant)
         # A function that is called twice has one jaxpr, so each call needs variables of its own.
-        renamed = dict(zip(jaxpr.invars, arguments, strict=True))
-        for variable, value in zip(jaxpr.constvars, values, strict=True):
-            renamed[variable] = Var(variable.aval)
-            constants[renamed[variable]] = value
-
-        def rename(variables: Sequence[Any]) -> list[Any]:
-            return [x if isinstance(x, Literal) else renamed[x] for x in variables]
-
-        for equation in jaxpr.eqns:
-            source, operands = equation.source_info, rename(equation.invars)
-            if scopes is not None:
-                source = source.replace(name_stack=scopes + source.name_stack)
-            called = jaxprs.called_jaxpr(equation)
-            # What `jax.checkpoint` repeats in a backward pass must stay behind its barrier.
-            if called is not None and not equation.params.get("differentiated"):
-                results = add(called, operands, source.name_stack)
-            else:
-                results = [Var(x.aval) for x in equation.outvars]
-                equations.append(equation.replace(operands, results, source_info=source))
-            renamed.update(zip(equation.outvars, results, strict=True))
-        return rename(jaxpr.outvars)
+        results = [Var(x.aval) for x in equation.outvars]
+        equations.append(equation.replace(operands, results, source_info=source))
+        return results
 
     inputs = list(jaxprs.open_jaxpr(closed)[0].invars)
-    outputs = add(closed, inputs, None)
+    outputs = jaxprs.interpret(closed, inputs, functools.partial(add, None), rename_constant)
     return FlatJaxpr(list(constants), list(constants.values()), inputs, equations, outputs)
 
 

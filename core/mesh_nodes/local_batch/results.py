@@ -27,12 +27,12 @@ from ..partitioning.distributions import (
     size_of,
 )
 from ..partitioning.planning import StepPlan, plan_step
-from ..partitioning.plans import Instruction, Plan, Value
+from ..partitioning.plans import FlatJaxpr, Instruction, Plan, Value
 from ..partitioning.update_call import update_p
 from ..paths import Path
 from ..tracing import TracedStep
 from . import alignment, growth
-from .alignment import Counterparts, FlatJaxpr
+from .alignment import Counterparts
 from .growth import Growth, Source
 from .planning import NodePlanner
 

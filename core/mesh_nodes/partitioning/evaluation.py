@@ -7,49 +7,43 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
-from jax.extend import source_info_util
-from jax.extend.core import Literal
+from jax.extend.core import JaxprEqn
 
 from ... import jaxprs
 from ..mapping import Nodes
 from . import conversions, dimensions, shardings
 from .distributions import REPLICATED
-from .plans import Instruction, Plan, Route
+from .plans import FlatJaxpr, Instruction, Plan, Route
 from .update_call import update_p
 
 
 def evaluate(plan: Plan, arguments: Sequence[Any], nodes: Nodes) -> list[Any]:
     """Evaluates a jaxpr for one node's arguments."""
-    jaxpr = plan.jaxpr
-    constants = [shardings.forget_type(constant, nodes) for constant in plan.constants]
-    variables, arrays = (*jaxpr.constvars, *jaxpr.invars), (*constants, *arguments)
-    values = dict(zip(variables, arrays, strict=True))
+    instructions = iter(plan.instructions)
 
     def follow(array: Any, route: Route) -> Any:
         for old, new in itertools.pairwise(route):
             array = conversions.convert(array, old, new, nodes)
         return array
 
-    def read(variable: Any, route: Route) -> Any:
-        if isinstance(variable, Literal):
-            return follow(shardings.forget_type(variable.val, nodes), route)
-        return follow(values[variable], route)
-
-    for instruction in plan.instructions:
-        equation = instruction.equation
-        # Errors and profiles then show the user's own lines and scopes.
-        names = source_info_util.current_name_stack() + equation.source_info.name_stack
-        origin = source_info_util.user_context(equation.source_info.traceback, name_stack=names)
-        automatic = jax.sharding.use_abstract_mesh(nodes.mesh.abstract_mesh)
-        with origin, equation.ctx.manager, automatic:
-            operands = list(map(read, equation.invars, instruction.operands))
+    def run(equation: JaxprEqn, given: list[Any]) -> list[Any]:
+        instruction = next(instructions)
+        with jax.sharding.use_abstract_mesh(nodes.mesh.abstract_mesh):
+            operands = list(map(follow, given, instruction.operands))
             results = list(map(follow, _execute(instruction, operands, nodes), instruction.results))
             for index, position in instruction.starts.items():
                 results[index] = operands[position] + results[index]
             for index, position in instruction.forwarded.items():
-                results[index] = read(equation.invars[position], instruction.results[index])
-            values.update(zip(equation.outvars, results, strict=True))
-    return list(map(read, jaxpr.outvars, plan.results))
+                results[index] = follow(given[position], instruction.results[index])
+        return results
+
+    equations = [instruction.equation for instruction in plan.instructions]
+    jaxpr = plan.jaxpr
+    program = FlatJaxpr(jaxpr.constvars, plan.constants, jaxpr.invars, equations, jaxpr.outvars)
+    results = jaxprs.interpret(
+        program, arguments, run, lambda _, x: shardings.forget_type(x, nodes)
+    )
+    return list(map(follow, results, plan.results))
 
 
 def _execute(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:

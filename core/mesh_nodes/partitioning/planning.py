@@ -8,7 +8,7 @@ import collections
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from jax.extend.core import JaxprEqn, Literal
+from jax.extend.core import JaxprEqn
 
 from ... import jaxprs
 from ...depthwise import CONVOLUTIONS
@@ -98,24 +98,15 @@ class Planner:
         self, jaxpr: Any, inputs: Sequence[Value], around: control_flow.Context
     ) -> tuple[Plan, list[Value]]:
         """Plans a jaxpr, and returns the values of its results too."""
-        jaxpr, constants = jaxprs.open_jaxpr(jaxpr)
-        values = dict(zip(jaxpr.invars, inputs, strict=True))
-        for variable, constant in zip(jaxpr.constvars, constants, strict=True):
-            values[variable] = Value(known=positions.of_constant(constant))
-        readers = [*(equation.invars for equation in jaxpr.eqns), jaxpr.outvars]
+        opened, constants = jaxprs.open_jaxpr(jaxpr)
+        readers = [*(equation.invars for equation in opened.eqns), opened.outvars]
         num_uses = collections.Counter(id(x) for variables in readers for x in variables)
+        instructions: list[Instruction] = []
 
-        def read(variable: Any) -> Value:
-            if isinstance(variable, Literal):
-                return Value(known=positions.of_constant(variable.val))
-            return values[variable]
-
-        instructions = []
-        for position, equation in enumerate(jaxpr.eqns):
-            context = around.enter(position, equation)
-            operands = list(map(read, equation.invars))
+        def plan_next(equation: JaxprEqn, operands: list[Value]) -> list[Value]:
+            context = around.enter(len(instructions), equation)
             instruction, results = self._equation(equation, operands, context)
-            routes = list(instruction.results)
+            routes, values = list(instruction.results), []
             for index, (variable, value) in enumerate(zip(equation.outvars, results, strict=True)):
                 if value.held == PARTIAL:
                     site = site_of_result(context.site, index)
@@ -123,10 +114,15 @@ class Planner:
                     if self._is_completed_at_once(value, variable, site, num_uses[id(variable)]):
                         routes[index] = *routes[index], REPLICATED
                         value = value._replace(held=_with_start(REPLICATED, instruction, index))
-                values[variable] = value
+                values.append(value)
             instructions.append(instruction._replace(results=routes))
-        results = list(map(read, jaxpr.outvars))
-        return Plan(jaxpr, constants, instructions, [(x.held,) for x in results]), results
+            return values
+
+        def of_constant(variable: Any, constant: Any) -> Value:
+            return Value(known=positions.of_constant(constant))
+
+        results = jaxprs.interpret(jaxpr, inputs, plan_next, of_constant)
+        return Plan(opened, constants, instructions, [(x.held,) for x in results]), results
 
     def convert(
         self, value: Value, variable: Any, wanted: Distribution | None, equation: JaxprEqn

@@ -17,6 +17,16 @@ Site = tuple[int, ...]
 Route = tuple[Distribution, ...]
 
 
+class FlatJaxpr(NamedTuple):
+    """The fields of a closed jaxpr that `jaxprs.interpret` reads, for one that we put together."""
+
+    constvars: Sequence[Any]
+    consts: Sequence[Any]
+    invars: Sequence[Any]
+    eqns: Sequence[JaxprEqn]
+    outvars: Sequence[Any]
+
+
 class Value(NamedTuple):
     """What planning knows of an array."""
 

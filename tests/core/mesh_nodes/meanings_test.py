@@ -1,5 +1,7 @@
 """What a step is told that does not suit one of the two meanings of `per_node`."""
 
+import re
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -83,3 +85,18 @@ def test_a_fixed_size_of_the_batch_gets_the_remedy():
 def test_own_examples_need_a_batch():
     with pytest.raises(ValueError, match="`local_batch` needs the argument"):
         take_step(squares, WEIGHTS, batch=None, local_batch=True)
+
+
+@pytest.mark.parametrize("local_batch", [False, True])
+def test_the_steps_scopes_and_lines_survive(local_batch):
+    mesh = make_mesh(2, 1)
+    optimizer = gossamer.across_nodes(gossamer.sparse_sgd(1.0, dense=True), mesh)
+
+    def step(state, rows):
+        with jax.named_scope("my_scope"):
+            return optimizer.update(rows.T @ jax.lax.tanh(rows), state)
+
+    on_nodes = jax.jit(gossamer.per_node(step, mesh, batch="rows", local_batch=local_batch))
+    text = on_nodes.lower(optimizer.init(WEIGHTS), WEIGHTS).as_text(debug_info=True)
+    assert re.search(r"my_scope\)?/tanh", text)
+    assert f'meanings_test.py":{step.__code__.co_firstlineno + 2}:' in text
