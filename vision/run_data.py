@@ -210,8 +210,8 @@ def _has_files(images: Images) -> bool:
 def _by_class(images: Images, class_names: Sequence[str]) -> copies.Classes:
     classes: dict[str, list[Path]] = {}
     if _has_files(images):
-        for file, label in zip(images.paths, images.labels.tolist(), strict=True):
-            classes.setdefault(class_names[label], []).append(file)
+        for file, label in zip(images.paths, images.labels, strict=True):
+            classes.setdefault(class_names[int(label)], []).append(file)
     return classes
 
 
