@@ -2,8 +2,9 @@
 
 import dataclasses
 import os
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 
@@ -13,6 +14,9 @@ WAVEFORM = "input_values"
 _VARIANCE_FLOOR = 1e-7  # as in transformers
 _MAX_SECONDS = 120  # Attention over all frames grows with the square of the length.
 _LENGTHS_PER_OCTAVE = 4  # Padding then adds at most a quarter.
+# Tags at the end of a file are shorter, unless they hold a picture. It is a second of usual MP3.
+_MAX_UNREAD_BYTES = 16_000
+_FIRST_PAGE_OF_OGG = b"OggS\0\2"  # of a stream, by RFC 3533
 
 
 @dataclasses.dataclass(frozen=True)
@@ -74,18 +78,38 @@ class SoundReader:
             with open(path, "rb") as content, soundfile.SoundFile(content) as file:
                 rate = file.samplerate
                 channels = file.read(round(seconds * rate), "float32", always_2d=True)
+                has_ended = len(channels) < round(seconds * rate)
+                unread_bytes = _count_unread(content, file.format) if has_ended else 0
         except soundfile.SoundFileError as error:
             raise ValueError(
                 f"{os.fspath(path)}: is no readable recording; convert it to WAV or FLAC."
             ) from error
         if not len(channels):
             raise ValueError(f"{os.fspath(path)}: has no sound; leave it out.")
+        if unread_bytes > _MAX_UNREAD_BYTES:
+            warnings.warn(
+                f"{os.fspath(path)}: is read up to {len(channels) / rate:.1f} s, and its last "
+                f"{unread_bytes:,} bytes are left out; if they are sound, convert the file or its "
+                "parts to WAV.",
+                stacklevel=3,
+            )
         waveform = channels.mean(1)
         return (
             waveform
             if rate == self.sample_rate
             else soxr.resample(waveform, rate, self.sample_rate)
         )
+
+
+def _count_unread(content: BinaryIO, container: str) -> int:
+    """Counts the bytes after libsndfile's end: of joined files, or of MP3 that tells no length."""
+    position = content.tell()
+    size = content.seek(0, os.SEEK_END)
+    if container == "OGG":  # whose further streams the decoder passes over
+        content.seek(0)
+        second = content.read().find(_FIRST_PAGE_OF_OGG, 1)
+        position = position if second < 0 else second
+    return size - position
 
 
 def of_transformers(config: Mapping[str, Any]) -> SoundReader:
