@@ -67,6 +67,7 @@ def across_nodes(
         return found, Nodes(mesh, found.axis_name) if axis_name == DEFAULT_AXIS else given_nodes
 
     def init(params: Any) -> NodesState:
+        first_state = inner.init(params)  # before any trace: `straight_through` reads the values
         found, nodes = examine(params)
         _check_weights(params, nodes.axis_name)
         own = found.own
@@ -78,7 +79,7 @@ def across_nodes(
         if own.weights:
             zeros = jax.tree.map(_wide_zeros_like, params)
             offsets = _stack_own(jax.tree.map(lambda _: True, params), zeros, nodes)
-        inner_state = anchors.leave_out(_stack_own(own.state, inner.init(params), nodes), params)
+        inner_state = anchors.leave_out(_stack_own(own.state, first_state, nodes), params)
         state = NodesState(inner_state, jnp.zeros([], jnp.int32), offsets)
         if positions := stray_arrays.find(state, params, mesh):
             strays[_shapes(params)] = positions
