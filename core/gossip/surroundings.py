@@ -108,7 +108,7 @@ def check_average(params: Any) -> Any:
         raise ValueError("`params` must be given to the update of gossip, which averages them.")
     averaged = _list_paths(params)
     for frame in callers():
-        for update, state in _list_later_links(frame):
+        for update, state in list_later_links(frame):
             if name := _find_rule(update, state, frame.f_locals["updates"], averaged):
                 raise ValueError(
                     f"gossip must be the last link of an optax chain, got optax.{name} after it, "
@@ -131,7 +131,7 @@ def _is_in(frame: FrameType, transform: str) -> bool:
     return is_nested and frame.f_globals.get("__name__", "").startswith("optax.")
 
 
-def _list_later_links(frame: FrameType) -> list[Link]:
+def list_later_links(frame: FrameType) -> list[Link]:
     """Lists the links after the running one, if a frame is the update of a chain of optax."""
     if _is_in(frame, "chain") and "updates" in frame.f_locals:
         updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))

@@ -313,7 +313,7 @@ def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Ar
 def _check_is_last() -> None:
     def changes_updates(frame: FrameType) -> bool:
         takes_outer_steps = frame.f_globals.get("__name__") == local_sgd.__name__
-        return takes_outer_steps or bool(surroundings._list_later_links(frame))
+        return takes_outer_steps or bool(surroundings.list_later_links(frame))
 
     if any(map(changes_updates, surroundings.callers())):
         raise ValueError(
