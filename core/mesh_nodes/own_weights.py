@@ -89,7 +89,11 @@ def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | N
     is_due = jnp.asarray(period is not None and step // period > old_step // period)
     follows_anchors = has_anchors and not model.is_projected  # they would lack the projection
     if follows_anchors and not inertia:
-        common = in_place.only_if(is_due, lambda old: optax.tree.cast_like(anchors, old), common)
+        latest = optax.tree.cast_like(anchors, common)
+        if exchange_period == 1:  # A loop here keeps XLA from overlapping the message before it.
+            common = optax.tree.where(is_due, latest, common)
+        else:
+            common = in_place.only_if(is_due, lambda _: latest, common)
 
     # From the common weights as they are stored, so that their rounding loses nothing.
     wide = {weight.name: outputs[weight.offset].dtype for weight in model.new_weights}
