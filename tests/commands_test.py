@@ -49,6 +49,7 @@ CALLS = [
     for path in [*PAGES, *SCRIPTS]
     for words in read_commands(path, "(?:python|/usr/bin/python3)")
     if words and words[0].endswith(".py")
+    if f"Save it as `{words[0]}`" not in path.read_text(encoding="utf-8")  # a page's own program
 ]
 
 
