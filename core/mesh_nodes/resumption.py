@@ -110,7 +110,9 @@ def _find_shardings(leaves: dict[Path, Any]) -> dict[Path, Any]:
 
 def _name(path: Path) -> Path:
     """Returns a path without the keys of boxes, the same whether or not the nodes share it."""
-    path = without_mark(path)
+    # A named array of haliax has a key of its own, which release 0.6.0 stored before the mark.
+    after_mark = path[len(without_mark(path)) + 1 :]
+    path = *without_mark(path), *(key for key in after_mark if key != "value")
     while path[-1:] == ("value",):
         path = path[:-1]
     return path

@@ -177,3 +177,16 @@ def test_a_module_that_sums_gradients_and_an_update_under_a_condition():
     losses = [float(bound(x, is_due=jnp.array(i % 2 == 1))) for i, x in enumerate(BATCHES)]
     assert_losses_of_a_loop(losses, microbatches=2)
     assert_sends_little(step, model, optimizer, sums, BATCHES[0], jnp.array(True), mesh=mesh)
+
+
+@pytest.mark.slow
+def test_named_arrays_that_were_saved_as_any_tree_are_restored(monkeypatch):
+    """Release 0.6.0 did not know haliax, and put the axis of nodes inside its arrays."""
+    mesh = make_mesh(NODES, 1)
+    weights = {"kernel": named_arrays.NamedArray(jnp.asarray(KERNEL), ("embed", "layer", "mlp"))}
+    saved = jax.tree.map(lambda x: x + 1, local_sgd(mesh).init(weights))
+    monkeypatch.setitem(sys.modules, "haliax", named_arrays)
+    template = local_sgd(mesh).init(weights)
+    assert jax.tree.structure(template) != jax.tree.structure(saved)
+    restored = gossamer.from_checkpoint(saved, template)
+    np.testing.assert_equal(*(jax.tree.leaves(jax.device_get(x)) for x in (restored, saved)))
