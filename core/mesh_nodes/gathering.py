@@ -30,7 +30,8 @@ def warn_if_gathered(result: Any, nodes: Nodes) -> None:
             warnings.warn(
                 f"this step saves no bytes: its `out_shardings` gather {paths.show(path)} from all "
                 "nodes. Shard the first dimension of the arrays under `per_node` over "
-                f"{nodes.axis_name!r}, or give None as the sharding of the optimizer's state.",
+                f"{nodes.axis_name!r}, if need be by a logical rule from that axis to itself, or "
+                "give None as the sharding of the optimizer's state.",
                 stacklevel=3,
             )
             return
