@@ -75,7 +75,8 @@ def straight_through(
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params, x = {"kernel": jnp.eye(64, 32)}, jnp.ones((2, 64))
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> x = jnp.ones((2, 64))
         >>> tx = gossamer.straight_through(optax.adam(1e-3), apply, x)
         >>> opt_state = tx.init(params)
         >>> gradients = jax.grad(lambda params: apply(params, x).sum())(params)
