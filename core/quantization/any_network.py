@@ -40,7 +40,7 @@ LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # 
 
 
 @dataclasses.dataclass(frozen=True)
-class QuantizedNetwork:
+class QuantizedNetwork(Sequence[Callable[..., Any]]):
     """What `quantize` makes of a function. Call it as that function, unless the policy has clips.
 
     Its three fields are pure functions that keep clips apart, and pass on all further arguments.
