@@ -138,7 +138,7 @@ def open_data(
     *,
     data_dir: str | os.PathLike[str] | None = None,
     on_error: Literal["raise", "skip"] = "raise",
-    rules: ImageRules = CURRENT_RULES,
+    rules: ImageRules = ImageRules.V0_6,
     held_out: Sequence[str] | None = None,
 ) -> ImageData:
     """Opens a data set by its name, or a folder of images.
@@ -150,7 +150,8 @@ def open_data(
         data_dir: folder of prepared data; by default in the cache.
         on_error: whether a corrupt image in a folder is an error, or is skipped with a warning.
         rules: how files are listed and decoded. For the images that a trained model expects, give
-            its ``config.data.image_rules``.
+            its ``config.data.image_rules``. A new ``DataConfig`` has the latest, which also take
+            ``Training`` and ``Testing`` for splits.
         held_out: for the split of a trained model, its ``config.data.held_out``. By default a
             tenth of each class is drawn from a folder without a test set.
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ..core import processes
 from ..core.files import whole_file
+from ..core.files.image_rules import CURRENT_RULES
 from ..core.guards.texts import show
 from ..core.training import runner
 from . import experiment, study_results
@@ -64,7 +65,7 @@ def num_classes(study: StudyConfig) -> int:
 @functools.cache
 def _count_classes(data: str) -> int:
     known = {"fashion": 10, "cifar10": 10, "imagenet2012": 1000}  # without a download
-    return known.get(data) or len(open_data(data).class_names)
+    return known.get(data) or len(open_data(data, rules=CURRENT_RULES).class_names)
 
 
 def _is_finished(setting: Run, where: Path) -> bool:
