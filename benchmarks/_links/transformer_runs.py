@@ -34,8 +34,9 @@ def _local_steps(
 ) -> Callable[..., optax.GradientTransformation]:
     def build(schedule: optax.Schedule, weight_decay: float) -> optax.GradientTransformation:
         inner = optax.adamw(schedule, weight_decay=weight_decay, **ADAM)
-        outer = {"learning_rate": learning_rate, "momentum": momentum}
-        return local_steps(inner, num_steps, None, axis_name=AXIS, **outer)
+        return local_steps(
+            inner, num_steps, None, learning_rate=learning_rate, momentum=momentum, axis_name=AXIS
+        )
 
     return build
 
