@@ -153,7 +153,9 @@ TRAININGS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", TRAININGS)
+@pytest.mark.parametrize(
+    "method", [pytest.param("sparse", marks=pytest.mark.release), "muloco", "gossip"]
+)
 def test_four_bits_train_on_images_and_keep_their_accuracy_when_packed(method, tmp_path):
     (images, labels), (test_images, test_labels) = read_images("train"), read_images("test")
     picks = np.random.default_rng(0).integers(len(images), size=(200, 64))  # [steps, examples]

@@ -116,7 +116,7 @@ def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeet
     chex.assert_trees_all_equal(whole, resumed)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_plain_texts_are_styled_and_a_transducer_without_durations_trains(
     train, parakeets, tmp_path
 ):

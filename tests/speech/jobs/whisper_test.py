@@ -134,7 +134,10 @@ def test_the_loss_falls(train):
     [
         "--engine threads",
         "--learners.algorithm ssgd --compression.scheme sparse --compression.rate 2",
-        "--learners.algorithm ssgd --compression.scheme power_sgd --compression.dense-steps 0",
+        pytest.param(
+            "--learners.algorithm ssgd --compression.scheme power_sgd --compression.dense-steps 0",
+            marks=pytest.mark.release,
+        ),
     ],
 )
 def test_other_learners_train_both_factors(train, words):
