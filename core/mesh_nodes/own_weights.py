@@ -124,15 +124,21 @@ def _move_to_mean(model: Model, own: Arrays, before: _Parted) -> _Parted:
         in_order = [arrays[name] for name in own]
         return dict(zip(own, model.call.average(in_order), strict=True))
 
-    if model.is_projected:  # The sum below could miss a bound by its rounding.
-        common, shifts = average(own), {}
-    else:  # which spares keeping `own` beside the offsets
+    # The mean of the offsets spares keeping `own` beside them, but rounds otherwise. It could miss
+    # a projection's bound, and the four bits of a stored training of `muloco` magnify a last bit.
+    stores_anchors = model.call is not None and model.call.period > 1 and not before.inertia
+    if model.is_projected or stores_anchors:
+        common = average(own)
+        wide = optax.tree.cast_like(common, before.offsets)
+        shifts = {name: wide[name] - before.common[name] for name in own}
+        offsets = {name: own[name].astype(wide[name].dtype) - wide[name][None] for name in own}
+    else:
         shifts = average(before.offsets)
         common = {name: (x + shifts[name]).astype(x.dtype) for name, x in before.common.items()}
-    for name, offset in before.offsets.items():
-        if model.is_projected or common[name].dtype != offset.dtype:
-            shifts[name] = common[name].astype(offset.dtype) - before.common[name]
-    offsets = {name: offset - shifts[name][None] for name, offset in before.offsets.items()}
+        for name, offset in before.offsets.items():
+            if common[name].dtype != offset.dtype:  # The offset keeps what half precision drops.
+                shifts[name] = common[name].astype(offset.dtype) - before.common[name]
+        offsets = {name: offset - shifts[name][None] for name, offset in before.offsets.items()}
     # The next outer step will not see how far its anchor has moved here, but its momentum must.
     inertia = {name: array + shifts[name] for name, array in before.inertia.items()}
     return _Parted(common, offsets, inertia)
