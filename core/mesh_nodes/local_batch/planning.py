@@ -69,6 +69,7 @@ class NodePlanner(Planner):
             held, is_sliced = VARYING, True
         else:
             run = functools.partial(_bind, equation, [x.held for x in operands])
+        # From a key that all nodes share, any other draw for examples would repeat on each node.
         if name in draws.SAMPLERS and operands[0].held == REPLICATED and not is_sliced:
             is_shared = whole is not None and _has_shapes_of(equation, whole)
             if context.is_one_nodes or not is_shared:
