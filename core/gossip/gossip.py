@@ -29,6 +29,8 @@ References:
         arXiv:2110.11199 (delay by one).
 """
 
+import functools
+import math
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple, get_args
 
@@ -36,7 +38,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from . import mixing, savings, surroundings, unmapped
+from . import mixing, pieces, savings, shards, surroundings, unmapped
 from .topology import Topology, complete
 
 Order = Literal["awc", "atc"]  # Whether learners average before or after their update; see `mix`.
@@ -92,7 +94,7 @@ def mix(
         # Old weights are ready before any gradient; new ones become ready array by array.
         return mixing.pull(weights, topology, step, axis, together=order == "awc")
 
-    return mix_by(pull, topology.num_learners, axis_name, order)
+    return mix_by(pull, topology.num_learners, axis_name, order, elementwise=True)
 
 
 def mix_by(
@@ -100,6 +102,8 @@ def mix_by(
     num_learners: int,
     axis_name: str | None = "learner",
     order: Order = "awc",
+    *,
+    elementwise: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
     """The transform of `mix`, for any method of exchanging weights.
 
@@ -109,6 +113,7 @@ def mix_by(
         num_learners: as many learners as `axis_name` must have positions.
         axis_name: the axis of learners; None for a single learner, where this is the identity.
         order: "awc" for W x + u, "atc" for W (x + u).
+        elementwise: whether `pull` may be given pieces of the arrays, which saves nodes memory.
     """
     check_order(order)
 
@@ -116,7 +121,7 @@ def mix_by(
         del params
         return MixState(step=jnp.zeros([], jnp.int32))
 
-    def update(updates, state, params=None, **extra_args):
+    def update(updates, state, params=None, *, known_specs=None, **extra_args):
         del extra_args
         next_state = MixState(step=jnp.asarray(optax.safe_increment(state.step)))
         if axis_name is None:
@@ -128,12 +133,59 @@ def mix_by(
         unmapped.check(axis, state, own_weights=params)
         savings.note_gradients(updates, axis)
         updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
+        operands = updates, params, state.step
+        num_pieces = _count_pieces(params, axis) if elementwise else 1
+        if num_pieces == 1:
+            return add_pull(*operands), next_state
+        specs = shards.find_specs(params, known_specs or {}, axis)
+        in_pieces = functools.partial(_in_pieces, add_pull, num_pieces, specs, axis)
+        if order == "atc":
+            return in_pieces(*operands), next_state
+        # Accelerators send the old weights while they compute the gradient, but not from a loop.
+        return jax.lax.platform_dependent(*operands, cpu=in_pieces, default=add_pull), next_state
+
+    def add_pull(updates, params, step, packed=False):
         weights = params if order == "awc" else optax.apply_updates(params, updates)
-        corrections = pull(weights, state.step)
-        updates = jax.tree.map(lambda u, c: (u + c).astype(u.dtype), updates, corrections)
-        return updates, next_state
+        if packed:
+            corrections = mixing.map_packed(lambda vector: pull(vector, step), weights)
+        else:
+            corrections = pull(weights, step)
+        return jax.tree.map(lambda u, c: (u + c).astype(u.dtype), updates, corrections)
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def _count_pieces(params: Any, axis_name: str) -> int:
+    """Counts the pieces in which a node sends its weights, to hold no whole copy of a neighbor."""
+    if not surroundings.are_nodes() or surroundings.are_simulated(axis_name):
+        return 1
+    num_devices = math.prod(shards.inner_axes(axis_name).values())
+    return pieces.count(sum(x.size for x in jax.tree.leaves(params)) // num_devices)
+
+
+def _in_pieces(
+    add_pull: Callable[..., Any],
+    num_pieces: int,
+    specs: list[jax.P],
+    axis_name: str,
+    updates: Any,
+    params: Any,
+    step: jax.Array,
+) -> Any:
+    """Returns ``add_pull(updates, params, step)``, written over the updates piece by piece."""
+
+    def of_device(pairs: list[Any], step: jax.Array) -> list[Any]:
+        def of_piece(pairs: list[Any]) -> list[Any]:
+            moves, weights = zip(*pairs, strict=True)
+            # Packed, so that a piece is one message however many layers there are.
+            moves = add_pull(moves, weights, step, packed=True)
+            return list(zip(moves, weights, strict=True))
+
+        return pieces.as_rows(functools.partial(pieces.on_all_pieces, of_piece, num_pieces), pairs)
+
+    pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
+    pairs = pieces.on_devices(of_device, specs, axis_name, pairs, step)
+    return jax.tree.structure(updates).unflatten(move for move, _ in pairs)
 
 
 def check_order(order: Order) -> None:

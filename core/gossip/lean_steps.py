@@ -28,10 +28,6 @@ from . import first_weights, in_place, mixing, pieces, savings, shards, surround
 # From a learner's vector and the axis to the mean over the learners, and its own share in that.
 Average = Callable[[jax.Array, str], tuple[jax.Array, jax.Array]]
 
-# An exchange holds about five arrays of a piece's size, so eight pieces take less memory than the
-# gradient did. Each costs a round trip, which is little beside the time that 2^24 elements travel.
-_MOST_PIECES, _SMALLEST_PIECE = 8, 2**24
-
 
 class LeanState(NamedTuple):
     """State of `lean_steps`. Its trees are like the parameters, float32 or better."""
@@ -96,21 +92,12 @@ def lean_steps(
         return list(map(_advance, weights, *(mixing.split(x, shapes) for x in vectors)))
 
     def all_pieces(weights: list[_Weight]) -> list[_Weight]:
-        num_elements = sum(weight.own.size for weight in weights)
-        num_pieces = _MOST_PIECES
-        while num_pieces > 1 and num_elements < num_pieces * _SMALLEST_PIECE:
-            num_pieces //= 2
-
-        def of_piece(number: jax.Array, weights: list[_Weight]) -> list[_Weight]:
-            return pieces.on_piece(outer_step, num_pieces, weights, number)
-
-        return jax.lax.fori_loop(0, num_pieces, of_piece, weights)
+        num_pieces = pieces.count(sum(weight.own.size for weight in weights))
+        return pieces.on_all_pieces(outer_step, num_pieces, weights)
 
     def if_due(weights: list[_Weight], is_due: jax.Array) -> list[_Weight]:
-        # Inside the loop, XLA for CPUs would copy an array to reshape it.
-        rows = jax.tree.map(lambda x: x.reshape(pieces.rows_shape(x)), weights)
-        rows = in_place.only_if(is_due, notes.once_in(num_steps)(all_pieces), rows)
-        return jax.tree.map(lambda new, old: new.reshape(old.shape), rows, weights)
+        exchange = notes.once_in(num_steps)(all_pieces)
+        return pieces.as_rows(lambda rows: in_place.only_if(is_due, exchange, rows), weights)
 
     def update(
         updates: Any,

@@ -15,6 +15,9 @@ import jax.numpy as jnp
 from . import shards, surroundings
 
 _LARGEST_INDEX = 2**31 - 1  # of int32
+# An exchange holds about five arrays of a piece's size, so eight pieces take less memory than the
+# gradient did. Each costs a round trip, which is little beside the time that 2^24 elements travel.
+_MOST_PIECES, _SMALLEST_PIECE = 8, 2**24
 
 
 def on_devices(
@@ -43,6 +46,31 @@ def on_devices(
             divisible[i], specs[i] = jax.tree.map(flatten, weights[i]), jax.P(tuple(axes))
     on_shards = shards.on_shards(exchange, (specs, *[jax.P()] * len(scalars)), specs)
     return jax.tree.map(restore, on_shards(divisible, *scalars), weights)
+
+
+def count(num_elements: int) -> int:
+    """Returns the number of pieces in which a device exchanges so many elements in place."""
+    num_pieces = _MOST_PIECES
+    while num_pieces > 1 and num_elements < num_pieces * _SMALLEST_PIECE:
+        num_pieces //= 2
+    return num_pieces
+
+
+def as_rows(loop: Callable[[list[Any]], list[Any]], weights: list[Any]) -> list[Any]:
+    """Runs a loop on arrays of `rows_shape`; inside it, XLA for CPUs would copy to reshape them."""
+    rows = loop(jax.tree.map(lambda x: x.reshape(rows_shape(x)), weights))
+    return jax.tree.map(lambda new, old: new.reshape(old.shape), rows, weights)
+
+
+def on_all_pieces(
+    exchange: Callable[[list[Any]], list[Any]], num_pieces: int, weights: list[Any]
+) -> list[Any]:
+    """Runs an exchange for one piece after another."""
+
+    def of_piece(number: jax.Array, weights: list[Any]) -> list[Any]:
+        return on_piece(exchange, num_pieces, weights, number)
+
+    return jax.lax.fori_loop(0, num_pieces, of_piece, weights)
 
 
 def on_piece(
