@@ -2,7 +2,8 @@
 
 A kernel takes as long as the slower of two things: its products at the peak rate of their dtype,
 and moving its operands and results once. Kernels run one after the other. Launches, caches and
-elementwise arithmetic are not counted. Of a Pallas kernel only the bytes are known.
+elementwise arithmetic are not counted. Of a Pallas kernel only the bytes are known. Messages
+are left to `core.wire.volume`.
 """
 
 import dataclasses
@@ -10,6 +11,7 @@ import math
 import re
 from collections.abc import Iterator
 
+from ...core.wire import hlo, notes, volume
 from .gpus import H100, Gpu
 
 _INSTRUCTION = re.compile(r"\s+(?:ROOT )?%(\S+) = (.*?) ([a-z][a-z-]*)\((.*?)\)(.*)")
@@ -25,11 +27,12 @@ class Kernel:
     name: str
     product_seconds: float
     memory_seconds: float
+    times: float = 1.0  # that it runs in a call of the program, on average
 
     @property
     def seconds(self) -> float:
-        """Its least time."""
-        return max(self.product_seconds, self.memory_seconds)
+        """Its least time in a call of the program."""
+        return self.times * max(self.product_seconds, self.memory_seconds)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -44,17 +47,57 @@ _Computation = dict[str, _Instruction]
 
 
 def count_kernels(text: str, gpu: Gpu = H100) -> list[Kernel]:
-    """Counts a program without loops, branches and convolutions; others raise a ValueError."""
+    """Counts a program, and of its branches the slowest.
+
+    Raises:
+        ValueError: for a convolution, an unknown custom call, or a loop of unknown length.
+    """
     computations = dict(_parse(text))
-    entry, kernels = computations["ENTRY"], []
-    for name, instruction in entry.items():
-        if instruction.kind in _NO_KERNELS:
+
+    def inside(title: str, times: float) -> Iterator[Kernel]:
+        parent = computations[title]
+        for name, instruction in parent.items():
+            line = hlo.Instruction(name, "", instruction.kind, instruction.attributes)
+            if line.kind == "while" and not notes.is_branch(line.rest):
+                yield from inside(f"%{line.called[0]}", times * volume.count_trips(line))
+            elif line.kind in ("while", "conditional"):
+                branches = [in_branch(f"%{branch}", times) for branch in line.called]
+                yield from max(branches, key=lambda kernels: sum(x.seconds for x in kernels))
+            elif line.kind not in _NO_KERNELS and not line.kind.endswith(("-start", "-done")):
+                moved = _count_moved_bytes(instruction, parent, computations)
+                products = _count_product_seconds(instruction, parent, computations, gpu)
+                yield Kernel(name, products, moved / gpu.bytes_per_second, times)
+
+    def in_branch(title: str, times: float) -> list[Kernel]:
+        shares = notes.find_shares("".join(x.attributes for x in computations[title].values()))
+        return list(inside(title, times * math.prod(shares)))
+
+    return list(inside("ENTRY", 1.0))
+
+
+def _count_moved_bytes(
+    kernel: _Instruction, parent: _Computation, computations: dict[str, _Computation]
+) -> float:
+    """Counts operands and results; of an array that a loop indexes, only the slices."""
+
+    def size(instruction: _Instruction) -> float:
+        return sum(_count_bytes(*array) for array in instruction.results)
+
+    moved = size(kernel) + sum(size(parent[operand]) for operand in {*kernel.operands})
+    if kernel.kind != "fusion":
+        return moved
+    fused, indexed = computations[re.findall(r"calls=([^\s,]+)", kernel.attributes)[0]], set()
+    for part in fused.values():
+        if part.kind not in ("dynamic-slice", "dynamic-update-slice"):
             continue
-        read = [array for operand in {*instruction.operands} for array in entry[operand].results]
-        moved = sum(_count_bytes(*array) for array in read + instruction.results)
-        products = _count_product_seconds(instruction, entry, computations, gpu)
-        kernels.append(Kernel(name, products, moved / gpu.bytes_per_second))
-    return kernels
+        source = part.operands[0]
+        while fused[source].kind == "bitcast":
+            (source,) = fused[source].operands
+        if fused[source].kind == "parameter":
+            indexed.add(source)
+            is_read = part.kind == "dynamic-slice"
+            moved += size(part) if is_read else size(fused[part.operands[1]]) - size(part)
+    return moved - sum(size(fused[name]) for name in indexed)
 
 
 def _parse(text: str) -> Iterator[tuple[str, _Computation]]:

@@ -36,3 +36,36 @@ def test_products_and_bytes_of_each_kernel(option, rate):
 def test_a_kernel_of_unknown_work_is_refused():
     with pytest.raises(ValueError, match="cannot count a custom-call"):
         roofline.count_kernels(PROGRAM.replace("__cublas", "__cudnn"))
+
+
+LOOPS = """
+%copy_row (a: f32[8,100], i: s32[]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %i = s32[] parameter(1)
+  %row = f32[1,100]{1,0} dynamic-slice(%a, %i, %i)
+  ROOT %b = f32[8,100]{1,0} dynamic-update-slice(%a, %row, %i, %i)
+}
+
+%of_row (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %i = s32[] constant(0)
+  ROOT %b = f32[8,100]{1,0} fusion(%a, %i), kind=kLoop, calls=%copy_row
+}
+
+%if_due (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  ROOT %b = f32[8,100]{1,0} while(%a), body=%of_row, op_name="once_in_4_steps/while", \
+backend_config={"known_trip_count":{"n":"8"}}
+}
+
+ENTRY %main (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  ROOT %b = f32[8,100]{1,0} while(%a), body=%if_due, op_name="as_a_branch/while"
+}
+"""
+
+
+def test_a_loop_in_some_steps_moves_only_its_rows():
+    (kernel,) = roofline.count_kernels(LOOPS)
+    assert kernel.times == 8 / 4
+    assert kernel.seconds * 3.35e12 == pytest.approx(2 * (400 + 400 + 4))
