@@ -196,6 +196,16 @@ def test_local_steps_are_those_of_a_loop_over_the_nodes(name):
     assert sent_outside_the_optimizer(traffic) <= 8  # the loss
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("name", LAYERS)
+def test_lean_steps_are_those_of_the_loop_too(name):
+    loss, mesh = loss_of(LAYERS[name]), make_mesh(2, 2)
+    lean = gossamer.local_steps(optax.sgd(1.0), 100, lean=True)
+    found, traffic = train(loss, lean, mesh, local_batch=True)
+    chex.assert_trees_all_close(found, train_by_loop(loss, mesh, False), atol=2e-5)
+    assert sent_outside_the_optimizer(traffic) <= 8
+
+
 @pytest.mark.sampled(0)
 @pytest.mark.parametrize("name", ["lookup", "sorted_experts", "map_of_collectives", "contrastive"])
 @pytest.mark.parametrize("options", [{"dense": True}, {"rate": 1}], ids=["sent_whole", "rate_1"])
