@@ -8,7 +8,7 @@ engines run it:
     vmap        simulates n learners exactly on one device: the default for science and tests
     shard_map   puts learner i on device i, also across processes under ``jax.distributed``
     pmap        the same through the older interface
-    auto        shard_map where there are as many devices as learners, and more than one; else vmap
+    auto        shard_map if the devices suffice or can share the learners evenly; else vmap
 
 By default learners get their own mesh.  A custom one, given as `mesh` or by ``jax.set_mesh``, may
 have further axes: each learner's arrays are then sharded, by the compiler or the function itself.
@@ -29,7 +29,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from . import annotations, processes
+from . import annotations, processes, shared_devices
 from .programs.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
@@ -51,9 +51,10 @@ def parallelize(
     Args:
         function: takes and returns pytrees of one learner's arrays; collectives inside it use
             `axis_name`.
-        num_learners: number of learners n >= 1, at most that of devices but for "vmap".
+        num_learners: number of learners n >= 1.
         engine: "vmap" for n learners on one device, "shard_map" or "pmap" for one device each,
-            "auto" for whichever of the first two the devices allow.
+            "auto" for one device each if there are enough, else for n / devices learners on each
+            if that is a whole number, else "vmap".
         axis_name: the name of the axis of learners inside `function`.
         devices: JAX devices of the learners, in their order; the default is the first n of
             ``jax.devices()``, none for "vmap".
@@ -72,12 +73,12 @@ def parallelize(
         >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
     """
-    engine = _choose_engine(num_learners, engine, devices, mesh)
+    engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
     placement = None
     if engine == "vmap":
         over_all = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
     elif engine == "shard_map":
-        placement = learner_sharding(num_learners, axis_name=axis_name, devices=devices, mesh=mesh)
+        placement = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
         over_all = functools.partial(
             jax.shard_map,
             mesh=placement.mesh,
@@ -107,6 +108,9 @@ def parallelize(
 
         if engine == "vmap":
             return _on_any_mesh(over_all(per_learner), arrays)
+        if num_devices < num_learners:
+            of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
+            return over_all(of_device)(*arrays)
         if placement is not None:
             return over_all(_on_slices(per_learner))(*_lay_on_axis(arrays, placement))
         return over_all(per_learner)(*arrays)
@@ -139,9 +143,10 @@ def place(
         >>> state = gossamer.init_state(jnp.zeros(3), optax.sgd(0.1), key, num_learners=8)
         >>> state = place(state, 8, engine="auto")
     """
-    if _choose_engine(num_learners, engine, devices, mesh) != "shard_map":
+    engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
+    if engine != "shard_map":
         return tree
-    sharding = learner_sharding(num_learners, axis_name=axis_name, devices=devices, mesh=mesh)
+    sharding = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
     others = tuple(axis for axis in sharding.mesh.axis_names if axis != axis_name)
 
     def put(leaf: Any) -> jax.Array:
@@ -304,7 +309,8 @@ def _check_has_learners(arrays: list[Any]) -> None:
         )
     # Square matrices pass that. Simulated learners may lie on any mesh too, so this only warns.
     placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
-    if placed is not None and len(placed) > placed.sharding.mesh.size:
+    are_learners = _spec_of(placed)[:1] == ("learner",)  # several to a device
+    if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
         warnings.warn(
             f"`average` takes the first dimension of each array for {len(placed)} learners, on a "
             f"mesh of {dict(placed.sharding.mesh.shape)}; {remedy}.",
@@ -391,13 +397,13 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
     return list(available)[:num_learners]
 
 
-def _choose_engine(
+def choose_engine(
     num_learners: int,
     engine: Engine,
-    devices: Sequence[Any] | None,
+    devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
-) -> Literal["vmap", "shard_map", "pmap"]:
-    """The engine that "auto" stands for, after a check of all options."""
+) -> tuple[Literal["vmap", "shard_map", "pmap"], int]:
+    """Checks the options; returns the engine that "auto" stands for, and its number of devices."""
     if num_learners < 1:
         raise ValueError(f"`num_learners` must be at least 1, got {num_learners}.")
     if engine not in get_args(Engine):
@@ -412,11 +418,16 @@ def _choose_engine(
             raise ValueError(f'`mesh` is for engine="shard_map", got {engine!r}.')
         if devices is not None:
             raise ValueError("`mesh` has devices of its own; leave out `devices`.")
-        return "shard_map"
+        return "shard_map", num_learners
     if engine != "auto":
-        return engine
+        return engine, 1 if engine == "vmap" else num_learners
     count = len(jax.devices() if devices is None else devices)
-    return "shard_map" if count >= num_learners > 1 else "vmap"
+    if count >= num_learners > 1:
+        return "shard_map", num_learners
+    # Under a mesh of the caller's, the devices have other work.
+    if count > 1 and num_learners % count == 0 and jax.sharding.get_abstract_mesh().empty:
+        return "shard_map", count
+    return "vmap", 1
 
 
 def _check_leading_axis(arguments: Any, num_learners: int) -> None:

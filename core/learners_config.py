@@ -69,9 +69,9 @@ class LearnersConfig:
         spellings.flag("--engine", "--learners.engine"),
     ] = "vmap"
     """`vmap` simulates the learners on one device, `shard_map` and `pmap` run each on its own one,
-    `auto` chooses by the available devices. `threads` and `ray` train asynchronously by AD-PSGD,
-    in threads or in Ray actors; a step is then `number` updates of any learners. On the cluster at
-    RAY_ADDRESS, as many of them train as there is room for at the time. Both also run
+    `auto` divides them evenly among the devices. `threads` and `ray` train asynchronously by
+    AD-PSGD, in threads or in Ray actors; a step is then `number` updates of any learners. On the
+    cluster at RAY_ADDRESS, as many of them train as there is room for at the time. Both also run
     `delay_by_one`, which needs all learners in every step."""
     local_steps: int = 1
     """Steps from one exchange to the next (DiLoCo), which is by gossip for `dpsgd`, and dense or

@@ -185,11 +185,13 @@ def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
 
 
 def check_learners(number: int, engine: str) -> None:
-    """Refuses learners that are not one for each device of all processes."""
+    """Refuses learners that the devices of all processes cannot share evenly."""
     devices = jax.device_count()
-    if are_several() and (engine not in ("auto", "shard_map") or number != devices):
+    fits = number % devices == 0 if engine == "auto" else (engine, number) == ("shard_map", devices)
+    if are_several() and not fits:
         raise ValueError(
             f"the {jax.process_count()} processes have {devices} devices in all, each of which "
-            f"carries one learner, got {number} learners and the engine {engine}; add `--learners "
-            f"{devices} --engine auto`, or on CPUs set JAX_NUM_CPU_DEVICES for each process."
+            f"carries one learner, or with the engine auto as many as the others; got {number} "
+            f"learners and the engine {engine}; add `--learners {devices} --engine auto`, or on "
+            "CPUs set JAX_NUM_CPU_DEVICES for each process."
         )

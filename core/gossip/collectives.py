@@ -16,6 +16,7 @@ Simulated learners, devices of one process, GPUs and TPUs get the collectives of
 import jax
 import jax.numpy as jnp
 
+from .. import shared_devices
 from . import surroundings
 
 # About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
@@ -74,8 +75,9 @@ def _may_go_direct(axis_name: str) -> bool:
     """Returns whether gloo is used, and ``jax.shard_map`` does not check types.
 
     Its checks know that the result of ``psum`` is the same everywhere, but not that ours is.
+    Learners that share a device send least by ``psum``, which first adds up their arrays.
     """
-    if not use_gloo(axis_name):
+    if not use_gloo(axis_name) or shared_devices.are_shared():
         return False
     return axis_name not in jax.typeof(jax.lax.axis_index(axis_name)).manual_axis_type.varying
 

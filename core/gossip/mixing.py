@@ -23,6 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .. import shared_devices
 from ..programs import collective_order
 from ..wire.volume import all_reduce_bytes
 from . import collectives, savings, shards, surroundings
@@ -107,6 +108,8 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
     otherwise compute every step-dependent branch for every learner.
     """
+    if shared_devices.are_shared():
+        step = jax.lax.pmax(step, shared_devices.LOCAL_AXIS)
     return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step
 
 

@@ -6,6 +6,7 @@ The loop of a run, `training.fit`, is the same for all; an `Engine` is what it n
 import contextlib
 import functools
 import itertools
+import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -22,6 +23,7 @@ from ..asynchrony.rounds import Rounds
 from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
 from ..guards.texts import show
+from ..learners_config import LearnersConfig
 from . import asynchronous, distribute, host_memory, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
@@ -58,19 +60,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
     place = functools.partial(learners.place, num_learners=number, engine=engine)
 
     def program(loss: Callable[..., Any]) -> Callable[..., Any]:
-        step = distribute.learner_step(
-            loss,
-            task.optimizer,
-            config.learners,
-            config.compression,
-            learning_rate=task.schedule,
-            log_every=config.log_every,
-            num_parts=task.num_parts,
-            curvature=task.curvature,
-            statistics_decay=task.statistics_decay,
-            consensus_every=config.log_every,  # It costs as much as the mixing, or more.
-            global_messages=number == 1,  # which skips a bad step, and has nobody to wait for
-        )
+        step = step_of_learner(task, config, loss)
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
     if task.saves_memory and engine == "vmap":
@@ -86,6 +76,49 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         loss, num_first = task.first
         step = loop.staged(program(loss), num_first, step)
     yield Engine(step, place(state), task.batches, _as_it_is, place, dict)
+
+
+def step_of_learner(task: Task, config: RunConfig, loss: Callable[..., Any]) -> Callable[..., Any]:
+    """The step of one synchronous learner, with one of the losses of a task."""
+    return distribute.learner_step(
+        loss,
+        task.optimizer,
+        config.learners,
+        config.compression,
+        learning_rate=task.schedule,
+        log_every=config.log_every,
+        num_parts=task.num_parts,
+        curvature=task.curvature,
+        statistics_decay=task.statistics_decay,
+        consensus_every=config.log_every,  # It costs as much as the mixing, or more.
+        # A single learner skips a bad step, and has nobody to wait for.
+        global_messages=config.learners.number == 1,
+    )
+
+
+def describe_devices(config: LearnersConfig) -> str:
+    """Tells which devices a run uses, and why any are idle."""
+    number, devices = config.number, jax.devices()
+    who = "1 learner" if number == 1 else f"{number} learners"
+    if config.engine == "ray":
+        return f"{who} in Ray's actors."
+    if config.engine == "threads":
+        used = 1 if config.algorithm == "delay_by_one" else min(number, len(devices))
+    else:
+        _, used = learners.choose_engine(number, config.engine)
+    where = "the only device" if len(devices) == 1 else f"{used} of {len(devices)} devices"
+    line = f"{who} on {where} ({devices[0].device_kind})."
+    if used >= len(devices):
+        return line
+    if config.engine in ("vmap", "threads") and used < number:
+        reason = f"the engine {config.engine} takes one"
+    elif number < len(devices):
+        reason = "a learner takes one"
+    else:
+        reason = "they cannot share the learners evenly"
+    enough = math.ceil(number / len(devices)) * len(devices)
+    remedy = f"`--learners {enough} --engine auto` takes all"
+    return f"{line} The others are idle, since {reason}; {remedy}."
 
 
 def initial_state(

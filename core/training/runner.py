@@ -15,6 +15,7 @@ Every line may run in several processes, see `processes`; the first one writes.
 
 import dataclasses
 import json
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -28,7 +29,7 @@ from ..guards.texts import show
 from ..runs import checkpoint, data_digest, folder_lock, run_folder
 from ..runs.data_digest import Digests
 from . import loop
-from .engines import open_engine
+from .engines import describe_devices, open_engine
 from .moving_average import averaged_params
 from .task import Model as Model
 from .task import RunConfig
@@ -167,6 +168,8 @@ def train(
     folder, start = Path(folder), time.perf_counter()
     validate = task.validate
     with open_engine(task, config, folder) as engine:
+        if show_progress and processes.is_first():
+            show(describe_devices(config.learners), file=sys.stderr)
         final = loop.fit(
             engine.step,
             engine.state,
