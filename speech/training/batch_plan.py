@@ -6,16 +6,16 @@ shuffled. Leftover items open the first batch of their bucket in the next epoch,
 run all utterances are used equally often; only after the last epoch are rows repeated as filler.
 
 All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Seeking to a
-batch plans all earlier epochs without loading audio: about 10 microseconds per utterance and epoch.
+batch plans all earlier epochs without loading audio: under a microsecond for each row and epoch.
 """
 
+import bisect
 import dataclasses
-import functools
 import math
 import sys
 import threading
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -55,11 +55,35 @@ class Lengths:
     labels: np.ndarray  # [utterances] int64
 
 
-class _EpochStart(NamedTuple):
-    """The number of an epoch's first batch, and the items left over from the epoch before."""
+_MOST = JOINED[1]
+_KEPT_EPOCHS = 2  # since readers are on both sides of an epoch's end
 
-    first_batch: int
-    carried: tuple[tuple[Item, ...], ...]  # per bucket
+
+class _Rows(NamedTuple):
+    """Many `Item`s as arrays; an epoch may have millions."""
+
+    indices: np.ndarray  # [rows, _MOST], filled up with -1; [rows, 1] if nothing is ever joined
+    gaps: np.ndarray  # one column fewer, filled up with 0
+    speed: np.ndarray  # [rows]
+    tempo: np.ndarray  # [rows]
+    seconds: np.ndarray  # [rows], with gaps, speed and tempo
+    bucket: np.ndarray  # [rows]: the first that holds the row, or else the number of buckets
+
+    def take(self, chosen: Any) -> "_Rows":
+        return _Rows(*(array[chosen] for array in self))
+
+    def item(self, row: int) -> Item:
+        indices = tuple(index for index in self.indices[row].tolist() if index >= 0)
+        gaps = tuple(self.gaps[row, : len(indices) - 1].tolist())
+        return Item(indices, gaps, float(self.speed[row]), float(self.tempo[row]))
+
+
+class _Epoch(NamedTuple):
+    """The batches of an epoch."""
+
+    rows: _Rows
+    batches: list[np.ndarray]  # the numbers of each one's rows
+    left_over: _Rows
 
 
 class BatchPlan(Sequence[PlannedBatch]):
@@ -93,8 +117,9 @@ class BatchPlan(Sequence[PlannedBatch]):
         replicas: bool = False,
         shortest_first: bool = False,
     ):
-        self._seconds: list[float] = lengths.seconds.tolist()  # lists index faster than arrays
-        self._labels: list[int] = lengths.labels.tolist()
+        # The last entries are those of the index -1, which stands for no utterance.
+        self._seconds = np.append(lengths.seconds, 0.0)
+        self._labels = np.append(lengths.labels + 1, 0)  # with a space after each
         self._buckets = tuple(buckets)
         self._seed = seed
         self._num_epochs = num_epochs
@@ -104,142 +129,159 @@ class BatchPlan(Sequence[PlannedBatch]):
         self._join_probability = join_probability
         self._replicas = replicas
         self._shortest_first = shortest_first
-        self._starts = [_EpochStart(0, ((),) * len(buckets))]
+        # For each epoch so far, the number of its first batch, and the rows that it takes over.
+        self._first_batches = [0]
+        self._carried: list[_Rows | None] = [None]
+        self._kept: dict[int, _Epoch] = {}
         self._lock = threading.Lock()  # a loader reads from several threads
-        self._plan_epoch = functools.lru_cache(maxsize=4)(self._plan_epoch_anew)
-        if num_epochs is not None:
-            while len(self._starts) <= num_epochs:
-                self._extend()
+        for _ in range(num_epochs or 0):
+            self._extend()
+
+    def __getstate__(self) -> dict[str, Any]:
+        """For readers in other processes, which need not plan the earlier epochs again."""
+        with self._lock:
+            known = {"_first_batches": [*self._first_batches], "_carried": [*self._carried]}
+        return vars(self) | known | {"_kept": {}, "_lock": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _lock=threading.Lock())
 
     def __len__(self) -> int:
         """Number of batches."""
-        return sys.maxsize if self._num_epochs is None else self._starts[-1].first_batch
+        return sys.maxsize if self._num_epochs is None else self._first_batches[-1]
 
-    def __getitem__(self, index):
+    def __getitem__(self, index: Any) -> Any:
         """The batch of an index >= 0."""
         if not 0 <= index < len(self):
             raise IndexError(f"batch {index} of {len(self)}")
         with self._lock:
-            while self._starts[-1].first_batch <= index:
+            while self._first_batches[-1] <= index:
                 self._extend()
-            # Late batches are asked for most, so the epochs are searched from the end.
-            epoch = next(
-                e
-                for e in range(len(self._starts) - 2, -1, -1)
-                if self._starts[e].first_batch <= index
-            )
-            batches, _ = self._plan_epoch(epoch)
-        return batches[index - self._starts[epoch].first_batch]
+            number = bisect.bisect_right(self._first_batches, index) - 1
+            rows, batches, _ = self._epoch(number)
+        chosen = batches[index - self._first_batches[number]]
+        return PlannedBatch(int(rows.bucket[chosen[0]]), tuple(map(rows.item, chosen)))
 
     def _extend(self) -> None:
         """Plans the next epoch, and notes where the one after it starts."""
-        batches, carried = self._plan_epoch(len(self._starts) - 1)
-        self._starts.append(_EpochStart(self._starts[-1].first_batch + len(batches), carried))
+        epoch = self._epoch(len(self._carried) - 1)
+        self._first_batches.append(self._first_batches[-1] + len(epoch.batches))
+        self._carried.append(epoch.left_over)
 
-    def _plan_epoch_anew(
-        self, epoch: int
-    ) -> tuple[list[PlannedBatch], tuple[tuple[Item, ...], ...]]:
-        """The batches of an epoch, and the items that it carries to the next, per bucket.
+    def _epoch(self, number: int) -> _Epoch:
+        if number not in self._kept:
+            if len(self._kept) == _KEPT_EPOCHS:
+                del self._kept[next(iter(self._kept))]
+            self._kept[number] = self._plan_epoch(number)
+        return self._kept[number]
 
-        Items are sorted into buckets of similar length, behind those left over from the epoch
-        before, and cut into batches. The last epoch leaves none over: it fills its short batches
-        with repeated rows.
+    def _plan_epoch(self, epoch: int) -> _Epoch:
+        """Sorts rows into buckets, behind those left over from the epoch before, and cuts batches.
+
+        The last epoch leaves none over: it fills its short batches with repeated rows.
         """
         random = np.random.default_rng((self._seed, epoch))
-        queues = [list(items) for items in self._starts[epoch].carried]
-        carried_indices = [{index for item in queue for index in item.indices} for queue in queues]
-        late: list[list[Item]] = [[] for _ in queues]
-        for item in self._epoch_items(random):
-            bucket = self._find_bucket(item)
-            # No batch shall hold an utterance twice, once carried and once anew.
-            fresh = carried_indices[bucket].isdisjoint(item.indices)
-            (queues if fresh else late)[bucket].append(item)
-        is_last_epoch = self._num_epochs is not None and epoch == self._num_epochs - 1
-        batches, carried = [], []
+        passes = [self._draw_rows(random, *ranges) for ranges in self._list_passes()]
+        count = sum(len(rows.speed) for rows in passes)
+        order = random.permutation(count) if self._replicas and self._shuffle else np.arange(count)
+        carried = self._carried[epoch]
+        rows = _concatenate(passes if carried is None else [*passes, carried])
+        if np.any(rows.bucket == len(self._buckets)):
+            raise ValueError("`lengths` must fit the last bucket; add a longer one.")
+        buckets_in_order = rows.bucket[order]
+        is_last_epoch = epoch + 1 == self._num_epochs
+
+        batches, left_over = [], []
         for number, bucket in enumerate(self._buckets):
-            items = queues[number] + late[number]
+            old = count + np.flatnonzero(rows.bucket[count:] == number)
+            new = order[buckets_in_order == number]
+            # No batch shall hold an utterance twice, once carried and once anew.
+            is_carried = np.zeros(len(self._seconds), bool)
+            is_carried[rows.indices[old]], is_carried[-1] = True, False
+            is_late = is_carried[rows.indices[new]].any(axis=1)
+            queue = np.concatenate([old, new[~is_late], new[is_late]])
+            num_used = len(queue) if is_last_epoch else len(queue) - len(queue) % bucket.rows
+            used = queue[:num_used]
+            left_over.append(queue[num_used:])
             if self._shortest_first:
                 # Only what fills batches is sorted; else the longest would always be left over.
-                used = len(items) if is_last_epoch else len(items) - len(items) % bucket.rows
-                items[:used] = sorted(items[:used], key=self._duration)
-            num_batches = (
-                -(-len(items) // bucket.rows) if is_last_epoch else len(items) // bucket.rows
-            )
-            rest = items[num_batches * bucket.rows :]
-            for first in range(0, num_batches * bucket.rows, bucket.rows):
-                rows = items[first : first + bucket.rows]
-                rows += [items[i % len(items)] for i in range(bucket.rows - len(rows))]
-                batches.append(PlannedBatch(number, tuple(rows)))
-            carried.append(tuple(rest))
+                used = used[np.argsort(rows.seconds[used], kind="stable")]
+            batches += list(np.resize(used, (-(-num_used // bucket.rows), bucket.rows)))
         if self._shuffle and not self._shortest_first:
             batches = [batches[i] for i in random.permutation(len(batches))]
-        return batches, tuple(carried)
+        return _Epoch(rows, batches, rows.take(np.concatenate(left_over)))
 
-    def _epoch_items(self, random: np.random.Generator) -> list[Item]:
-        """Draws the rows of an epoch: one pass over the utterances, or one for each replica."""
+    def _list_passes(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
+        """Lists the ranges of speed and tempo of an epoch's one pass, or of each replica."""
         if not self._replicas:
-            return self._draw_items(random, self._speed, self._tempo)
+            return [(self._speed, self._tempo)]
         factors = [(speed, 1.0) for speed in self._speed] + [(1.0, tempo) for tempo in self._tempo]
-        items = []
-        for speed, tempo in dict.fromkeys([(1.0, 1.0), *factors]):
-            items += self._draw_items(random, (speed, speed), (tempo, tempo))
-        return [items[i] for i in random.permutation(len(items))] if self._shuffle else items
+        distinct = dict.fromkeys([(1.0, 1.0), *factors])
+        return [((speed, speed), (tempo, tempo)) for speed, tempo in distinct]
 
-    def _draw_items(
+    def _draw_rows(
         self,
         random: np.random.Generator,
         speed_range: tuple[float, float],
         tempo_range: tuple[float, float],
-    ) -> list[Item]:
+    ) -> _Rows:
         """Draws rows that have every utterance once, with a random speed and tempo.
 
         Some utterances are joined with the next ones, between short silences, as far as the longest
         bucket holds them.
         """
-        count = len(self._seconds)
-        order = (random.permutation(count) if self._shuffle else np.arange(count)).tolist()
-        speeds = random.uniform(*speed_range, count).tolist()
-        gaps = random.uniform(*GAP_SECONDS, count).tolist()
-        group_sizes = np.where(
-            random.random(count) < self._join_probability,
-            random.integers(JOINED[0], JOINED[1] + 1, count),
-            1,
-        ).tolist()
-        tempos = [1.0] * count
+        count = len(self._seconds) - 1
+        order = random.permutation(count) if self._shuffle else np.arange(count)
+        speeds = random.uniform(*speed_range, count)
+        gaps = random.uniform(*GAP_SECONDS, count)
+        joins = random.random(count) < self._join_probability
+        sizes = np.where(joins, random.integers(JOINED[0], JOINED[1] + 1, count), 1)
+        tempos = np.ones(count)
         if tempo_range != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
-            tempos = random.uniform(*tempo_range, count).tolist()
-        longest = self._buckets[-1]
-        items, position = [], 0
-        while position < count:
-            first = order[position]
-            # A slowed utterance must still fit where its original does.
-            least_speed = self._seconds[first] / longest.seconds
-            speed = max(speeds[position], least_speed)
-            tempo = max(tempos[position], least_speed / speed)
-            item = Item((first,), (), speed, tempo)
-            for end in range(position + 2, min(position + group_sizes[position], count) + 1):
-                longer = item._replace(
-                    indices=tuple(order[position:end]), gaps=tuple(gaps[position : end - 1])
-                )
-                if not self._fits(longer, longest):
-                    break
-                item = longer
-            items.append(item)
-            position += len(item.indices)
-        return items
+            tempos = random.uniform(*tempo_range, count)
+        # A slowed utterance must still fit where its original does.
+        least_speeds = self._seconds[order] / self._buckets[-1].seconds
+        speeds = np.maximum(speeds, least_speeds)
+        tempos = np.maximum(tempos, least_speeds / speeds)
+        if not self._join_probability:
+            return self._measure(order[:, None], np.zeros((count, 0)), speeds, tempos)
 
-    def _find_bucket(self, item: Item) -> int:
-        return next(n for n, bucket in enumerate(self._buckets) if self._fits(item, bucket))
+        # The row that would begin at each position, shortened until it fits.
+        sizes = np.minimum(sizes, count - np.arange(count))
+        positions = (np.arange(count)[:, None] + np.arange(_MOST)) % count
+        while True:
+            is_member = np.arange(_MOST) < sizes[:, None]
+            indices = np.where(is_member, order[positions], -1)
+            silences = np.where(is_member[:, 1:], gaps[positions[:, :-1]], 0.0)
+            rows = self._measure(indices, silences, speeds, tempos)
+            is_too_long = (rows.bucket == len(self._buckets)) & (sizes > 1)
+            if not is_too_long.any():
+                return rows.take(_list_beginnings(sizes.tolist()))
+            sizes -= is_too_long
 
-    def _fits(self, item: Item, bucket: Bucket) -> bool:
-        """Whether a bucket holds the audio and the labels of an item, with its gaps and speed."""
-        labels = sum(self._labels[i] for i in item.indices) + len(item.gaps)
-        return labels <= bucket.labels and self._duration(item) <= bucket.seconds * (1 + 1e-9)
+    def _measure(
+        self, indices: np.ndarray, gaps: np.ndarray, speed: np.ndarray, tempo: np.ndarray
+    ) -> _Rows:
+        """Completes rows by their seconds, and the first bucket for their audio and labels."""
+        seconds = self._seconds[indices].sum(axis=1) / (speed * tempo) + gaps.sum(axis=1)
+        labels = self._labels[indices].sum(axis=1) - 1
+        first = np.full(len(indices), len(self._buckets), np.int16)
+        for number, bucket in reversed(list(enumerate(self._buckets))):
+            first[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = number
+        return _Rows(indices, gaps, speed, tempo, seconds, first)
 
-    def _duration(self, item: Item) -> float:
-        """The seconds of an item, with its gaps, speed and tempo."""
-        spoken = sum(self._seconds[i] for i in item.indices) / (item.speed * item.tempo)
-        return spoken + sum(item.gaps)
+
+def _concatenate(parts: list[_Rows]) -> _Rows:
+    return _Rows(*map(np.concatenate, zip(*parts, strict=True)))
+
+
+def _list_beginnings(sizes: list[int]) -> list[int]:
+    """Lists where rows begin, if one that begins at a position takes so many utterances."""
+    beginnings, position = [], 0
+    while position < len(sizes):
+        beginnings.append(position)
+        position += sizes[position]
+    return beginnings
 
 
 def make_buckets(

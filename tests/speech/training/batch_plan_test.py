@@ -162,3 +162,11 @@ def test_each_epoch_of_a_curriculum_goes_from_short_to_long():
     restarts = np.sum(np.diff(lengths.seconds[indices]) < 0)
     assert restarts == len(indices) // 53
     assert len(set(indices)) == 53
+
+
+def test_resuming_makes_the_rows_of_one_batch_and_those_of_release_0_6(monkeypatch):
+    made, make = [], batch_plan.Item
+    monkeypatch.setattr(batch_plan, "Item", lambda *x: made.append(x) or make(*x))
+    batch = make_plan(speed=(0.9, 1.1), replicas=True, join_probability=0.5)[2001]
+    assert [(x.indices, x.speed) for x in batch.items] == [((5,), 0.9), ((33,), 1.1)]
+    assert len(made) == len(batch.items)
