@@ -62,8 +62,8 @@ class DataConfig:
     """Data set and batches."""
 
     name: Annotated[str, spellings.DATA_SET] = "fashion"
-    """`fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist` or `imagenet2012` through
-    tensorflow-datasets, or the path of a folder of images, one folder for each class."""
+    """`fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist`, `imagenet2012`, any set that
+    tensorflow-datasets has prepared, or the path of a folder with a folder for each class."""
     size: int = 32
     """Width and height of the network's input; 224 for ImageNet forms."""
     batch_size: int = 128

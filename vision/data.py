@@ -1,7 +1,8 @@
 """Image data sets: bundled, from tensorflow-datasets, or a folder of images.
 
     fashion        8,000 images of Fashion-MNIST, bundled (MIT license, Zalando SE)
-    fashion_mnist, cifar10, cifar100, imagenet2012      by tensorflow-datasets
+    fashion_mnist, cifar10, cifar100, imagenet2012      which tensorflow-datasets can prepare
+    any other name of tensorflow-datasets               if it is prepared, see `prepared_sets`
     any path       folders of images, one for each class, see `folders`
 
 Images are kept as bytes ``[height, width, channels]`` and read by random access; `loader` makes
@@ -20,7 +21,7 @@ import numpy as np
 from ..core.files import images
 from ..core.files.data_folder import default_data_dir
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
-from . import folders, records
+from . import folders, prepared_sets, records
 from .config import DataConfig
 
 BUNDLED = pathlib.Path(__file__).parent / "bundled" / "fashion.npz"
@@ -52,6 +53,7 @@ class Scale:
 
 FASHION_SCALE = Scale((0.2860,), (0.3530,))  # of all 60,000 training images
 IMAGENET_SCALE = Scale((0.485, 0.456, 0.406), (0.229, 0.224, 0.225))
+GRAY_SCALE = Scale((0.449,), (0.226,))  # the means of ImageNet's three
 # Name, its test split, and the scale of its pixels, as commonly used.
 NAMED = {
     "cifar10": ("test", Scale((0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616))),
@@ -144,9 +146,9 @@ def open_data(
     """Opens a data set by its name, or a folder of images.
 
     Args:
-        name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", or the
-            path of a folder with images in ``train/CLASS/`` and ``test/CLASS/`` (or ``val``), or
-            in ``CLASS/``.
+        name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", any set
+            of images and labels that tensorflow-datasets has prepared, or the path of a folder with
+            images in ``train/CLASS/`` and ``test/CLASS/`` (or ``val``), or in ``CLASS/``.
         data_dir: folder of prepared data; by default in the cache.
         on_error: whether a corrupt image in a folder is an error, or is skipped with a warning.
         rules: how files are listed and decoded. For the images that a trained model expects, give
@@ -169,18 +171,30 @@ def open_data(
     if name in NAMED:
         test, scale = NAMED[name]
         splits = {"train": "train", "test": test}
-        opened = records.open_named(name, splits, data_dir or default_data_dir(), rules)
+        if found := prepared_sets.find(name, data_dir):
+            opened = records.open_prepared(prepared_sets.read(found), rules, splits)
+        else:
+            opened = records.open_named(name, splits, data_dir or default_data_dir(), rules)
         return _gather(name, opened, scale)
     if pathlib.Path(name).is_dir():
         return folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
+    if found := prepared_sets.find(name, data_dir):
+        prepared = prepared_sets.read(found)
+        scale = GRAY_SCALE if prepared.num_channels == 1 else IMAGENET_SCALE
+        return _gather(name, records.open_prepared(prepared, rules), scale)
+    searched = " or ".join(map(str, prepared_sets.list_data_dirs(data_dir)))
     raise ValueError(
-        f"`data` must be fashion, {', '.join(NAMED)} or the path of a folder, got {name!r}."
+        f"`data` must be fashion, {', '.join(NAMED)} or the path of a folder, got {name!r}. Any "
+        f"other NAME or NAME/CONFIG of tensorflow-datasets must be prepared in {searched}, or in "
+        "a folder that TFDS_DATA_DIR names."
     )
 
 
 def names_folder(options: DataConfig) -> bool:
     """Tells whether the data are a user's folder, and not a data set by its name."""
-    return options.name not in ("fashion", *NAMED)
+    if options.name in ("fashion", *NAMED):
+        return False
+    return os.path.isdir(options.name) or prepared_sets.find(options.name) is None
 
 
 def open_configured(options: DataConfig) -> ImageData:

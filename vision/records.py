@@ -17,17 +17,22 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
+from PIL import Image
 
 from ..core.files import data_folder, images, record_folder, whole_file
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.images import SUFFIXES as SUFFIXES
 from ..core.guards import paths
+from . import prepared_sets
 from .folders import TEST_SHARE as TEST_SHARE
 from .folders import Row as Row
 from .folders import list_images as list_images
+from .prepared_sets import PreparedSet
 
 KEPT_BYTES = 2**29  # of the decoded images of a split, of which each has an equal share
 _SPLITS = ("train", "test")  # of a folder
+_HELD_OUT = "test", "validation", "val", "valid", "dev"  # as tensorflow-datasets may call it
+_DRAWN_ONE_IN = 10  # images, for the test of a set that has none
 
 
 class Opened(NamedTuple):
@@ -82,6 +87,11 @@ def with_rules(read: Callable[[int], np.ndarray], rules: ImageRules) -> Callable
     return read
 
 
+def for_cropping(read: Callable[[int], np.ndarray]) -> Callable[[int], np.ndarray | Image.Image]:
+    """Returns a reader that may give Pillow's images, which spares copying all their pixels."""
+    return read.open if isinstance(read, _Reader) else read
+
+
 def open_folder(
     path: str | os.PathLike[str],
     data_dir: str | os.PathLike[str],
@@ -129,14 +139,40 @@ def open_named(
     with data_folder.plain_failures(name, data_dir):
         options: Any = {"data_dir": paths.plain_path(data_dir), "file_format": "array_record"}
         builder = data_folder.prepare(lambda: tfds.builder(name, **options))
-    features = builder.info.features
-    num_channels = features["image"].shape[-1]
-    opened = {}
-    for ours, theirs in splits.items():
-        source = builder.as_data_source(theirs, decoders={"image": tfds.decode.SkipDecoding()})
-        labels = _labels(pathlib.Path(builder.data_dir), theirs, source)
-        opened[ours] = (_Reader(source, num_channels, {}, rules), labels)
-    return Opened(opened, tuple(features["label"].names))
+    return open_prepared(prepared_sets.read(pathlib.Path(builder.data_dir)), rules, splits)
+
+
+def open_prepared(
+    prepared: PreparedSet, rules: ImageRules, splits: Mapping[str, str] | None = None
+) -> Opened:
+    """Opens a set of tensorflow-datasets; `splits` maps our split names to theirs.
+
+    By default the test is the first held-out split that has labels, or else a tenth of each class.
+    """
+
+    def open_split(split: str) -> tuple[_Reader, np.ndarray]:
+        if split not in prepared.splits:
+            raise ValueError(
+                f"{prepared.folder}: must have a split {split}, got {sorted(prepared.splits)}; "
+                "take a set for training, or a folder of images."
+            )
+        source = prepared.open(split)
+        reader = _Reader(source, prepared.num_channels, {}, rules)
+        return reader, _labels(prepared.folder, split, source)
+
+    if splits is not None:
+        return Opened({ours: open_split(x) for ours, x in splits.items()}, prepared.class_names)
+    reader, labels = train = open_split("train")
+    if labels.min() < 0:  # which stands for no label
+        raise ValueError(f"{prepared.folder}: train has images without a label; take another set.")
+    held_out = (open_split(split) for split in _HELD_OUT if split in prepared.splits)
+    test = next((split for split in held_out if split[1].min() >= 0), None)
+    if test is None:
+        by_class = np.argsort(labels, kind="stable")
+        drawn = np.sort(by_class[::_DRAWN_ONE_IN])
+        parts = np.setdiff1d(by_class, drawn), drawn
+        train, test = ((reader._replace(chosen=part), labels[part]) for part in parts)
+    return Opened({"train": train, "test": test}, prepared.class_names)
 
 
 class _Reader(NamedTuple):
@@ -146,17 +182,27 @@ class _Reader(NamedTuple):
     num_channels: int
     kept: dict[int, np.ndarray]
     rules: ImageRules
+    chosen: np.ndarray | None = None  # the records of this split, if not all
 
     def __call__(self, index: int) -> np.ndarray:
         """The decoded image of a record, uint8 ``[height, width, num_channels]``."""
-        index = int(index)
+        image = self.open(index)
+        return image if isinstance(image, np.ndarray) else images.to_pixels(image, 3)
+
+    def open(self, index: int) -> np.ndarray | Image.Image:
+        """Returns an image; one in color that is too large to be kept stays Pillow's."""
+        index = int(index if self.chosen is None else self.chosen[index])
         if index in self.kept:
             return self.kept[index]
-        image = decode(self.source[index]["image"], self.num_channels, self.rules)
+        picture = images.decode(self.source[index]["image"], self.rules)
         # Cached only if a whole split of such images would fit into `KEPT_BYTES`.
-        if image.nbytes * len(self.source) <= KEPT_BYTES:
-            self.kept[index] = image
-        return image
+        if picture.width * picture.height * self.num_channels * len(self.source) <= KEPT_BYTES:
+            self.kept[index] = images.to_pixels(picture, self.num_channels)
+            return self.kept[index]
+        return picture if self.num_channels == 3 else images.to_pixels(picture, self.num_channels)
+
+    def __reduce__(self) -> Any:  # for another process, which keeps images of its own
+        return _Reader, tuple(self._replace(kept={}))
 
 
 def _labels(folder: pathlib.Path, split: str, source: Sequence[dict[str, Any]]) -> np.ndarray:

@@ -51,10 +51,12 @@ def serialize(record: Mapping[str, int | bytes | str | np.ndarray]) -> bytes:
     return example.SerializeToString()
 
 
-def parse(message: bytes) -> dict[str, Any]:
-    """Returns the integer or the bytes of each feature."""
+def parse(message: bytes, names: tuple[str, ...] | None = None) -> dict[str, Any]:
+    """Returns the integer or the bytes of each feature, or of those with these names."""
     record = {}
     for entry in _example_class().FromString(message).features.entries:
+        if names is not None and entry.key not in names:
+            continue
         (record[entry.key],) = entry.feature.bytes_list.value or entry.feature.int64_list.value
     return record
 
