@@ -84,6 +84,9 @@ class LearnersConfig:
     """Resume a run that had another number of learners, from their mean."""
     patience: float = 1800.0
     """Seconds without a finished step after which a process of a cluster gives up."""
+    readers: Annotated[int | None, spellings.flag("--readers", "--learners.readers")] = None
+    """Most threads or processes that read images or recordings for a training from scratch; by
+    default one for each core. The batches are the same for any number."""
 
     @property
     def asynchronous(self) -> bool:
@@ -97,6 +100,8 @@ class LearnersConfig:
         for name in ("local_steps", "outer_learning_rate", "patience"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"`learners.{name}` must be positive, got {getattr(self, name)}.")
+        if self.readers is not None and self.readers < 0:
+            raise ValueError(f"`learners.readers` must be at least 0, got {self.readers}.")
         if not 0 <= self.outer_momentum < 1:
             raise ValueError(
                 f"`learners.outer_momentum` must be in [0, 1), got {self.outer_momentum}."

@@ -45,7 +45,7 @@ def shift(
 
 
 def random_part(
-    image: np.ndarray,
+    image: np.ndarray | Image.Image,
     size: int,
     generator: np.random.Generator,
     *,
@@ -55,13 +55,13 @@ def random_part(
     """A random crop of an image, resized to ``[size, size, channels]``.
 
     Args:
-        image: uint8 ``[height, width, channels]``.
+        image: uint8 ``[height, width, channels]``, or an RGB image of Pillow.
         size: sides of the result.
         generator: draws area and position uniformly, the aspect ratio log-uniformly.
         area: range of the crop's share of the image.
         ratio: range of its width over its height.
     """
-    height, width = image.shape[:2]
+    height, width = sides(image)
     for _ in range(10):
         pixels = height * width * generator.uniform(*area)
         aspect = math.exp(generator.uniform(*np.log(ratio)))
@@ -69,8 +69,24 @@ def random_part(
         if 0 < columns <= width and 0 < rows <= height:
             left = int(generator.integers(width - columns + 1))
             top = int(generator.integers(height - rows + 1))
+            if isinstance(image, Image.Image):
+                part = image.crop((left, top, left + columns, top + rows))
+                return np.asarray(part.resize((size, size), Image.Resampling.BILINEAR))
             return _stretch(image[top : top + rows, left : left + columns], size, size)
-    return center(image, size, zoom=1.0)  # very long or very high
+    return center(np.asarray(image), size, zoom=1.0)  # very long or very high
+
+
+def sides(image: np.ndarray | Image.Image) -> tuple[int, ...]:
+    """Returns the height and the width of an image."""
+    return image.size[::-1] if isinstance(image, Image.Image) else image.shape[:2]
+
+
+def flip(image: np.ndarray) -> np.ndarray:
+    """Mirrors ``[height, width, channels]`` from left to right."""
+    flipped = np.empty_like(image)
+    for channel in range(image.shape[-1]):  # NumPy is slow in loops as short as three channels.
+        flipped[:, :, channel] = image[:, ::-1, channel]
+    return flipped
 
 
 def center(image: np.ndarray, size: int, *, zoom: float = ZOOM) -> np.ndarray:
@@ -119,7 +135,15 @@ def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...
     offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
     # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.
     row = (*images.shape[-2:-1], 1)
-    return images * np.tile(factor, row) - np.tile(offset, row)
+    factor, offset = np.tile(factor, row), np.tile(offset, row)
+    if images.ndim != 4 or images.shape[-1] != len(mean):
+        return images * factor - offset
+    # A batch goes image by image, each of which stays in the processor's cache meanwhile.
+    scaled = np.empty(images.shape, np.result_type(images, factor))
+    for image, result in zip(images, scaled, strict=True):
+        np.multiply(image, factor, out=result)
+        result -= offset
+    return scaled
 
 
 def mixup(

@@ -26,6 +26,7 @@ from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.quantization.sites import CLIPS, deploy_variables
 from ..core.runs import data_digest, data_paths, folder_lock, metrics, run_folder
 from ..core.training import engines, loop, runner
+from ..core.training.readers import count_readers
 from ..core.training.runner import Model, Task
 from ..core.training.turns import in_turns
 from . import (
@@ -187,7 +188,8 @@ def _check_classes(data: ImageData) -> None:
 def training_batches(config: VisionConfig, data: ImageData) -> Any:
     """Returns the endless batches of a run, with a resumable position, or by learner and step."""
     _refuse_pretrained(config)
-    read = loader.learner_batches if config.learners.asynchronous else loader.batches
+    ahead = functools.partial(loader.batches, num_threads=count_readers(config.learners.readers))
+    read = loader.learner_batches if config.learners.asynchronous else ahead
     return read(
         data,
         batch_size=config.data.batch_size,

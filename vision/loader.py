@@ -1,7 +1,7 @@
 """Batches of images for training and evaluation, on grain.
 
 Batch ``i`` is a pure function of the seed, so the iterator's state is one index.  An epoch drops
-the images that fill no batch.  Images are loaded and augmented in background threads.
+the images that fill no batch.  Images are loaded and augmented in the background.
 
 A batch is a dict with
 
@@ -18,9 +18,11 @@ from typing import Any, Literal
 
 import grain
 import numpy as np
+from PIL import Image
 
 from ..core.training.numbered_batches import LearnerRows
-from . import augmentation
+from ..core.training.readers import ReadAhead
+from . import augmentation, records
 from .config import Changes
 from .data import ImageData, Images
 
@@ -68,7 +70,8 @@ def batches(
         num_learners: adds the leading axis; must divide `batch_size`.
         changes: data augmentation; by default `Changes()`.
         seed: of the order and the augmentation.
-        num_threads: background readers; 0 reads in the calling thread.
+        num_threads: background readers; 0 reads in the calling thread. More than four become
+            processes, once four threads have proved too slow.
         whole_images: whether large images are scaled to `size` and shifted, instead of cropped.
 
     Example:
@@ -87,8 +90,7 @@ def batches(
         seed=seed,
         whole_images=whole_images,
     )
-    options = grain.ReadOptions(num_threads=num_threads, prefetch_buffer_size=4 * num_threads)
-    return iter(grain.MapDataset.source(plan).map_with_index(load).to_iter_dataset(options))
+    return ReadAhead(lambda number: load(number, plan[number]), num_threads)
 
 
 def learner_batches(
@@ -127,9 +129,10 @@ def _prepare(
         """Reads and augments the `chosen` training images as batch number `index`."""
         # Seeded by the batch's index, so that a resumed run augments its images alike.
         generator = np.random.default_rng([seed, 1, index])
-        originals = map(data.train.read, chosen)
         if whole_images:
-            originals = (augmentation.shrink(image, size) for image in originals)
+            originals = (augmentation.shrink(data.train.read(i), size) for i in chosen)
+        else:
+            originals = map(records.for_cropping(data.train.read), chosen)
         images = np.stack([_change(image, size, changes, generator) for image in originals])
         batch = _finish(data, images, data.train.labels[chosen])
         if changes.mixup:
@@ -174,19 +177,20 @@ def evaluation_batches(
 
 
 def _change(
-    image: np.ndarray, size: int, changes: Changes, generator: np.random.Generator
+    image: np.ndarray | Image.Image, size: int, changes: Changes, generator: np.random.Generator
 ) -> np.ndarray:
     """Augments a training image: a random shift or crop to `size`, and perhaps a flip."""
-    if max(image.shape[:2]) <= size:
-        image = augmentation.shift(image, size, changes.padding, generator)
+    if max(augmentation.sides(image)) <= size:
+        image = augmentation.shift(np.asarray(image), size, changes.padding, generator)
     else:
         image = augmentation.random_part(image, size, generator)
-    return image[:, ::-1] if changes.flip and generator.random() < 0.5 else image
+    return augmentation.flip(image) if changes.flip and generator.random() < 0.5 else image
 
 
 def _finish(data: ImageData, images: np.ndarray, labels: np.ndarray) -> Batch:
     """A batch of standardized images and one-hot targets."""
-    targets = np.eye(len(data.class_names), dtype=np.float32)[labels]
+    targets = np.zeros((len(labels), len(data.class_names)), np.float32)
+    targets[np.arange(len(labels)), labels] = 1
     return {
         "images": augmentation.normalize(images, data.scale.mean, data.scale.std),
         "targets": targets,

@@ -12,7 +12,7 @@ import os
 from typing import Any
 
 import numpy as np
-from PIL import Image, ImageCms, ImageOps, TiffImagePlugin
+from PIL import ExifTags, Image, ImageCms, ImageOps, TiffImagePlugin
 
 from .image_rules import CURRENT_RULES, ImageRules
 
@@ -39,6 +39,9 @@ def decode(
                 image.draft(None, (least_side, least_side))
             if rules == ImageRules.V0_4:  # which turn a file, but no image that is open already
                 ImageOps.exif_transpose(image, in_place=True)
+            if _is_shown_as_stored(image):  # as most photographs are; it spares two copies
+                image.load()
+                return image
             return _to_rgb(image, rules)
     except (OSError, SyntaxError, ValueError, Image.DecompressionBombError) as error:
         # Pillow's message would name the address of the buffer.
@@ -82,6 +85,12 @@ def _from_pixels(pixels: np.ndarray) -> Image.Image:
             f"an image must be [height, width] or [height, width, channels], got {pixels.shape}."
         )
     return Image.fromarray(pixels[..., 0] if pixels.shape[2:] == (1,) else pixels)
+
+
+def _is_shown_as_stored(image: Image.Image) -> bool:
+    """Tells whether an image is an upright JPEG in RGB, which no edition of the rules changes."""
+    is_plain = (image.format, image.mode) == ("JPEG", "RGB")
+    return is_plain and image.getexif().get(ExifTags.Base.Orientation, 1) == 1
 
 
 def _to_rgb(image: Image.Image, rules: ImageRules) -> Image.Image:

@@ -247,7 +247,7 @@ def _described(config: Any) -> Any:
 
 def _free(config: RunConfig, folder: str | Path) -> list[str]:
     """The options that may change when a run is resumed."""
-    names = ["elastic", "patience", *(["number"] if config.learners.elastic else [])]
+    names = ["elastic", "patience", "readers", *(["number"] if config.learners.elastic else [])]
     return _unsaid(folder) + [f"learners.{name}" for name in names]
 
 

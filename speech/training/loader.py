@@ -2,7 +2,7 @@
 
 Training batches have few shapes, one per bucket, because each costs a compilation. Batch ``i`` is
 a pure function of the seed (see ``batch_plan``), so the iterator's state is a number: a run that
-resumes from it sees the batches it would have seen. Background threads load, speed-perturb (Ko et
+resumes from it sees the batches it would have seen. Background readers load, speed-perturb (Ko et
 al., Audio Augmentation for Speech Recognition, 2015) and join the recordings.
 
 A batch is a dict with, in optax's ``ctc_loss`` convention (padding on the right, 1 = padded),
@@ -34,6 +34,7 @@ from typing import Literal
 import grain
 import numpy as np
 
+from ...core.training.readers import ReadAhead
 from ..corpora.alternatives import Alternatives, check
 from ..corpora.corpus import Utterances
 from ..text import Vocabulary
@@ -93,7 +94,8 @@ def batches(
             the bucket's labels are left out.
         with_step: whether to include ``step``.
         encode: a frozen encoder, whose frames then replace the waveforms.
-        num_threads: background loaders; 0 loads in the calling thread.
+        num_threads: background loaders; 0 loads in the calling thread. More than four become
+            processes, once four threads have proved too slow.
 
     Example:
         >>> from gossamer.speech.corpora.corpus import telephone_prompts
@@ -123,8 +125,12 @@ def batches(
         encode=encode,
     )
     load = functools.partial(load, num_learners=num_learners)
-    options = grain.ReadOptions(num_threads=num_threads, prefetch_buffer_size=4 * num_threads)
-    return iter(grain.MapDataset.source(plan).map_with_index(load).to_iter_dataset(options))
+    return ReadAhead(
+        lambda number: load(number, plan[number]),
+        num_threads,
+        length=len(plan),
+        copies=encode is None,  # A frozen encoder has threads and a store of frames of its own.
+    )
 
 
 def shards(

@@ -16,6 +16,7 @@ import cattrs
 
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.runs import data_digest, run_folder
+from ...core.training.readers import count_readers
 from ..config import private_paths
 from ..config.run import DataConfig, SpeechConfig
 from ..corpora import alternatives, corpus, manifest_file
@@ -206,7 +207,8 @@ def batches_for(config: SpeechConfig, data: Corpus) -> Any:
 
 def training_batches(config: SpeechConfig, data: Corpus) -> Iterator[Any]:
     """The endless batches of a run, with a resumable position."""
-    return loader.batches(training_utterances(config, data), data.vocabulary, **_options(config))
+    utterances, readers = training_utterances(config, data), count_readers(config.learners.readers)
+    return loader.batches(utterances, data.vocabulary, num_threads=readers, **_options(config))
 
 
 def learner_batches(config: SpeechConfig, data: Corpus) -> Callable[[int, int], loader.Batch]:

@@ -2,8 +2,9 @@
 
 import numpy as np
 import pytest
+from PIL import Image
 
-from gossamer.vision import loader
+from gossamer.vision import loader, open_data
 from gossamer.vision.data import ImageData, Images, Scale
 from gossamer.vision.loader import Changes
 
@@ -104,3 +105,19 @@ def test_evaluation_sees_each_image_once():
 def test_options_out_of_range_are_refused(options, message):
     with pytest.raises(ValueError, match=message):
         loader.batches(make(), size=4, **options)
+
+
+@pytest.mark.slow
+def test_photographs_that_are_not_kept_give_the_batches_of_their_pixels(tmp_path, monkeypatch):
+    for number, shape in enumerate([(50, 70), (20, 24), (3, 400), (64, 40), (40, 40)]):
+        path = tmp_path / f"photos/{'train' if number < 4 else 'test'}/a/{number}.jpg"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.fromarray(np.random.default_rng(0).integers(0, 256, (*shape, 3), "u1")).save(path)
+
+    def first_batch():
+        photos = open_data(str(tmp_path / "photos"), data_dir=tmp_path / "data")
+        return next(loader.batches(photos, batch_size=4, num_threads=0))
+
+    from_pixels = first_batch()
+    monkeypatch.setattr("gossamer.vision.records.KEPT_BYTES", 0)
+    np.testing.assert_equal(first_batch(), from_pixels)

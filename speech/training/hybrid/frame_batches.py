@@ -95,9 +95,10 @@ class FrameBatches(NumberedBatches):
     def load(self, number: int) -> dict[str, np.ndarray]:
         """See `NumberedBatches.load`."""
         epoch, place = divmod(number, self._per_pass)
-        if self._pass is None or self._pass[0] != epoch:
-            self._pass = epoch, self._plan(epoch)
-        bucket, members = self._pass[1][place]
+        planned = self._pass  # read once, since another thread may be in the next epoch
+        if planned is None or planned[0] != epoch:
+            planned = self._pass = epoch, self._plan(epoch)
+        bucket, members = planned[1][place]
         random = np.random.default_rng([self._seed, number, 1])
         return self._read(bucket, members, random)
 

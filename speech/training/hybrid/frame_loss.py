@@ -19,6 +19,7 @@ import optax
 
 from ....core.quantization.sites import quantize_variables
 from ....core.training import runner
+from ....core.training.readers import ReadAhead, count_readers
 from ...config.hybrid import HybridRun
 from ...corpora.corpus import Utterances
 from ...networks import acoustic
@@ -77,11 +78,15 @@ def fit(
     fixed = lowest_layers(config.frozen_layers) if config.frozen_layers else []
     quantize = jax.jit(functools.partial(quantize_variables, model.policy))
     frozen = _select(quantize(variables), lambda layer: layer in fixed) if fixed else None
+    batches = training_batches(config, utterances, targets, seed=config.seed)
+    if not config.learners.asynchronous:  # else each learner reads for itself
+        readers = count_readers(config.learners.readers)
+        batches = ReadAhead(batches.load, readers, state_key="position")
     task = recipe.make_task(
         config,
         loss=loss_function(config, model, rivals, frozen),
         params=_select(variables, lambda layer: layer not in fixed),
-        batches=training_batches(config, utterances, targets, seed=config.seed),
+        batches=batches,
     )
     return _merge(variables, runner.train(task, config, folder, keep=1).model.params)
 
