@@ -15,6 +15,8 @@ from typing import Any
 
 from ..guards import texts
 
+# Of waiting between two log lines: its share, and its length. Less may be a hiccup of the machine.
+_NOTABLE_WAIT, _NOTABLE_SECONDS = 0.2, 0.5
 COMPILES = "compiling"
 COMPILED = ("/jax/core/compile/backend_compile", "/jax/core/compile/jaxpr_to_mlir")  # events of JAX
 
@@ -42,6 +44,7 @@ class Display:
         self._console = console
         self._bar = None
         self._validation = ""
+        self._waited = 0.0  # seconds since the mark
 
     def __enter__(self) -> "Display":
         if not self._enabled:
@@ -81,11 +84,18 @@ class Display:
             if step == self._start + 1:
                 self._bar.update(self._task, metrics="")
 
+    def note_wait(self, seconds: float) -> None:
+        """Records that the devices have waited for a batch."""
+        self._waited += seconds
+
     def report(self, step: int, metrics: Mapping[str, float]) -> None:
         """Shows the metrics of a log line, and the speed since the one before."""
         if not self._enabled:
             return
         shown = _format(metrics, ("loss", "learning_rate")) + self._validation
+        waiting = self._waited / max(time.monotonic() - self._mark[1], 1e-9)
+        if waiting >= _NOTABLE_WAIT and self._waited >= _NOTABLE_SECONDS:
+            shown += f"  waits for data {waiting:.0%} of the time"
         rate = self._rate(step)
         speed = "" if rate is None else f"{rate:.3g} steps/s"
         if self._bar is not None:
@@ -121,7 +131,7 @@ class Display:
         return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
 
     def _set_mark(self, step: int) -> None:
-        self._mark, self._compiling = (step, time.monotonic()), 0.0
+        self._mark, self._compiling, self._waited = (step, time.monotonic()), 0.0, 0.0
 
     def _note_compilation(self, event: str, duration_secs: float, **_) -> None:
         if event.startswith(COMPILED):

@@ -8,6 +8,7 @@ metrics, best validation so far. A run killed at any moment resumes bit-exactly.
 import dataclasses
 import signal as signals
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -125,6 +126,7 @@ def fit(
     start = memory.step
     window = metrics.Window(memory.window)
     signal = 0  # the number of a signal that asks to stop
+    values: dict[str, Any] = {}  # the metrics of the latest step
 
     def store():
         saved = dataclasses.replace(memory, window=window.values, data=_position(batches))
@@ -142,7 +144,10 @@ def fit(
         for number in range(start + 1, num_steps + 1):
             if number == 1 and fingerprint is not None:
                 memory.start, memory.origin = fingerprint, _position(batches)
+            asked = time.monotonic()
             batch = _next(batches, number, num_steps)
+            if _is_computed(values):  # else the devices still had work meanwhile
+                display.note_wait(time.monotonic() - asked)
             if number == 1 and memory.start and memory.origin is not None:
                 memory.start |= run_start.describe(batches=batch)
             state, values = step(state, place(batch))
@@ -276,6 +281,11 @@ def _improves(memory: _Memory, measured: dict[str, float], name: str, mode: str)
     if memory.best is None:
         return True
     return value < memory.best if mode == "min" else value > memory.best
+
+
+def _is_computed(values: dict[str, Any]) -> bool:
+    """Tells, without waiting, whether the step that gave these metrics has ended."""
+    return all(x.is_ready() for x in values.values() if hasattr(x, "is_ready"))
 
 
 def _next(batches: Iterator[Any], number: int, total: int) -> Any:

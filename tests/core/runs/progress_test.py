@@ -149,3 +149,17 @@ def test_a_log_is_told_the_time_left_at_the_pace_so_far(monkeypatch):
             amount.report(done)
     lines = console.file.getvalue().splitlines()
     assert lines == ["50 of 100 percent  0:01:40 left", "100 of 100 percent"]
+
+
+def test_a_line_tells_of_waiting_for_data(monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(progress.time, "monotonic", lambda: now)
+    console = rich.console.Console(file=io.StringIO(), width=120)
+    with progress.Display(3, console=console) as display:
+        for step, waited in (1, 6.0), (2, 1.0):
+            now += 10
+            display.note_wait(waited)
+            display.report(step, {"loss": 1.0})
+    starved, fed = console.file.getvalue().splitlines()[-2:]
+    assert "waits for data 60% of the time" in starved
+    assert "waits" not in fed
