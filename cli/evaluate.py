@@ -238,10 +238,10 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     else:
         data_digest.tell(folder, training_data.digest(corpus))
     if arguments.tune:
-        texts = [utterance.text for utterance in corpus.dev]
+        texts = corpus.dev.texts
         search, errors = word_search.tune(
             search,
-            [utterance.waveform for utterance in corpus.dev],
+            (utterance.waveform for utterance in corpus.dev),
             lambda best: word_error.word_error_rate(texts, [row.text for row in best]).rate,
             SCALES,
         )

@@ -4,7 +4,7 @@ import dataclasses
 import hashlib
 import itertools
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -50,6 +50,7 @@ class AcousticModel(Protocol):
 
 MANY = 5000  # words from which building a graph takes more than a few seconds
 LONGEST_SECONDS = 60.0  # decoded at once
+_MOST_SCORES = 2**26  # in memory at once: 40 s of speech for 32,000 states
 TOGETHER = 32  # pieces whose likelihoods are held at once
 RESCORED = 20  # hypotheses per recording; 100 gave no fewer errors on development recordings
 
@@ -186,15 +187,27 @@ def transcribe(search: WordSearch, waveforms: Sequence[np.ndarray]) -> list[Tran
         for waveform, cut in zip(waveforms, cuts, strict=True)
         for start, end in itertools.pairwise(cut)
     ]
-    nbest_lists: list[list[Transcript]] = []
-    for first in range(0, len(pieces), TOGETHER):
-        starts, sounds = zip(*pieces[first : first + TOGETHER], strict=True)
-        transcripts = decode(search, search.model.log_likelihoods(sounds))
-        nbest_lists += [
-            [transcript.after(start)] for start, transcript in zip(starts, transcripts, strict=True)
-        ]
+    of_pieces = _score_in_parts(search, (sound for _, sound in pieces))
+    nbest_lists = [
+        [_transcript(find(search, scores)).after(start)]
+        for (start, _), scores in zip(pieces, of_pieces, strict=True)
+    ]
     parts = iter(nbest_lists)
     return [join_pieces(list(itertools.islice(parts, len(cut) - 1)), 1)[0] for cut in cuts]
+
+
+def _score_in_parts(search: WordSearch, waveforms: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+    """Yields the log likelihoods of each recording, of which only a few are in memory at once."""
+    samples_of_frame = FRAME_SECONDS * search.model.data.sample_rate
+    part, num_scores = [], 0.0
+    for waveform in waveforms:
+        part.append(waveform)
+        num_scores += len(waveform) / samples_of_frame * len(search.model.log_priors)
+        if len(part) == TOGETHER or num_scores >= _MOST_SCORES:
+            yield from search.model.log_likelihoods(part)
+            part, num_scores = [], 0.0
+    if part:
+        yield from search.model.log_likelihoods(part)
 
 
 def transcribe_words(search: WordSearch, waveform: np.ndarray) -> tuple[Transcript, list[Word]]:
@@ -226,7 +239,7 @@ def transcribe_nbest(
     search: WordSearch, waveforms: Sequence[np.ndarray], nbest: int
 ) -> list[list[Transcript]]:
     """The `nbest` likeliest texts of each recording, best first; see `transcribe`."""
-    of_recordings = search.model.log_likelihoods(waveforms)
+    of_recordings = _score_in_parts(search, waveforms)
     return [[*map(_transcript, _find_nbest(search, scores, nbest))] for scores in of_recordings]
 
 
@@ -273,7 +286,7 @@ def find(search: WordSearch, scores: np.ndarray) -> Decoded:
 
 def tune(
     search: WordSearch,
-    waveforms: Sequence[np.ndarray],
+    waveforms: Iterable[np.ndarray],
     error: Callable[[list[Transcript]], float],
     scales: Sequence[float],
 ) -> tuple[WordSearch, list[float]]:
@@ -288,9 +301,12 @@ def tune(
     Returns:
         The search with the best scale (ties go to the first), and the error of each.
     """
-    scores = search.model.log_likelihoods(waveforms)
     tried = [dataclasses.replace(search, acoustic_scale=scale) for scale in scales]
-    errors = [error(decode(candidate, scores)) for candidate in tried]
+    by_scale: list[list[Transcript]] = [[] for _ in tried]
+    for scores in _score_in_parts(search, waveforms):
+        for transcripts, candidate in zip(by_scale, tried, strict=True):
+            transcripts += decode(candidate, [scores])
+    errors = list(map(error, by_scale))
     return tried[int(np.argmin(errors))], errors
 
 

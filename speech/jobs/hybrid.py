@@ -43,6 +43,7 @@ from ..decoding.hybrid import Hybrid
 from ..decoding.hybrid import read_run as read_run
 from ..features.front_end import recognizer_inputs
 from ..graphs import arpa, decoding_graph, lexicon, ngram, pronunciations
+from ..graphs.hmm import state_graph
 from ..graphs.hmm.tying import Tying
 from ..graphs.lexicon import Lexicon
 from ..hub.whisper_constants import SIZES
@@ -259,7 +260,7 @@ def _fit(
 
 def _rivals(current: Hybrid, utterances: Utterances, spoken: Lexicon) -> Rivals:
     """The MMI denominator graph, built from the training texts, with the state priors."""
-    graphs = hybrid_targets.build_graphs(current.tying, utterances.texts, spoken)
+    graphs = (state_graph.build(text.split(), spoken, current.tying) for text in utterances.texts)
     return Rivals(phone_graph.unite(graphs), current.log_priors)
 
 

@@ -27,6 +27,7 @@ Targets = list[np.ndarray | None]  # tied states [frames]; None where a recordin
 
 FEATURES = 80  # log-mel energies and deltas, for the flat start and the trees
 PART = 512  # recordings whose features are computed at once
+ALIGNED_PART = 1024  # recordings that a network aligns from memory: about an hour
 EASY = 180_000  # frames, an hour, of the shortest recordings, on which a flat start begins
 
 
@@ -115,18 +116,23 @@ def find_targets(
     Raises:
         ValueError: if words have no pronunciation, or every recording is too short for its text.
     """
-    chosen = np.flatnonzero(np.asarray(utterances.seconds) <= longest).tolist()
-    graphs = build_graphs(model.tying, [utterances.texts[index] for index in chosen], spoken)
-    waveforms = [utterances[index].waveform for index in chosen]
-    with Amount(len(graphs), "recordings aligned", console=console) as amount:
-        if isinstance(model, Hybrid):
-            paths = hybrid.align_graphs(model, waveforms, graphs, advance=amount.advance)
-        else:
-            paths = []
-            for waveform, graph in zip(waveforms, graphs, strict=True):
-                paths.append(alignment.follow(model.read_parts([waveform]), graph))
-                amount.advance(1)
-    targets = dict(zip(chosen, _read_off(graphs, paths), strict=True))
+    # Recordings of like length share a part, so that its batches need little padding.
+    order = np.argsort(-np.asarray(utterances.seconds), kind="stable")
+    chosen = [index for index in order.tolist() if utterances.seconds[index] <= longest]
+    targets: dict[int, np.ndarray | None] = {}
+    with Amount(len(chosen), "recordings aligned", console=console) as amount:
+        for first in range(0, len(chosen), ALIGNED_PART):
+            part = chosen[first : first + ALIGNED_PART]
+            graphs = build_graphs(model.tying, [utterances.texts[index] for index in part], spoken)
+            waveforms = (utterances[index].waveform for index in part)
+            if isinstance(model, Hybrid):
+                paths = hybrid.align_graphs(model, [*waveforms], graphs, advance=amount.advance)
+            else:
+                paths = []
+                for waveform, graph in zip(waveforms, graphs, strict=True):
+                    paths.append(alignment.follow(model.read_parts([waveform]), graph))
+                    amount.advance(1)
+            targets |= zip(part, _read_off(graphs, paths), strict=True)
     if all(frames is None for frames in targets.values()):
         raise ValueError(
             "`data` must hold a training recording that is as long as its text needs, and fits the "
@@ -189,17 +195,15 @@ def gather(
 
 def frame_error(model: Hybrid | PackedHybrid, utterances: Utterances, spoken: Lexicon) -> float:
     """The share of frames whose likeliest tied state differs from the model's own alignment."""
-    waveforms = [utterance.waveform for utterance in utterances]
-    graphs = build_graphs(model.tying, utterances.texts, spoken)
-    scores = model.log_likelihoods(waveforms)
-    paths = [alignment.follow([x], graph) for x, graph in zip(scores, graphs, strict=True)]
-    targets = _read_off(graphs, paths)
-    wrong = [
-        np.argmax(frames + model.log_priors, axis=1) != target
-        for frames, target in zip(scores, targets, strict=True)
-        if target is not None
-    ]
-    return float(np.mean(np.concatenate(wrong))) if wrong else 0.0
+    num_wrong = num_frames = 0
+    for utterance in utterances:  # one at a time: 32,000 states have 23 GB of scores in an hour
+        (scores,) = model.log_likelihoods([utterance.waveform])
+        graph = state_graph.build(utterance.text.split(), spoken, model.tying)
+        if (path := alignment.follow([scores], graph)) is not None:
+            likeliest = np.argmax(scores + model.log_priors, axis=1)
+            num_wrong += int(np.sum(likeliest != graph.pdfs[path.states]))
+            num_frames += len(scores)
+    return num_wrong / max(num_frames, 1)
 
 
 def _shortest(features: Sequence[np.ndarray]) -> list[int]:
