@@ -137,7 +137,9 @@ def channel_of(of: Segment | TimedWord) -> tuple[str, str]:
 def _titles(segment: Segment, titles: dict[str, str], prefixes: dict[str, str]) -> list[str]:
     """The sets of a segment, each once."""
     if titles:
-        names = [titles[label] for label in segment.labels if label in titles]
+        # As in sclite, case is no matter: Hub5'00 declares SW, and its segments say sw.
+        by_label = {label.lower(): title for label, title in titles.items()}
+        names = [by_label[x] for x in map(str.lower, segment.labels) if x in by_label]
     else:
         names = [name for start, name in prefixes.items() if segment.recording.startswith(start)]
     return list(dict.fromkeys([OVERALL, *names]))

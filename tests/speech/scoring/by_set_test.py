@@ -117,3 +117,13 @@ def test_broken_references_are_named():
     reference = sclite.Reference([Segment("f", "A", "s", 1.5, 2.0, (), "{ a")], {})
     with pytest.raises(ValueError, match=r"reference of f A, 1.5 s: a brace is not closed"):
         by_set.score(reference, [])
+
+
+def test_labels_name_their_sets_in_any_case(tmp_path):
+    lines = [';; LABEL "EN" "Callhome" ""', ';; LABEL "sw" "Switchboard" ""']
+    lines += [f"{x}_1 A {x}_1_A 0.0 1.0 <{x}> HELLO" for x in ("en", "SW")]
+    (tmp_path / "hub5.stm").write_text("\n".join(lines))
+    heard = [TimedWord("sw_1", "A", 0.1, 0.5, "hello")]
+    rows = by_set.score(sclite.read_stm(tmp_path / "hub5.stm"), heard)
+    rates = {row.title: row.counts.rate for row in rows}
+    assert rates == {"Overall": 0.5, "Callhome": 1, "Switchboard": 0}
