@@ -240,7 +240,7 @@ def _synthesize(words: list[str]) -> int:
     speakers = voices.find_voices(
         arguments.engines, language=arguments.language, names=arguments.voices
     )
-    text = sentences.read_sentences(arguments.text, language=arguments.language)
+    text = sentences.read_sentences(arguments.text, language=arguments.language, repeats=False)
     plan = synthetic_corpus.Plan.of(
         text.train,
         text.dev,

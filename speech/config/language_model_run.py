@@ -15,7 +15,8 @@ class LanguageModelRun:
     """A language model and how it is trained."""
 
     text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
-    """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line."""
+    """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line.
+    Of a list of recordings, the training transcripts are taken."""
     labels_of: str = "prompts"
     """Recognizer whose labels it uses: `parakeet`, a bundled name, a run folder or a file."""
     language: str = "en"

@@ -49,6 +49,7 @@ ALIASES = {
 }
 JSON = (".jsonl", ".json", ".jsonl.gz")
 _PEEKED_BYTES = 1 << 16  # hundreds of lines, which suffice to tell the format of a list
+_TITLE_LINES = 20  # of titles and comments that may stand above a header
 _TIMES = ("start", "end", "duration")
 # Columns whose accents are composed. Paths must keep the form that they have on the disk.
 _WORDS = ("text", "speaker")
@@ -86,6 +87,18 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     if not path.name.endswith(JSON):
         _set_points([columns for _, columns in lines if isinstance(columns, dict)])
     return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
+
+
+def is_list(path: pathlib.Path, lines: Sequence[str]) -> bool:
+    """Tells a list of recordings from prose, by its name or by the header among its lines."""
+    if path.is_dir() or path.name.endswith(JSON) or (path.suffix == ".csv" and _is_ljspeech(path)):
+        return True
+    for line in lines[:_TITLE_LINES]:
+        cells = (cell.strip(' "').lower().replace(" ", "_") for cell in re.split(r"[\t,;|]", line))
+        columns = {ALIASES.get(cell, cell) for cell in cells}
+        if "text" in columns and columns & {"audio", "name"}:
+            return True
+    return False
 
 
 def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:

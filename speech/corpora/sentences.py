@@ -1,11 +1,16 @@
 """Sentences for language models: sources, and batches of labels.
 
-A text has one sentence per line, plain or gzipped. The bundled prompts have their own split; of any
-other text every `HELD_OUT`-th distinct sentence is held out.
+A text has one sentence per line, plain or gzipped; a list of recordings stands for the transcripts
+of its training split. The bundled prompts have their own split. Of any other text every
+`HELD_OUT`-th distinct sentence is held out, unless it is repeated: a model of conversations must
+learn how frequent "yeah" is.
 """
 
+import collections
+import math
 import re
 from collections.abc import Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
@@ -14,7 +19,7 @@ from ...core.files import table_file, whole_file
 from ...core.training.numbered_batches import NumberedBatches
 from ..audio.waveform_batches import pad_rows
 from ..text import Vocabulary, normalize
-from . import corpus
+from . import corpus, list_formats, manifest_file
 
 HELD_OUT = 20
 LONGEST = 256  # labels; longer sentences are cut between words
@@ -28,15 +33,18 @@ class Sentences(NamedTuple):
     dev: list[str]  # no sentence of `train`
 
 
-def read_sentences(sources: Sequence[str], *, language: str | None = "en") -> Sentences:
+def read_sentences(
+    sources: Sequence[str], *, language: str | None = "en", repeats: bool = True
+) -> Sentences:
     """Loads and pools the sentences of several sources.
 
     Args:
-        sources: ``prompts``, the bundled transcripts, or paths of texts in UTF-8.
+        sources: ``prompts``, the bundled transcripts, or paths of texts or of lists of recordings.
         language: see `text.normalize`; None leaves them as they are written.
+        repeats: whether the sentences of texts keep their frequencies, or count once.
 
     Returns:
-        Distinct sentences, without those of the prompts' test split.
+        The sentences, without those of the prompts' test split.
 
     Raises:
         ValueError: if a text cannot be read, or nothing remains to train on or to hold out.
@@ -44,28 +52,39 @@ def read_sentences(sources: Sequence[str], *, language: str | None = "en") -> Se
     train: list[str] = []
     dev: list[str] = []
     test: set[str] = set()
+    bundled_dev: set[str] = set()
+    counts: collections.Counter[str] = collections.Counter()
     for source in sources:
         if source == "prompts":
             prompts = corpus.telephone_prompts()
             train += [utterance.text for utterance in prompts.train]
             dev += [utterance.text for utterance in prompts.dev]
+            bundled_dev = set(prompts.dev.texts)
             test |= {utterance.text for utterance in prompts.test}
             continue
-        lines = (
-            " ".join(line.split()) if language is None else normalize(line, language=language)
-            for line in _read_lines(source)
-        )
-        distinct = list(dict.fromkeys(line for line in lines if line))
+        lines = [line for line in _read_source(source, language) if line]
+        counts.update(lines if repeats else ())
+        distinct = list(dict.fromkeys(lines))
         dev += distinct[::HELD_OUT]
-        train += [line for i, line in enumerate(distinct) if i % HELD_OUT]
+        train += distinct
+    # Only proportions matter, so a text that is there twice counts once.
+    unit = math.gcd(*counts.values()) or 1
+    rarest = min((counts[line] for line in counts if line not in test), default=0)
+    dev = [line for line in dev if counts[line] <= rarest or line in bundled_dev]
+    dev = dev or [line for line in train if counts[line] == rarest][:1]
     held_out = dict.fromkeys(line for line in dev if line not in test)
-    kept = dict.fromkeys(line for line in train if line not in test and line not in held_out)
+    kept = [
+        line
+        for line in dict.fromkeys(train)
+        if line not in test and line not in held_out
+        for _ in range(max(1, counts[line] // unit))
+    ]
     if not kept or not held_out:
         raise ValueError(
             f"`text` {', '.join(sources)} must hold at least two different sentences, one for each "
             f"line; got {len(kept)} to train on and {len(held_out)} to hold out."
         )
-    return Sentences(list(kept), list(held_out))
+    return Sentences(kept, list(held_out))
 
 
 def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]:
@@ -111,6 +130,7 @@ class SentenceBatches(NumberedBatches):
             )
         self._encoded, self._size, self._learners = encoded, size, num_learners
         self._seed = seed
+        self._latest = -1, np.zeros(0, int)  # an epoch and its order
 
     def load(self, number: int) -> dict[str, np.ndarray]:
         """See `NumberedBatches.load`."""
@@ -118,7 +138,10 @@ class SentenceBatches(NumberedBatches):
         rows = []
         for index in range(start, start + self._size):
             epoch, place = divmod(index, total)
-            order = np.random.default_rng([self._seed, epoch]).permutation(total)
+            known, order = self._latest
+            if known != epoch:
+                order = np.random.default_rng([self._seed, epoch]).permutation(total)
+                self._latest = epoch, order
             rows.append(self._encoded[order[place]])
         batch = pad(rows)
         return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}
@@ -138,6 +161,25 @@ def _cut(sentence: str) -> list[str]:
         for piece in re.findall(rf".{{1,{LONGEST}}}(?= |$)|\S{{{LONGEST}}}", sentence)
         if piece.strip()
     ]
+
+
+def _read_source(source: str, language: str | None) -> list[str]:
+    """Returns the lines of a text, or the training transcripts of a list of recordings."""
+    path = Path(source)
+    lines = [] if path.is_dir() else _read_lines(source)
+    if list_formats.is_list(path, lines):
+        written: dict[str, list_formats.Columns] = {}
+        # Without a column `split`, it is divided as a new run of a recognizer divides it.
+        rows = manifest_file.read(
+            path, language=language or "en", split_seed=0, split_by="speakers", written=written
+        )
+        training = [row for row in rows if row.split == "train"]
+        if language is not None:
+            return [row.text for row in training]
+        lines = [str(written[row.name]["text"]) for row in training]
+    if language is None:
+        return [" ".join(line.split()) for line in lines]
+    return [normalize(line, language=language) for line in lines]
 
 
 def _read_lines(source: str) -> list[str]:

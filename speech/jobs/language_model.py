@@ -68,6 +68,9 @@ def train(config: LanguageModelRun) -> Perplexity:
     else:
         vocabulary, language = find_recognizer(config.labels_of).vocabulary, config.language
     text = sentences.read_sentences(config.text, language=language)
+    if data_digest.changes(folder, _digest(text, vocabulary)):
+        # A run of release 0.6.0 has read each sentence once. Other changes are refused below.
+        text = sentences.read_sentences(config.text, language=language, repeats=False)
     encoded = sentences.encode(text.train, vocabulary)
     held_out = sentences.encode(text.dev, vocabulary)
     model = LanguageModel(config.model, len(vocabulary), named_policy(config.quantize))
@@ -75,9 +78,7 @@ def train(config: LanguageModelRun) -> Perplexity:
     variables = draw_variables(model, jax.random.key(config.seed), shape)
     if runner.is_new(folder):  # else it resumes from its checkpoint
         variables = _starting_variables(config, model, vocabulary, variables, encoded)
-    data = {"sentences": text.train, "held-out sentences": text.dev}
-    digests = data_digest.digest({"labels": vocabulary.characters, **data})
-    folder = runner.open_run(config, folder, digests)
+    folder = runner.open_run(config, folder, _digest(text, vocabulary))
 
     def trained(variables: Any) -> TrainedLanguageModel:
         deployed = deploy_variables(model.policy, variables)
@@ -110,6 +111,11 @@ def train(config: LanguageModelRun) -> Perplexity:
     }
     runner.write_result(folder / "result.json", facts, seconds)
     return result
+
+
+def _digest(text: sentences.Sentences, vocabulary: Vocabulary) -> data_digest.Digests:
+    data = {"sentences": text.train, "held-out sentences": text.dev}
+    return data_digest.digest({"labels": vocabulary.characters, **data})
 
 
 def _starting_variables(

@@ -73,3 +73,35 @@ def test_batches_are_a_function_of_their_position():
     assert again.get_state() == {"position": 5}
     with pytest.raises(ValueError, match="multiple of the 2 learners, got 3"):
         sentences.SentenceBatches(encoded, 3, num_learners=2, seed=0)
+
+
+def test_frequent_replies_keep_their_counts_and_are_never_held_out(tmp_path):
+    path = tmp_path / "text.txt"
+    path.write_text("\n".join(["Yeah."] * 30 + LINES[:50]))
+    found = sentences.read_sentences([str(path)])
+    assert (found.train.count("yeah"), len(found.train), len(found.dev)) == (30, 78, 2)
+    assert sentences.read_sentences([str(path)], repeats=False).dev == ["yeah", *found.dev]
+
+
+@pytest.mark.parametrize(
+    ("name", "header", "line"),
+    [
+        ("list.tsv", "audio\tsplit\ttext\n", "a.sph\t{}\t{}\n"),
+        ("list.csv", '\ufeff"Path";"Split";"Sentence"\r\n', "a.sph;{};{}\r\n"),
+        ("list.jsonl", "", '{{"audio": "a.sph", "split": "{}", "text": "{}"}}\n'),
+    ],
+)
+def test_a_list_of_recordings_gives_its_training_transcripts(name, header, line, tmp_path):
+    rows = [("train", x) for x in ("Yes!", "No", "Yes!")] + [("dev", "tuned"), ("test", "secret")]
+    (tmp_path / name).write_text(header + "".join(line.format(*row) for row in rows), "utf-8")
+    assert sentences.read_sentences([str(tmp_path / name)]) == (["yes", "yes"], ["no"])
+    assert sentences.read_sentences([str(tmp_path / name)], language=None).train == ["Yes!"] * 2
+
+
+def test_an_epoch_is_shuffled_once(monkeypatch):
+    seeds, make = [], np.random.default_rng
+    monkeypatch.setattr(np.random, "default_rng", lambda seed: seeds.append(seed) or make(seed))
+    batches = sentences.SentenceBatches([np.ones(1, np.int32)] * 10, 4, num_learners=1, seed=7)
+    for _ in range(4):
+        next(batches)
+    assert seeds == [[7, 0], [7, 1]]

@@ -192,3 +192,14 @@ def test_a_run_under_a_policy_may_start_from_scratch(tmp_path):
     found = language_model.train(config)
     assert found.label < 20
     assert language_model.train(config) == found
+
+
+@pytest.mark.release
+def test_a_run_that_began_with_each_sentence_once_goes_on_so(tmp_path, monkeypatch):
+    (tmp_path / "text.txt").write_text("one\nyes\nyes\nno\n")
+    config = run_config(tmp_path / "run", text=(str(tmp_path / "text.txt"),))
+    read = sentences.read_sentences
+    with monkeypatch.context() as patch:
+        patch.setattr(sentences, "read_sentences", lambda x, **_: read(x, repeats=False))
+        begun = language_model.train(config)
+    assert language_model.train(config) == begun
