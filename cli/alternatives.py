@@ -122,7 +122,8 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
         cached=True,
     )
     corpus = training_data.load_corpus(dataclasses.replace(model.config, data=data))
-    return lambda utterances: read([utterance.waveform for utterance in utterances]), corpus
+    moments_of = corpus.train.moments_of  # which knows the sides of all splits
+    return lambda part: read([x.waveform for x in part], moments=moments_of(part)), corpus
 
 
 def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:

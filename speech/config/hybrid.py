@@ -140,6 +140,8 @@ class HybridRun:
             at_least_1=("states", "rounds", "flat_recordings"),
             at_least_0=("unroll", "pdfs", "realignments", "frozen_layers"),
         )
+        if self.data.normalization == "side":
+            raise ValueError("`data.normalization` side is for transducers; take recording.")
         if not 1 <= self.order <= 9:
             raise ValueError(f"`order` must lie in 1..9, got {self.order}.")
         if self.optimizer.steps <= self.realignments:

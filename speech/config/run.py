@@ -3,6 +3,7 @@
 `presets` has named configurations; `speech.training.recipe` builds the training from them.
 """
 
+import warnings
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
@@ -40,8 +41,9 @@ class DataConfig:
     buckets: tuple[tuple[float, int], ...] = ((2.0, 32), (4.0, 16), (6.0, 12), (9.0, 8))
     """Longest recording in seconds and recordings per batch (over all learners), per bucket. Longer
     recordings get buckets of their own; with `on-error skip` they are left out."""
-    normalization: Literal["recording", "running"] = "recording"
-    """Normalize features by statistics of the whole recording, or by running ones (streaming)."""
+    normalization: Literal["recording", "running", "side"] = "recording"
+    """Normalize features by statistics of the whole recording, by running ones (streaming), or for
+    transducers by those of its `side`: of all that the list cuts from the same file and channel."""
     speed: tuple[float, float] = (0.85, 1.15)
     """Range of the speed perturbation; (1, 1) turns it off."""
     tempo: tuple[float, float] = (1.0, 1.0)
@@ -304,3 +306,13 @@ class SpeechConfig:
     """Steps between evaluations on the validation recordings."""
     checkpoint_every: int = 250
     """Steps between checkpoints."""
+
+
+def warn_without_sides(data: DataConfig) -> None:
+    """Warns if a model that normalizes by sides gets speech whose sides are not known."""
+    if data.normalization == "side":
+        warnings.warn(
+            "this model normalizes by whole sides of conversations, but here each piece of speech "
+            "is normalized alone, which may add errors; `gossamer evaluate` of a list takes sides.",
+            stacklevel=3,
+        )

@@ -17,7 +17,7 @@ import json
 import math
 import os
 import pathlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, overload
 
 import numpy as np
@@ -62,11 +62,14 @@ class Utterances(Sequence[Utterance]):
         read: loads the utterance of an index in ``0..len - 1``.
         seconds: ``[len]`` float64 durations.
         texts: normalized texts.
+        moments: by an utterance's name, the mean and variance ``[2, filters]`` of the log-mel
+            energies of its side, if a run normalizes by those.
     """
 
     read: Callable[[int], Utterance]
     seconds: np.ndarray
     texts: tuple[str, ...]
+    moments: Mapping[str, np.ndarray] | None = dataclasses.field(default=None, repr=False)
 
     @classmethod
     def of(cls, utterances: Iterable[Utterance]) -> "Utterances":
@@ -89,7 +92,11 @@ class Utterances(Sequence[Utterance]):
         if isinstance(chosen, int):
             return self.read(chosen)
         texts = tuple(self.texts[i] for i in chosen)
-        return Utterances(_Chosen(self.read, chosen), self.seconds[index], texts)
+        return Utterances(_Chosen(self.read, chosen), self.seconds[index], texts, self.moments)
+
+    def moments_of(self, some: Iterable[Utterance]) -> list[np.ndarray] | None:
+        """Returns the `moments` of some of these utterances, if they have any."""
+        return None if self.moments is None else [self.moments[x.name] for x in some]
 
 
 class _Chosen(NamedTuple):
@@ -128,6 +135,9 @@ class Corpus:
     attribution: str = ""  # credit to show with results
     train_words: tuple[tuple[Word, ...], ...] = ()  # of each training utterance, if aligned
     has_splits: bool = True  # whether the manifest assigns the splits
+    prepared: pathlib.Path | None = None  # the folder of its records
+    # By an utterance's name, a number for its file and channel.
+    sides: Mapping[str, int] = dataclasses.field(default_factory=dict, repr=False, compare=False)
 
     def as_test(self) -> "Corpus":
         """All utterances in the test split."""
@@ -140,6 +150,7 @@ class Corpus:
                 _Joined(parts),
                 np.concatenate([part.seconds for part in parts]),
                 tuple(text for part in parts for text in part.texts),
+                self.test.moments,
             ),
             train_words=(),
         )
@@ -330,7 +341,18 @@ def load_rows(
         vocabulary=vocabulary or Vocabulary.of(texts),
         sample_rate=reading.sample_rate,
         attribution=attribution,
+        prepared=folder.path,
+        sides=_number_sides(rows),
     )
+
+
+def _number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
+    numbers: dict[tuple[pathlib.Path, int | None], int] = {}
+    sides = {}
+    for row in rows:
+        name = row.name.encode(errors="backslashreplace").decode()  # as its record has it
+        sides[name] = numbers.setdefault((row.path, row.channel), len(numbers))
+    return sides
 
 
 def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:

@@ -28,7 +28,7 @@ from ..config.packed_recognizer import (
     shipped_file,
 )
 from ..config.packed_recognizer import shipped as shipped
-from ..config.run import DataConfig, SpeechConfig
+from ..config.run import DataConfig, SpeechConfig, warn_without_sides
 from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
 from ..networks.policies import named_policy
@@ -110,6 +110,7 @@ def transcribe(
     beam: int = 1,
     language_models: FusedModels | None = None,
     cached: bool = False,
+    moments: Sequence[np.ndarray] | None = None,
 ) -> list[Transcript]:
     """Transcribes recordings in batches.
 
@@ -121,6 +122,7 @@ def transcribe(
         beam: beam width; 1 is greedy search.
         language_models: fused into the beam search; over the recognizer's labels.
         cached: cache the frozen encoder's outputs, for recordings that are decoded repeatedly.
+        moments: of each recording's side, for a model that normalizes by those; see `Utterances`.
 
     Returns:
         One transcript per recording, in order.
@@ -136,6 +138,7 @@ def transcribe(
         nbest=1,
         language_models=language_models,
         cached=cached,
+        moments=moments,
     )
     return [transcripts[0] for transcripts in lists]
 
@@ -149,6 +152,7 @@ def transcribe_nbest(
     nbest: int = 5,
     language_models: FusedModels | None = None,
     cached: bool = False,
+    moments: Sequence[np.ndarray] | None = None,
 ) -> list[list[Transcript]]:
     """Transcribes recordings into n-best lists; the lists of a recording's pieces are combined.
 
@@ -173,10 +177,14 @@ def transcribe_nbest(
         for start, end in itertools.pairwise(cut)
     ]
     starts = [start for cut in cuts for start in cut[:-1]]
+    owners = [number for number, cut in enumerate(cuts) for _ in cut[:-1]]
+    for member in (recognizer, *recognizer.partners) if moments is None else ():
+        warn_without_sides(member.config.data)
     transcripts: list[list[Transcript]] = [[] for _ in pieces]
     for members in waveform_batches.group(pieces, sample_rate):
         batch = [pieces[index] for index in members]
-        sequences = _read(recognizer, batch, beam, nbest, language_models, cached)
+        of_batch = None if moments is None else np.stack([moments[owners[i]] for i in members])
+        sequences = _read(recognizer, batch, beam, nbest, language_models, cached, of_batch)
         for row, index in enumerate(members):
             transcripts[index] = _transcripts(
                 recognizer, sequences, row, starts[index] / sample_rate
@@ -309,12 +317,16 @@ def _read(
     nbest: int,
     language_models: FusedModels | None,
     cached: bool,
+    moments: np.ndarray | None,
 ) -> NBest:
     """The n best label sequences of a batch of recordings, as NumPy arrays."""
     members = (recognizer, *recognizer.partners)
     parts = tuple((member.model, member.config.data) for member in members)
     params = tuple(member.params for member in members)
     batches = tuple(_stack(member.config, waveforms, cached) for member in members)
+    for batch in batches:
+        if moments is not None and "waveform" in batch:  # repeated for the rows that only fill it
+            batch["moments"] = np.resize(moments, (len(batch["waveform"]), *moments.shape[1:]))
     return jax.device_get(_decode_together(parts, beam, nbest, params, language_models, batches))
 
 

@@ -30,9 +30,14 @@ def _whisper_mel(
         return whisper_mel.log_mel(waveform, paddings, data.sample_rate)
 
 
+def _by_own_moments(data: DataConfig, features: jax.Array, paddings: jax.Array) -> jax.Array:
+    kind = "running" if data.normalization == "running" else "recording"
+    return mel.normalize(features, paddings, kind)
+
+
 KALDI = FrontEnd(
     lambda data, x, paddings: mel.log_mel(x, data.sample_rate, waveform_paddings=paddings),
-    lambda data, x, paddings: mel.normalize(x, paddings, data.normalization),
+    _by_own_moments,
     mel.assemble,
     size=240,  # 40 filters, their deltas and delta-deltas, two frames stacked
 )
@@ -62,11 +67,25 @@ def recognizer_inputs(
     return front_end.assemble(front_end.normalize(data, features, paddings), paddings)
 
 
+def for_batch(data: DataConfig, batch: dict[str, jax.Array], front_end: FrontEnd) -> FrontEnd:
+    """Returns a front end that normalizes by the `moments` of a batch's sides, if a run does so."""
+    if data.normalization != "side" or "moments" not in batch:
+        return front_end
+    mean, variance = jnp.split(batch["moments"], 2, axis=-2)  # each [..., 1, filters]
+
+    def by_side(data: DataConfig, features: jax.Array, paddings: jax.Array) -> jax.Array:
+        normalized = (features - mean) * jax.lax.rsqrt(variance + mel.VARIANCE_FLOOR)
+        return jnp.where(paddings[..., None] == 0, normalized, 0)
+
+    return front_end._replace(normalize=by_side)
+
+
 def batch_inputs(data: DataConfig, batch: dict[str, jax.Array]) -> tuple[jax.Array, jax.Array]:
     """`recognizer_inputs` of a batch's waveforms, or its precomputed frozen-encoder frames."""
     if "frames" in batch:
         return batch["frames"].astype(jnp.float32), batch["frame_paddings"]
-    return recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"])
+    front_end = for_batch(data, batch, KALDI)
+    return recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"], front_end)
 
 
 def transducer_inputs(

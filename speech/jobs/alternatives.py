@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from ..corpora.corpus import Utterance
+from ..corpora.corpus import Utterance, Utterances
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
 from ..transcript import Transcript
@@ -56,13 +56,12 @@ def decode(
         language_models=language_models,
         cached=True,
     )
-    return decode_with(
-        path,
-        source,
-        lambda chunk: read([utterance.waveform for utterance in chunk]),
-        utterances,
-        advance,
-    )
+
+    def of_chunk(chunk: list[Utterance]) -> list[list[Transcript]]:
+        moments = utterances.moments_of(chunk) if isinstance(utterances, Utterances) else None
+        return read([utterance.waveform for utterance in chunk], moments=moments)
+
+    return decode_with(path, source, of_chunk, utterances, advance)
 
 
 def decode_with(

@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import jax
 import numpy as np
@@ -21,6 +21,7 @@ from ..transcript import Transcript
 
 PART_MINUTES = 10.0  # of speech in memory at once
 TIMED_MINUTES = 5.0  # of speech used to measure speed
+_Read = Callable[[list[Utterance]], list[Transcript]]
 
 
 class Evaluation(NamedTuple):
@@ -48,8 +49,14 @@ def evaluate(
         beam: beam width; 1 is greedy search.
         language_models: for shallow fusion in the beam search.
     """
-    read = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
-    result = evaluate_reader(partial(read, cached=True), utterances, timed=False)
+    transcribe = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
+
+    def read(part: list[Utterance], **options: Any) -> list[Transcript]:
+        if isinstance(utterances, Utterances) and utterances.moments is not None:
+            options["moments"] = utterances.moments_of(part)
+        return transcribe([utterance.waveform for utterance in part], **options)
+
+    result = _evaluate(partial(read, cached=True), utterances, timed=False)
     return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
 
 
@@ -69,6 +76,10 @@ def evaluate_reader(
         timed: decodes a few minutes again to measure speed without compilation; otherwise the
             real-time factor is NaN.
     """
+    return _evaluate(lambda part: read([x.waveform for x in part]), utterances, timed=timed)
+
+
+def _evaluate(read: _Read, utterances: Sequence[Utterance], *, timed: bool) -> Evaluation:
     if not len(utterances):
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):
@@ -79,7 +90,7 @@ def evaluate_reader(
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
     with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
         for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
-            decoded = read([utterances[int(index)].waveform for index in part])
+            decoded = read([utterances[int(index)] for index in part])
             transcripts |= zip(part.tolist(), decoded, strict=True)
             amount.report(minutes[len(transcripts) - 1])
     ordered = [transcripts[index] for index in range(len(utterances))]
@@ -90,9 +101,7 @@ def evaluate_reader(
     return Evaluation(errors, ordered, real_time_factor)
 
 
-def _measure_speed(
-    read: Callable[[list[np.ndarray]], list[Transcript]], utterances: Sequence[Utterance]
-) -> float:
+def _measure_speed(read: _Read, utterances: Sequence[Utterance]) -> float:
     """Seconds of computing per second of speech, from a few minutes of all lengths."""
     if not isinstance(utterances, Utterances):
         utterances = Utterances.of(utterances)
@@ -100,15 +109,13 @@ def _measure_speed(
     chosen = [
         utterances[int(index)] for index in np.argsort(utterances.seconds, kind="stable")[::every]
     ]
-    waveforms = [
-        utterance.waveform[: int(60 * TIMED_MINUTES * utterance.sample_rate)]
-        for utterance in chosen
-    ]
+    longest = int(60 * TIMED_MINUTES * chosen[0].sample_rate)
+    chosen = [utterance._replace(waveform=utterance.waveform[:longest]) for utterance in chosen]
     if every > 1:
-        read(waveforms)  # compiles for these batch sizes
+        read(chosen)  # compiles for these batch sizes
     start = time.perf_counter()
-    read(waveforms)
-    seconds = sum(map(len, waveforms)) / chosen[0].sample_rate
+    read(chosen)
+    seconds = sum(len(utterance.waveform) for utterance in chosen) / chosen[0].sample_rate
     return (time.perf_counter() - start) / seconds
 
 

@@ -77,6 +77,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     config.optimizer.check(config.data, config.learners)
     config.augmentation.check()
     config.label_noise.check()
+    training_data.check_sides(config)
     training_data.trunk_encoder(config)  # validates the frozen encoder's options
     data = training_data.load_corpus(config)  # takes long
     config = training_data.fit_buckets(config, data)

@@ -34,6 +34,7 @@ def read_batch(
     alternatives: Alternatives | None = None,
     with_step: bool = False,
     encode: Encode | None = None,
+    num_alternatives: int | None = None,
 ) -> Batch:
     """Loads, augments and pads the rows of a batch, or of a part of one.
 
@@ -49,6 +50,7 @@ def read_batch(
         alternatives: see `loader.batches`.
         with_step: see `loader.batches`.
         encode: see `loader.batches`.
+        num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
 
     Returns:
         A batch as described in `loader`.
@@ -58,7 +60,7 @@ def read_batch(
     """
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     samples = round(bucket.seconds * sample_rate)
-    sounds, texts, others = [], [], []
+    sounds, texts, others, moments = [], [], [], []
     for item in planned.items:
         pieces = [utterances[usable[index]] for index in item.indices]
         sound, text = _join(item, pieces, vocabulary, sample_rate)
@@ -67,7 +69,8 @@ def read_batch(
             others.append(join(candidates, _separator(vocabulary)))
         sounds.append(sound[:samples])  # resampling rounds up by less than a sample
         texts.append(text)
-    batch: Batch = {}
+        moments += utterances.moments_of(pieces[:1]) or []
+    batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
         batch["waveform"], batch["waveform_paddings"] = pad_rows(sounds, (num_rows, samples))
     else:
@@ -75,7 +78,7 @@ def read_batch(
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
     batch["labels"], batch["label_paddings"] = pad_rows(texts, (num_rows, bucket.labels), np.int32)
     if alternatives is not None:
-        number = max([1, *map(len, alternatives.values())])
+        number = num_alternatives or count_alternatives(alternatives)
         batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
             others, vocabulary, number=number, length=bucket.labels
         )
@@ -86,6 +89,11 @@ def read_batch(
     return {
         name: value.reshape(num_learners, -1, *value.shape[1:]) for name, value in batch.items()
     }
+
+
+def count_alternatives(alternatives: Alternatives) -> int:
+    """Returns the room that a row needs: for the most that an utterance has, and at least one."""
+    return max([1, *map(len, alternatives.values())])
 
 
 def _join(

@@ -22,6 +22,7 @@ if asked for
     alternatives           [batch, number, labels] int32, see ``alternatives``
     alternative_paddings   [batch, number, labels] float32
     step                   [batch] int32, the number of the batch, the same in all rows
+    moments                [batch, 2, filters] float32, if the utterances have those of their sides
 
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
 """
@@ -40,7 +41,7 @@ from ..corpora.corpus import Utterances
 from ..text import Vocabulary
 from . import batch_plan
 from .batch_plan import Bucket, Lengths
-from .batch_reading import Batch, Encode, read_batch
+from .batch_reading import Batch, Encode, count_alternatives, read_batch
 
 DEFAULT_BUCKETS = ((1.5, 64), (3.0, 32), (5.5, 16), (12.0, 8))
 # Fast speakers reach 15 characters a second; a denser text moves up a bucket.
@@ -239,6 +240,7 @@ def _prepare(
         alternatives=alternatives,
         with_step=with_step,
         encode=encode,
+        num_alternatives=count_alternatives(alternatives or {}),
     )
     return plan, load
 

@@ -16,7 +16,7 @@ import jax.numpy as jnp
 from ..config.run import LabelNoiseConfig, LengthPerturbationConfig, SpeechConfig
 from ..features.augmentation import sequence_noise, spec_augment
 from ..features.filter_bank import STACK
-from ..features.front_end import KALDI, FrontEnd, batch_inputs
+from ..features.front_end import KALDI, FrontEnd, batch_inputs, for_batch
 from ..features.length_perturbation import drop_and_insert, length_perturb, lost_share
 from .label_noise import (
     bernoulli_switchout,
@@ -61,6 +61,7 @@ def augmented_features(
         masks["max_time_width"] //= STACK
         inputs = spec_augment(key, inputs, paddings, **masks)
     else:
+        front_end = for_batch(config.data, batch, front_end)
         log_mel, paddings = front_end.log_mel(
             config.data, batch["waveform"], batch["waveform_paddings"]
         )

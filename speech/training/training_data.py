@@ -25,7 +25,7 @@ from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
 from ..text import Vocabulary
-from . import loader
+from . import loader, sides
 from .batch_reading import Encode
 
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
@@ -35,6 +35,22 @@ SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentenc
 
 def load_corpus(config: SpeechConfig) -> Corpus:
     """Opens `data.corpus`, ``prompts`` or a manifest; raises `ValueError` if it cannot be read."""
+    data = _open_corpus(config)
+    return sides.with_moments(data) if config.data.normalization == "side" else data
+
+
+def check_sides(config: SpeechConfig) -> None:
+    """Refuses normalization by sides for rows that have several, or no log-mel energies."""
+    data = config.data
+    is_spliced = data.spliced and data.corpus == "prompts"
+    if data.normalization == "side" and (data.join_probability or is_spliced or config.model.trunk):
+        raise ValueError(
+            "`data.normalization` side needs one recording in a row, and no frozen encoder; add "
+            "`--data.join-probability 0 --data.spliced 0`, and leave out `--model.trunk`."
+        )
+
+
+def _open_corpus(config: SpeechConfig) -> Corpus:
     letters = config.data.letters
     vocabulary = None if letters is None else Vocabulary(tuple(sorted(set(letters))))
     if config.data.corpus == "prompts":
