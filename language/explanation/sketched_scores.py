@@ -42,6 +42,8 @@ def score_spans(
     train: Hidden,
     queries: Hidden,
     projections: LayerPairs | None = None,
+    *,
+    cosines: bool = False,
 ) -> SpanScores:
     """Computes TracIn++ of training spans for the spans of queries, and its control.
 
@@ -51,16 +53,23 @@ def score_spans(
         train: [N] training texts with their labels, each with a span hidden, see `spans.hide`.
         queries: [Q] texts with the label that is explained, each with a span hidden.
         projections: of the sketches; by default `draw_projections`.
+        cosines: whether gradients count by their directions alone. By inner products, a few
+            training spans with large gradients lead for most queries.
     """
+
+    def sketch(variant: PretrainedClassifier, projections: LayerPairs, texts: Hidden) -> Any:
+        sketches = _sketch_logits(variant, projections, texts)
+        return map(_to_unit_length, sketches) if cosines else sketches
+
     projections = projections or draw_projections(model)
     spans, whole_texts = np.zeros((2, len(queries.label), len(train.label)))
     for params in variants:
         # Without classes that exclude each other, the log odds of one label are its logit.
         variant = model._replace(params=params, is_exclusive=False)
-        asked, asked_importance = _sketch_logits(variant, projections, queries)
+        asked, asked_importance = sketch(variant, projections, queries)
         for part in _parts(len(train.label)):
             texts = Hidden._make(column[part] for column in train)
-            whole, importance = _sketch_logits(variant, projections, texts)
+            whole, importance = sketch(variant, projections, texts)
             spans[:, part] += asked_importance @ importance.T
             whole_texts[:, part] += asked @ whole.T
     return SpanScores(spans / len(variants), whole_texts / len(variants))
@@ -104,6 +113,12 @@ def whiten_projections(model: PretrainedClassifier, train: Hidden, size: int = S
     texts = _without_padding(train.ids)
     fitted = _sketches.fit_projections(model, texts, train.label, size=size, damping=damping)
     return jax.device_put(fitted)
+
+
+def _to_unit_length(sketches: np.ndarray) -> np.ndarray:
+    """Scales each row; that of a span which changes nothing stays zero."""
+    lengths = np.linalg.norm(sketches, axis=1, keepdims=True)
+    return sketches / np.where(lengths > 0, lengths, 1)
 
 
 def _sketch_logits(

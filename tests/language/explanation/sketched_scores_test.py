@@ -49,6 +49,11 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
         expected = (g @ g.mT).mean(axis=0)
         np.testing.assert_allclose(scores, expected, atol=1e-4 * np.abs(expected).max())
 
+    found = sketched_scores.score_spans(model, variants, texts, texts, whole, cosines=True)
+    for scores, g in (found.spans, of_texts - of_masked), (found.whole_texts, of_texts):
+        units = g / np.linalg.norm(g, axis=-1, keepdims=True)
+        np.testing.assert_allclose(scores, (units @ units.mT).mean(axis=0), atol=1e-4)
+
     g = gradients(jax.nn.log_softmax, model.params, ids)
     found = sketched_scores.multiply_gradients(model, whole, texts, texts)
     np.testing.assert_allclose(found, g @ g.T, atol=1e-4 * np.abs(g @ g.T).max())
