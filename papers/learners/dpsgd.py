@@ -329,6 +329,8 @@ def describe(results: dict[str, Any]) -> list[str]:
         "If the learners lie as far apart but in random directions, as the paper's theorem takes "
         f"them, the ratio of (b) is {gaussian}.",
         f"DPSGD converges at this many more rates of the grid than SSGD: {leads}.",
+        "The verdict on LSTMs judges one layer of 16 cells, on generated speech. The paper's has "
+        "six layers of 512 cells a direction, and may behave otherwise.",
     ]
 
 

@@ -6,6 +6,7 @@ both rates. Every array is compressed. Each method chooses its learning rate in 
 
 import dataclasses
 import functools
+import itertools
 from typing import Any
 
 import jax
@@ -37,7 +38,8 @@ class Plan:
 SHORT = Plan(steps=6_500, seeds=3)  # an element is sent a hundred times at the rate of 65
 FULL = Plan(steps=40_000, seeds=5)  # and here at the rate of 400
 CAPTION = (
-    "Left: the bytes that a learner sends in a step, for a million weights at a rate of 65. "
+    "Traffic: the bytes that a learner sends in a step, for a million weights at a rate of 65. "
+    "Similarity: its course, above the line of independent noise. "
     "Others: test accuracy less that of dense training. A gray dot is a seed."
 )
 CHANGED_RULES = (
@@ -46,12 +48,18 @@ CHANGED_RULES = (
     "the bar that noise sets it is not shown.",
     'The overhead was "shown" against a bar of 10%, and is now not testable.',
     "The controls of traffic and accuracy were added to known results.",
+    "Similarity was measured at the last step alone. Its course and the claim on early training "
+    "were added after short runs had shown more of it.",
 )
 
 ROWS = 32  # of a learner's batch
 DENSE, RATES = 1, (65, 400)
 LEAST_SENDS = 100  # of an element, on average; in a shorter run a loss may only be a delay
 BAR = 0.5  # points of accuracy: the loss that we call significant
+
+# Steps after which similarity is measured. The first lets each element have its turn at the rate of
+# 65, so that the residuals have filled.
+COURSE = 100, 300, 1000, 3000
 
 _NOISE_DRAWS = 400  # their mean agreement is then known to a tenth of a point
 _WEIGHTS = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # of the counts of bytes and operations
@@ -79,24 +87,55 @@ def train(
     else:
         optimizer = optax.chain(scalecom(rate, beta, warmup_steps=warmup, dense=False), optimizer)
 
+    params = network.init(key)
+    start = params, learners.replicate(optimizer.init(params), batch_shape[0])
+    advance = functools.partial(_advance, network, rows, optimizer, batch_shape)
+    (params, states), _ = jax.lax.scan(advance, start, jax.random.split(key, steps))
+    if rate == DENSE:
+        return params, jnp.ones(())
+    return params, agreement(states[0].residual, rate)  # ScaleCom's is the chain's first state
+
+
+def _advance(
+    network: TaskModel, rows: Rows, optimizer: Any, batch_shape: Any, carry: Any, key: jax.Array
+) -> tuple[Any, None]:
+    """Takes one step of all learners, for ``jax.lax.scan``."""
+
     def step(params: Any, state: Any, batch: Rows) -> tuple[Any, Any]:
         gradients = jax.grad(tasks.loss, argnums=1)(network, params, batch)
         updates, state = optimizer.update(gradients, state, params)
         return optax.apply_updates(params, updates), state
 
-    def advance(carry: Any, key: jax.Array) -> tuple[Any, None]:
-        batch = rows.take(jax.random.randint(key, batch_shape, 0, len(rows.y)))
-        # All learners have the same weights, so one copy serves; the residuals are their own.
-        params, states = carry
-        params, states = jax.vmap(step, (None, 0, 0), axis_name="learner")(params, states, batch)
-        return (jax.tree.map(lambda x: x[0], params), states), None
+    batch = rows.take(jax.random.randint(key, batch_shape, 0, len(rows.y)))
+    # All learners have the same weights, so one copy serves; the residuals are their own.
+    params, states = carry
+    params, states = jax.vmap(step, (None, 0, 0), axis_name="learner")(params, states, batch)
+    return (jax.tree.map(lambda x: x[0], params), states), None
 
-    params = network.init(key)
-    start = params, learners.replicate(optimizer.init(params), batch_shape[0])
-    (params, states), _ = jax.lax.scan(advance, start, jax.random.split(key, steps))
-    if rate == DENSE:
-        return params, jnp.ones(())
-    return params, agreement(states[0].residual, rate)  # ScaleCom's is the chain's first state
+
+def follow_agreement(
+    task: Task, num_learners: int, learning_rate: float, seeds: range
+) -> dict[str, list[float]]:
+    """Measures the agreement [seeds] at the steps of `COURSE`, without dense steps or schedule."""
+    optimizer = optax.chain(scalecom(RATES[0], 1.0, dense=False), optax.sgd(learning_rate))
+
+    @jax.jit
+    def go_on(rows: Rows, carry: Any, key: jax.Array, first: int, last: int) -> Any:
+        def step(number: jax.Array, carry: Any) -> Any:
+            own_key = jax.random.fold_in(key, number)
+            return _advance(task.network, rows, optimizer, (num_learners, ROWS), carry, own_key)[0]
+
+        params, states = jax.lax.fori_loop(first, last, step, carry)
+        return (params, states), agreement(states[0].residual, RATES[0])
+
+    course = {str(step): [] for step in COURSE}
+    for key in map(jax.random.key, seeds):
+        params = task.network.init(key)
+        carry = params, learners.replicate(optimizer.init(params), num_learners)
+        for first, last in itertools.pairwise((0, *COURSE)):
+            carry, share = go_on(task.train, carry, key, first, last)
+            course[str(last)].append(float(share))
+    return course
 
 
 def agreement(residuals: Any, rate: int) -> jax.Array:
@@ -160,6 +199,8 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
             rate: {"test": seeds["test"], "agreement": seeds["agreement"], "learning_rate": chosen}
             for rate, (chosen, seeds, _) in tuned.items()
         }
+    learning_rate = results[f"images, {usual}"][str(RATES[0])]["learning_rate"]
+    results["course"] = follow_agreement(images, usual, learning_rate, trials.seeds(plan.seeds))
     return results
 
 
@@ -217,21 +258,30 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         rule = claims.at_most(BAR)
         return Claim(letter, text, scalecom, quantity, loss, rule, " points", control=control)
 
+    def are_similar(text: str, when: str, shares: list[float]) -> Claim:
+        return Claim(
+            "a",
+            text,
+            hamming_distance,
+            f"Share of the leader's elements that their mean would choose too, {when}",
+            over_seeds(100 * np.array(shares)),
+            claims.Rule(1, bar=chance, least=2 * chance),
+            "%",
+            control=Control("Independent noise", over_seeds(100 * np.array(noise["control"]))),
+        )
+
+    text = "The gradients of the learners are similar"
+    similarity = [are_similar(f"{text} after convergence.", "at the last step", shares)]
+    if "course" in results:  # which those of release 0.6.0 lack
+        early = results["course"][str(COURSE[0])]
+        similarity.append(are_similar(f"{text} early on.", f"at step {COURSE[0]}", early))
+
     places = [("d", f"with {usual} learners", f"images, {usual}")]
     for n in larger:
         places.append(("e", f"with {n} learners and {n // usual} times the batch", f"images, {n}"))
     places += [("f", "on language", "language"), ("f", "on speech", "speech")]
     return [
-        Claim(
-            "a",
-            "The gradients of the learners are similar.",
-            hamming_distance,
-            "Share of the leader's elements that their mean would choose too, at the last step",
-            over_seeds(100 * np.array(shares)),
-            claims.Rule(1, bar=chance, least=2 * chance),
-            "%",
-            control=Control("Independent noise", over_seeds(100 * np.array(noise["control"]))),
-        ),
+        *similarity,
         Claim(
             "a",
             "Traffic does not build up with their number, and goes by all-reduce.",
@@ -272,20 +322,28 @@ def describe(results: dict[str, Any]) -> list[str]:
         f"With more than {usual} learners the low-pass filter is on, with `beta` = 0.1.",
         "Brief dense training has a schedule of its own, and only so many steps that it sends as "
         "many elements as the rate of 65. Where it loses nothing, the task is too easy for a test.",
-        "The bar of similarity is what independent noise reaches on average. It is measured when "
-        "training has converged and gradients are mostly noise; earlier ones may be more alike.",
+        "The bar of similarity is what independent noise reaches on average. After convergence, "
+        "gradients are mostly noise. The course is of runs of its own, at a constant learning rate "
+        "and without dense steps.",
         "The overhead has no bar: we choose the rows, and with enough of them any method is cheap.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Draws the traffic against the number of learners, and the accuracy of each setting."""
-    figure, (first, *others) = figures.row_of_panels("Traffic", "Rate 65", "Rate 400")
+    """Draws the traffic against the number of learners, the similarity, and each accuracy."""
+    titles = "Traffic", "Similarity", "Rate 65", "Rate 400"
+    figure, (first, second, *others) = figures.row_of_panels(*titles, width_ratios=(2, 3, 4, 4))
+    figure.set_figwidth(13)
     numbers = results["learners"]
     for (name, sent), color in zip(results["bytes"].items(), figures.COLORS, strict=False):
         first.semilogy(numbers, np.array(sent) / 1e3, "o-", color=color, label=name)
     first.set(xlabel="learners", ylabel="kB", xticks=numbers)
     first.legend(frameon=False)
+    last = results[f"images, {numbers[0]}"]["65"]["agreement"]
+    course = results.get("course", {}) | {"last": last}
+    figures.plot_estimates(second, {step: 100 * np.array(x) for step, x in course.items()}, "%")
+    second.axhline(100 * results["noise"]["chance"], color=figures.INK, linewidth=0.8)
+    second.set_xlabel("step")
     labels = {f"images, {n}": f"images\n{n}" for n in numbers}
     labels |= {"language": f"text\n{numbers[0]}", "speech": f"speech\n{numbers[0]}"}
     for panel, rate in zip(others, RATES, strict=True):

@@ -279,6 +279,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     return [
+        "The verdicts judge our reading of the paper's abstract, not the authors' own method.",
         f"The lower layers of MiniLM learn the sentiment towards an aspect, and get "
         f"{np.mean(results['accuracy']):.0f}% of the queries right. A text's span is the clause "
         "with its aspect.",
