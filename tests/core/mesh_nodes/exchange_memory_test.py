@@ -12,13 +12,12 @@ import jax.numpy as jnp
 import pytest
 
 import gossamer
-from gossamer.benchmarks.learners import step_costs
-from gossamer.benchmarks.learners.step_costs import transformer
+from gossamer.benchmarks.analysis import stacked_step
+from gossamer.benchmarks.analysis.stacked_step import transformer
 
 from .programs import make_mesh
 from .transforms import TRANSFORMS
 
-pytestmark = pytest.mark.checkout
 ROOT = Path(__file__).parents[3]
 PLUGIN = ROOT / ".venv/cuda"  # which `make test-release` installs on Linux
 
@@ -31,10 +30,10 @@ SHARD_BYTES = 4 * sum(math.prod(shape) for shape, _ in WEIGHTS.values()) / 4  # 
 def count_bytes(name, mesh, shapes=WEIGHTS):
     """Of a transform on two nodes, or of dense AdamW for None."""
     if name == "lean_muloco":
-        optimizer = step_costs.list_optimizers(shapes)["muloco"]
+        optimizer = stacked_step.list_optimizers(shapes)["muloco"]
     else:
         optimizer = None if name is None else OPTIMIZERS[name](2)
-    return step_costs.count_bytes(step_costs.compile_step(optimizer, mesh, shapes))
+    return stacked_step.count_bytes(stacked_step.compile_step(optimizer, mesh, shapes))
 
 
 @functools.cache
@@ -102,6 +101,7 @@ def check_on_h100s(devices_of_node, layers, width, *names):
 
 
 @pytest.mark.release
+@pytest.mark.checkout
 @pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
 @pytest.mark.parametrize(
     "case", [(4, 20, 2048, *LEAN), (32, 88, 8192, "lean_muloco")], ids=["1B", "71B"]
