@@ -39,7 +39,7 @@ def decode(
                 image.draft(None, (least_side, least_side))
             if rules == ImageRules.V0_4:  # which turn a file, but no image that is open already
                 ImageOps.exif_transpose(image, in_place=True)
-            if _is_shown_as_stored(image):  # as most photographs are; it spares two copies
+            if rules >= ImageRules.V0_4 and _is_shown_as_stored(image):  # It spares two copies.
                 image.load()
                 return image
             return _to_rgb(image, rules)
