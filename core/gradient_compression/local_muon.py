@@ -33,6 +33,9 @@ _DENSE = _Settings(muon_momentum=0.95, b1_exponent=1, muon_scale=1.0, adam_scale
 # Chosen on development rows, with 4 and 16 learners. The outer momentum comes behind a learner's
 # own, which must therefore fade within a round. Embeddings need longer steps than hidden matrices.
 _LOCAL = _Settings(muon_momentum=0.9, b1_exponent=6, muon_scale=0.5, adam_scale=3.0)
+# Chosen on the development rows of a Transformer and of an MLP-Mixer, with 4 learners, whose mean
+# halves a noisy step by itself.
+_BALANCED = _LOCAL._replace(muon_scale=1.0, adam_scale=1.5)
 
 
 def muloco(
@@ -49,6 +52,7 @@ def muloco(
     rate: float = 100,
     overlap: bool = False,
     lean: bool = False,
+    balanced: bool = False,
     outer_momentum: float = 0.8,
     matrix_axes: muon.MatrixAxes | None = None,
     axis_name: str | None = "learner",
@@ -76,6 +80,8 @@ def muloco(
             For accelerators whose step lasts longer than a few round trips. The state is the same.
         lean: whether to keep no residual, and under `across_nodes` no anchor, and to exchange in
             place. That takes far less memory. The state is another, so decide before training.
+        balanced: whether local steps of Muon take the whole learning rate, and those of AdamW 1.5
+            times it, instead of 0.5 and 3 times. That comes closer to dense Muon's loss.
         outer_momentum: in [0, 1), of the averaged changes.
         matrix_axes: from an array's name, such as "block_0/up/kernel", and its shape to
             ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW. `find_matrices` gives
@@ -120,7 +126,7 @@ def muloco(
         decay = weight_decay(step) if callable(weight_decay) else weight_decay
         return decay * (1 - outer_momentum) / math.sqrt(num_learners)
 
-    inner = descent(_LOCAL, local_decay)
+    inner = descent(_BALANCED if balanced else _LOCAL, local_decay)
     if lean:
         return lean_steps(
             inner,

@@ -128,3 +128,18 @@ def test_learners_on_devices_are_the_simulated_ones(engine, overlap):
 def test_bad_options_are_refused(options, error, match):
     with pytest.raises(error, match=match):
         jax.eval_shape(gossamer.muloco(0.1, **options).init, {"kernel": np.ones((8, 8), "f4")})
+
+
+@pytest.mark.slow
+def test_a_balanced_first_step_is_dense_muons_for_matrices_and_half_longer_for_vectors():
+    draw = np.random.default_rng(0).normal
+    weights = {"kernel": draw(size=(1, 8, 16)).astype("f4"), "bias": np.ones((1, 16), "f4")}
+
+    def first_step(**options):
+        optimizer = gossamer.muloco(1e-2, weight_decay=0, nesterov=False, **options)
+        step = gossamer.parallelize(lambda x: optimizer.update(x, optimizer.init(x), x)[0], 1)
+        return step(weights)
+
+    dense = first_step(rate=1)
+    expected = dense | {"bias": 1.5 * dense["bias"]}
+    chex.assert_trees_all_close(first_step(balanced=True), expected, atol=1e-6)
