@@ -118,7 +118,7 @@ with jax.set_mesh(mesh):
 """
 
 
-MULOCO = "gossamer.muloco(1e-2)"
+MULOCO = "gossamer.muloco(1e-2, lean=True, balanced=True)"
 SPARSE = "gossamer.sparse_adamw(1e-2, rate=100)"
 GOSSIP = "gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2))"
 

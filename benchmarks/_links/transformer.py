@@ -21,45 +21,54 @@ class Size(NamedTuple):
 
 
 SIZES = {
-    "tiny": Size(320, 32, 32, 2, 24_000),  # 36,000 weights
-    "small": Size(512, 64, 64, 2, 24_000),  # 135,000
-    "large": Size(2048, 64, 192, 4, 16_000),  # 2.2 million
+    "tiny": Size(320, 32, 32, 2, 22_400),  # 45,000 weights
+    "small": Size(512, 64, 64, 2, 33_600),  # 164,000
+    "large": Size(2048, 64, 192, 3, 156_800),  # 2.1 million
 }
 HEAD = 32  # features of a head of attention
-_HELD_OUT_ROWS = 512  # for development, and as many for the test
 _LINES = 50  # of a passage, which goes to one split as a whole
-_PASSAGES = {"train": 1000, "dev": 100, "test": 100}
+_HELD_OUT_PASSAGES = 200  # for development, and as many for the test
+_TOKENIZER_PASSAGES = 1000  # of the training split
 
 
-def prepare(text: Path, path: Path, size: Size = SIZES["large"]) -> None:
-    """Writes rows [rows, context + 1] of byte-pair tokens for each split into an .npz file."""
+def read_rows(text: Path, size: Size) -> dict[str, np.ndarray]:
+    """Returns rows [rows, context + 1] of byte-pair tokens for "train", "dev" and "test"."""
     from tokenizers import ByteLevelBPETokenizer
 
     with (lzma.open if text.suffix == ".xz" else open)(text, "rt", encoding="utf-8") as file:
         lines = file.read().splitlines()
-    passages = [" ".join(lines[start : start + _LINES]) for start in range(0, len(lines), _LINES)]
     generator = np.random.default_rng(0)
-    order = iter(generator.permutation(len(passages)))
-    splits = {
-        split: [passages[i] for _, i in zip(range(number), order, strict=False)]
-        for split, number in _PASSAGES.items()
-    }
+    starts = generator.permutation(range(0, len(lines), _LINES))
+    passages = [" ".join(lines[start : start + _LINES]) for start in starts]
+    held_out, training = passages[: 2 * _HELD_OUT_PASSAGES], passages[2 * _HELD_OUT_PASSAGES :]
     tokenizer = ByteLevelBPETokenizer()
-    tokenizer.train_from_iterator(splits["train"], size.vocabulary, show_progress=False)
+    tokenizer.train_from_iterator(
+        training[:_TOKENIZER_PASSAGES], size.vocabulary, show_progress=False
+    )
 
-    arrays, length = {}, size.context + 1
-    for split, chosen in splits.items():
-        tokens = np.array([i for x in tokenizer.encode_batch(chosen) for i in x.ids], np.int32)
-        rows = tokens[: len(tokens) - len(tokens) % length].reshape(-1, length)
-        num_rows = size.training_rows if split == "train" else _HELD_OUT_ROWS
-        if len(rows) < num_rows:
-            raise ValueError(f"{text} must have a million words, one sentence in a line.")
-        arrays[split] = generator.permutation(rows)[:num_rows]
-    np.savez(path, allow_pickle=False, **arrays)
+    def draw_rows(passages: list[str], num_rows: int) -> np.ndarray:
+        tokens, length = [], size.context + 1
+        for number, passage in enumerate(passages):
+            if number >= _HELD_OUT_PASSAGES and len(tokens) >= num_rows * length:
+                break
+            tokens += tokenizer.encode(passage).ids
+        if len(tokens) < num_rows * length:
+            raise ValueError(
+                f"{text} is too short for {size.training_rows * size.context:,} tokens of training "
+                f"and {2 * _HELD_OUT_PASSAGES * _LINES:,} lines that are held out."
+            )
+        rows = np.array(tokens[: len(tokens) - len(tokens) % length], np.int32).reshape(-1, length)
+        return generator.permutation(rows)[:num_rows]
+
+    return {
+        "train": draw_rows(training, size.training_rows),
+        "dev": draw_rows(held_out[::2], 512),  # few, since they are read all along a training
+        "test": draw_rows(held_out[1::2], 2048),
+    }
 
 
 def draw_weights(seed: int, size: Size = SIZES["large"]) -> dict[str, Any]:
-    """The first weights; the embedding is also the output layer."""
+    """The first weights."""
     generator, width = np.random.default_rng(seed), size.width
 
     def matrix(rows: int, columns: int, deviation: float = width**-0.5) -> np.ndarray:
@@ -77,33 +86,46 @@ def draw_weights(seed: int, size: Size = SIZES["large"]) -> dict[str, Any]:
         }
 
     return {
-        "embedding": matrix(size.vocabulary, width),
-        "positions": matrix(size.context, width, 0.02),
+        "embedding": matrix(size.vocabulary, width, 1.0),
         "layers": [layer() for _ in range(size.layers)],
         "norm": np.ones(width, np.float32),
+        "head": matrix(width, size.vocabulary, width**-0.5 / 2),
     }
 
 
 def loss(weights: dict[str, Any], rows: jax.Array) -> jax.Array:
     """The mean cross-entropy of the next token in rows [rows, context + 1]."""
-    context, width = weights["positions"].shape
-    x = weights["embedding"][rows[:, :-1]] + weights["positions"][None]
-    x = x.reshape(-1, width)  # [tokens, width]
+    context = rows.shape[1] - 1
+    x = weights["embedding"][rows[:, :-1].ravel()]  # [tokens, width]
     for layer in weights["layers"]:
-        x += _attend(_normalize(x, layer["attention_norm"]), layer, context)
-        x += jax.nn.relu(_normalize(x, layer["perceptron_norm"]) @ layer["up"]) @ layer["down"]
-    logits = _normalize(x, weights["norm"]) @ weights["embedding"].T
+        x += _attend(x, layer, context)
+        x += jax.nn.relu(_project(x, layer["perceptron_norm"], layer["up"])) @ layer["down"]
+    logits = _project(x, weights["norm"], weights["head"])
     return optax.softmax_cross_entropy_with_integer_labels(logits, rows[:, 1:].ravel()).mean()
 
 
 def _attend(x: jax.Array, layer: dict[str, jax.Array], context: int) -> jax.Array:
     width = x.shape[-1]
-    projected = (x @ layer["query_key_value"]).reshape(-1, context, 3, width // HEAD, HEAD)
+    projected = _project(x, layer["attention_norm"], layer["query_key_value"])
+    projected = projected.reshape(-1, context, 3, width // HEAD, HEAD)
     query, key, value = projected.transpose(2, 0, 3, 1, 4)  # each [rows, heads, context, HEAD]
     scores = query @ key.swapaxes(-1, -2) / HEAD**0.5
-    attention = jax.nn.softmax(jnp.where(np.tri(context, dtype=bool), scores, -1e9))
+    attention = jax.nn.softmax(scores + _causal_biases(width // HEAD, context)[None])
     return (attention @ value).transpose(0, 2, 1, 3).reshape(-1, width) @ layer["attention_out"]
 
 
-def _normalize(x: jax.Array, scale: jax.Array) -> jax.Array:
+def _causal_biases(num_heads: int, context: int) -> np.ndarray:
+    """[heads, context, context]: hides the future, and tells positions apart as ALiBi does."""
+    distances = np.subtract.outer(np.arange(context), np.arange(context))
+    slopes = np.geomspace(1 / 2, 1 / context, num_heads, endpoint=False)
+    return np.where(distances >= 0, -slopes[:, None, None] * distances, -1e9).astype(np.float32)
+
+
+def _project(x: jax.Array, scale: jax.Array, matrix: jax.Array) -> jax.Array:
+    """``normalize(x, scale) @ matrix``; the gradient of a scale in the matrix costs a CPU less."""
+    return normalize(x, jnp.ones_like(scale)) @ (scale[:, None] * matrix)
+
+
+def normalize(x: jax.Array, scale: jax.Array) -> jax.Array:
+    """RMSNorm of [rows, width]."""
     return x * jax.lax.rsqrt(jnp.mean(x**2, axis=-1, keepdims=True) + 1e-6) * scale[None]

@@ -1,93 +1,139 @@
-"""Optimizers of the Transformer with the same hyperparameters, so that one search tunes all."""
+"""Optimizers with three hyperparameters each, and the one search that tunes them all."""
 
 import functools
+import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+import jax
+import jax.numpy as jnp
 import optax
 
 from ...core.gossip.local_sgd import local_steps
-from ...core.gradient_compression import muon
-from ...core.gradient_compression.outer_steps import four_bit_outer_steps
-from . import rivals
-from .transformer_runs import ADAM, AXIS, ROUND, label_hidden, triangle
+from ...core.gradient_compression.local_muon import count_local_steps, muloco
 
-_DION_RANK = 1 / 4  # of the full one: what its authors' repository reports for 3 billion weights
-_DENSE_B1, _LOCAL_B1 = 0.9, 0.9**6  # of Adam for embeddings and vectors, as in `muloco`
+AXIS = "node"
+ROUND = count_local_steps(100)  # steps
+_ADAM: dict[str, Any] = {"b2": 0.98, "eps": 1e-9}
 
 
 class Hyperparameters(NamedTuple):
     """Positive numbers, each of which a search may double or halve."""
 
-    learning_rate: float  # of hidden matrices
-    embedding_rate: float  # the learning rate of embeddings and vectors, which always get Adam
-    momentum_steps: float  # 1 / (1 - momentum), of hidden matrices
-    weight_decay: float  # for each unit of `learning_rate`
-    # 1 / (1 - outer momentum), or the outer learning rate of SparseLoCo, which has no such momentum
-    outer_gain: float | None = None
+    learning_rate: float  # at its peak
+    weight_decay: float
+    # In dense training, the learning rate of embeddings and vectors over that of hidden matrices.
+    # In local steps, 1 / (1 - outer momentum).
+    gain: float
+
+    def __str__(self) -> str:
+        return " ".join(f"{value:g}" for value in self)
 
 
 class Method(NamedTuple):
     """An optimizer, and where its search begins."""
 
-    direction: Callable[[float], optax.GradientTransformation]  # of hidden matrices, by momentum
+    title: str
+    optimizer: Callable[[optax.Schedule, Any, Any], Any]  # of a schedule, a decay and a gain
     start: Hyperparameters
-    outer: Callable[..., optax.GradientTransformation] | None = None  # None: no local steps
+    is_dense: bool = False  # whether it takes the mean gradient of all nodes
 
-    def build(self, values: Hyperparameters, num_steps: int) -> optax.GradientTransformation:
-        """Builds the optimizer of one node; the values may be traced."""
-        adam = _adam(_LOCAL_B1 if self.outer else _DENSE_B1)
-        directions: Any = {
-            "hidden": self.direction(1 - 1 / values.momentum_steps),
-            "other": optax.chain(adam, optax.scale(values.embedding_rate / values.learning_rate)),
-        }
-        inner = optax.chain(
-            optax.partition(directions, label_hidden("hidden", "other")),
-            optax.add_decayed_weights(values.weight_decay),
-            optax.scale_by_learning_rate(triangle(values.learning_rate, num_steps)),
-        )
-        return self.outer(inner, values.outer_gain) if self.outer else inner
+    def build(self, values: Hyperparameters, num_steps: Any) -> optax.GradientTransformation:
+        """Builds the optimizer of one node; all numbers may be traced."""
+        schedule = _triangle(values.learning_rate, num_steps)
+        optimizer = self.optimizer(schedule, values.weight_decay, values.gain)
+        return optax.chain(optax.clip_by_global_norm(1.0), optimizer)
 
 
-def _adam(momentum: float) -> optax.GradientTransformation:
-    return optax.scale_by_adam(momentum, nesterov=True, **ADAM)
+def search(
+    loss: Callable[[Hyperparameters], float], start: Hyperparameters, num_runs: int
+) -> Hyperparameters:
+    """Halves or doubles one value after another, until nothing helps or the runs are used up."""
+    losses: dict[Hyperparameters, float] = {}
+
+    def measured(values: Hyperparameters) -> float:
+        is_valid = values.gain >= 1  # less would be a negative outer momentum
+        if is_valid and values not in losses and len(losses) < num_runs:
+            found = loss(values)
+            losses[values] = found if math.isfinite(found) else math.inf
+        return losses.get(values, math.inf)
+
+    progress = dict.fromkeys(start._fields, 0.0)
+    best, previous = start, None
+    while best != previous:
+        previous = best
+        # A pass moves each value once, and the next begins with the values that helped most.
+        for name in sorted(progress, key=lambda name: -progress[name]):
+            loss_before = measured(best)
+            for factor in 0.5, 2:
+                candidate = best._replace(**{name: factor * getattr(best, name)})
+                best = min(best, candidate, key=measured)
+            progress[name] = loss_before - measured(best)
+    return best
 
 
-def _muon(momentum: float) -> optax.GradientTransformation:
-    return muon.scale_by_muon_or_adam(
-        optax.identity(),  # only hidden matrices arrive here
-        momentum=momentum,
-        scale=1.0,
-        mu_dtype=None,
-        matrix_axes=muon.hidden_matrix_axes,
+def _triangle(peak: float, num_steps: int) -> optax.Schedule:
+    """A learning rate that rises for a tenth of the steps, and then falls to 0."""
+
+    def schedule(step: Any) -> jax.Array:
+        rise, fall = (step + 1) / (num_steps / 10 + 1), (num_steps - step) / (0.9 * num_steps)
+        return peak * jnp.minimum(rise, fall)
+
+    return schedule
+
+
+def _label_hidden(hidden: Any, other: Any) -> Callable[[Any], Any]:
+    """Tells hidden matrices from the other arrays, which get AdamW, as Muon's authors advise."""
+
+    def label(path: Any, x: Any) -> Any:
+        return hidden if x.ndim == 2 and path[0].key == "layers" else other
+
+    return functools.partial(jax.tree.map_with_path, label)
+
+
+def _adamw(schedule: optax.Schedule, decay: float, gain: float, b1: float = 0.9) -> Any:
+    return optax.chain(
+        optax.scale_by_adam(b1, nesterov=True, **_ADAM),
+        optax.masked(optax.scale(gain), _label_hidden(False, True)),
+        optax.add_decayed_weights(decay),
+        optax.scale_by_learning_rate(schedule),
     )
 
 
-def _four_bits(
-    inner: optax.GradientTransformation, gain: float, overlap: bool = False
-) -> optax.GradientTransformation:
+def _muon(schedule: optax.Schedule, decay: float, gain: float) -> Any:
+    return optax.contrib.muon(
+        schedule,
+        weight_decay=decay,
+        adam_b2=_ADAM["b2"],
+        adam_learning_rate=lambda step: gain * jnp.asarray(schedule(step)),
+        adam_weight_decay=decay / gain,
+        muon_weight_dimension_numbers=_label_hidden(optax.contrib.MuonDimensionNumbers(), None),
+        consistent_rms=0.2,
+    )
+
+
+def _diloco(schedule: optax.Schedule, decay: float, gain: float) -> Any:
+    # So that `muloco` has no head start, DiLoCo gets what makes its defaults good: as short rounds,
+    # longer steps for embeddings, little inner momentum, and a decay that allows for the outer one.
+    inner = _adamw(schedule, decay / gain, gain=4.0, b1=0.5)
     momentum = 1 - 1 / gain
-    return four_bit_outer_steps(inner, ROUND, momentum=momentum, overlap=overlap, axis_name=AXIS)
+    return local_steps(inner, ROUND, learning_rate=1, momentum=momentum, lean=True, axis_name=AXIS)
 
 
-def _top_k(inner: optax.GradientTransformation, gain: float) -> optax.GradientTransformation:
-    mean = rivals.sparse_loco_mean(AXIS)
-    return local_steps(inner, ROUND, mean, learning_rate=gain, momentum=0.0, axis_name=AXIS)
+def _muloco(schedule: optax.Schedule, decay: float, gain: float, **options: Any) -> Any:
+    options |= _ADAM | {"outer_momentum": 1 - 1 / gain, "axis_name": AXIS}
+    return muloco(schedule, weight_decay=decay, **options)
 
 
-# MuLoCo starts at the defaults of `muloco`. So that this is no head start, the others begin with
-# what makes those good: longer steps for embeddings and, in local steps, less momentum and decay.
+def _variant(title: str, **options: Any) -> Method:
+    return Method(title, functools.partial(_muloco, **options), Hyperparameters(0.008, 0.1, 5))
+
+
 METHODS = {
-    "dense_adamw": Method(_adam, Hyperparameters(0.016, 0.048, 10, 0.1)),
-    "dense_muon": Method(_muon, Hyperparameters(0.016, 0.048, 20, 0.1)),
-    "muloco": Method(_muon, Hyperparameters(0.008, 0.048, 10, 0.02, 5), _four_bits),
-    "streaming_diloco": Method(
-        _adam,
-        Hyperparameters(0.006, 0.024, 2, 0.02, 5),
-        functools.partial(_four_bits, overlap=True),
-    ),
-    "sparse_loco": Method(_adam, Hyperparameters(0.016, 0.048, 2, 0.05, 1), _top_k),
-    "dion": Method(
-        functools.partial(rivals.scale_by_dion, _DION_RANK), Hyperparameters(0.032, 0.048, 20, 0.05)
-    ),
+    "dense_adamw": Method("dense AdamW", _adamw, Hyperparameters(0.008, 0.1, 3), is_dense=True),
+    "dense_muon": Method("dense Muon", _muon, Hyperparameters(0.008, 0.1, 3), is_dense=True),
+    "diloco": Method("DiLoCo", _diloco, Hyperparameters(0.004, 0.1, 5)),
+    "muloco": _variant("muloco", lean=True, balanced=True),  # the README's
+    "muloco_lean": _variant("muloco, only lean", lean=True),
+    "muloco_defaults": _variant("muloco, defaults"),
 }

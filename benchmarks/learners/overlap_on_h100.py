@@ -3,7 +3,7 @@
     make .venv/.cuda
     PYTHONPATH=.venv/cuda python benchmarks/learners/overlap_on_h100.py
 
-A training step of the Transformer of `from_scratch.py` is compiled for eight described GPUs. For
+A training step of one of two small Transformers is compiled for eight described GPUs. For
 each message between nodes this counts the matrix products between its start and its end. A schedule
 shows what may overlap, not what time that saves. XLA warns that the profile lacks other operations.
 """
@@ -23,7 +23,7 @@ import optax
 
 import gossamer
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.benchmarks._links import transformer
+from gossamer.benchmarks._links import tied_transformer, transformer
 from gossamer.benchmarks.devices import compile_ahead
 from gossamer.core.wire import hlo
 
@@ -31,21 +31,23 @@ ROWS = 64  # of a step
 MESSAGE_MICROSECONDS = 50_000
 
 
-def lower_step(num_nodes: int, size: transformer.Size, *, overlap: bool) -> jax.stages.Lowered:
+def lower_step(
+    num_nodes: int, model: Any, size: transformer.Size, **options: Any
+) -> jax.stages.Lowered:
     """The step on eight GPUs; those of a node share the columns of each weight."""
     devices = np.reshape(compile_ahead.find_gpus(8), (num_nodes, -1))
     mesh = jax.sharding.Mesh(devices, ("data", "fsdp"))
-    optimizer = gossamer.across_nodes(gossamer.muloco(1e-3, overlap=overlap), mesh, "data")
+    optimizer = gossamer.across_nodes(gossamer.muloco(1e-3, **options), mesh, "data")
 
     def step(weights: Any, state: Any, rows: jax.Array) -> Any:
-        loss, gradients = jax.value_and_grad(lambda x: transformer.loss(nn.unbox(x), rows))(weights)
+        loss, gradients = jax.value_and_grad(lambda x: model.loss(nn.unbox(x), rows))(weights)
         updates, state = optimizer.update(gradients, state, weights)
         return optax.apply_updates(weights, updates), state, loss
 
     def annotate(x: np.ndarray) -> Any:
         return nn.Partitioned(jax.ShapeDtypeStruct(x.shape, x.dtype), (None, "fsdp")[: x.ndim])
 
-    weights = jax.tree.map(annotate, transformer.draw_weights(0, size))
+    weights = jax.tree.map(annotate, model.draw_weights(0, size))
     trained = weights, jax.eval_shape(optimizer.init, weights)
     shardings = nn.get_sharding(trained, mesh)
     jitted = jax.jit(
@@ -97,10 +99,13 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=[2, 4, 8], default=2)
     parser.add_argument("--layers", type=int, default=1)
     parser.add_argument("--overlap", action=argparse.BooleanOptionalAction, default=True)
+    parser.add_argument("--lean", action="store_true")
+    parser.add_argument("--untied", action="store_true", help="the model of from_scratch.py")
     options = parser.parse_args()
     jax.config.update("jax_platforms", "cpu")
     size = transformer.SIZES["large"]._replace(layers=options.layers)
-    step = lower_step(options.nodes, size, overlap=options.overlap)
+    model = transformer if options.untied else tied_transformer
+    step = lower_step(options.nodes, model, size, overlap=options.overlap, lean=options.lean)
     plain = count_hidden_products(step.compile().as_text() or "")
     profiled = count_hidden_products(compile_with_profile(step, plain[0]))
     for title, (hidden, total) in {"by default": plain, "with a profile": profiled}.items():

@@ -40,7 +40,7 @@ def measure(method: str, devices_per_node: int) -> list[float]:
     jax.config.update("jax_num_cpu_devices", 2 * devices_per_node)
     mesh = jax.sharding.Mesh(np.array(jax.devices("cpu")).reshape(2, -1), ("learner", "fsdp"))
     weights = jax.device_put(transformer.draw_weights(0), jax.NamedSharding(mesh, jax.P()))
-    vocabulary, context = len(weights["embedding"]), len(weights["positions"])
+    vocabulary, context = len(weights["embedding"]), transformer.SIZES["large"].context
     rows = np.random.default_rng(0).integers(0, vocabulary, (16, context + 1))
     rows = jax.device_put(rows, jax.NamedSharding(mesh, jax.P(mesh.axis_names)))
 

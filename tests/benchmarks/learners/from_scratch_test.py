@@ -1,14 +1,13 @@
 """The Transformer of the benchmark sees no future, and each method is tuned alike."""
 
-import argparse
-
+import chex
 import jax
 import numpy as np
+import optax
 import pytest
 
-from gossamer.benchmarks._harness.results import Results
-from gossamer.benchmarks._links import transformer, transformer_runs
-from gossamer.benchmarks.learners import from_scratch
+from gossamer.benchmarks._links import scratch_tasks, simulation, transformer, tunable
+from gossamer.benchmarks._links.tunable import Hyperparameters
 
 pytestmark = pytest.mark.checkout
 
@@ -24,17 +23,46 @@ def test_no_token_is_predicted_from_later_ones():
     assert np.flatnonzero(np.any(first != second, axis=1))[0] == 10
 
 
-@pytest.mark.slow
-def test_each_method_gets_its_best_learning_rate(tmp_path, monkeypatch):
-    def score(run, data):
-        best = {"dense": 8e-3, "diloco": 2e-3}[run.method]
-        return {"dev": abs(np.log(run.learning_rate / best)), "test": run.num_nodes + run.seed}
+def test_the_search_finds_the_minimum_among_valid_values_that_do_not_diverge():
+    def loss(values):
+        distance = np.abs(np.log2(np.divide(values, (0.25, 8, 0.25)))).sum()
+        return np.nan if values.learning_rate >= 1 else distance
 
-    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
-    monkeypatch.setattr(transformer_runs, "score", score)
-    study = from_scratch.Study(Results(tmp_path / "results.json", "text", True), tmp_path)
-    options = argparse.Namespace(methods=["dense", "diloco"], nodes=[16], seeds=3)
-    assert list(from_scratch.tabulate_losses(study, options))[1:] == [
-        ["dense", "610", "0.008", "2.000 ± 1.000"],
-        ["diloco", "700", "0.002", "17.000 ± 1.000"],
-    ]
+    assert tunable.search(loss, Hyperparameters(1, 1, 2), 100) == (0.25, 8, 1)
+
+
+def test_the_search_spreads_its_runs_over_all_values():
+    tried = []
+
+    def loss(values):
+        tried.append(values)
+        return -sum(values)
+
+    assert tunable.search(loss, Hyperparameters(1, 1, 2), 7) == (2, 2, 4)
+    assert len(set(tried)) == len(tried) == 7
+
+
+@pytest.mark.release
+def test_dense_nodes_resume_and_take_the_steps_of_a_plain_loop(tmp_path, monkeypatch):
+    def loss(weights, rows):
+        return ((rows @ weights["w"] - 1) ** 2).mean()
+
+    weights, rows = {"w": np.zeros(3, "f4")}, np.random.default_rng(0).normal(size=(640, 3))
+    task = scratch_tasks.Task(None, lambda seed: weights, loss, 8)
+    monkeypatch.setitem(scratch_tasks.TASKS, "line", task)
+    method, splits = tunable.METHODS["dense_adamw"], {"train": rows, "dev": rows}
+    arguments = simulation.Run("line", "dense_adamw", method.start, 80), splits, tmp_path / "a.npz"
+    with monkeypatch.context() as patch:
+        losses = [1.0]
+        patch.setattr(simulation, "held_out_loss", lambda *_: losses.pop())
+        with pytest.raises(IndexError):  # after the first stage
+            simulation.train(*arguments)
+    found, curve = simulation.train(*arguments)
+
+    optimizer = method.build(method.start, 80)
+    state, update = optimizer.init(weights), jax.jit(optimizer.update)
+    for batch in np.random.default_rng(0).permutation(rows).reshape(80, 8, 3):
+        updates, state = update(jax.grad(loss)(weights, batch), state, weights)
+        weights = optax.apply_updates(weights, updates)
+    chex.assert_trees_all_close(found, weights, atol=1e-6)
+    assert curve == pytest.approx([1.0, float(loss(weights, rows))])

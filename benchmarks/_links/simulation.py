@@ -1,0 +1,108 @@
+"""Trainings from scratch on four nodes, which one device simulates exactly."""
+
+import functools
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...core import learners
+from ...core.files import whole_file
+from .scratch_tasks import TASKS, Splits, Task
+from .tunable import AXIS, METHODS, ROUND, Hyperparameters, Method
+
+NODES = 4
+STEPS = 100 * ROUND
+STAGE = 5 * ROUND  # steps between two checkpoints, and between two points of a curve
+
+
+class Run(NamedTuple):
+    """All that the result of a training depends on."""
+
+    task: str
+    method: str
+    values: Hyperparameters
+    steps: int = STEPS
+    seed: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.task}, {self.method}, {self.values}, {self.steps} steps, seed {self.seed}"
+
+
+def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any, list[float]]:
+    """Returns the nodes' mean model, and its development loss after each stage.
+
+    With a `checkpoint`, the training goes on from that file. Without, no losses are computed.
+    """
+    task, method = TASKS[run.task], METHODS[run.method]
+    values = jax.tree.map(float, run.values)  # so that all runs share their compiled programs
+    state, losses = _start(method, values, task.draw_weights(run.seed)), []
+    if checkpoint and checkpoint.exists():
+        with np.load(checkpoint) as stored:
+            curve, *arrays = stored.values()
+        state, losses = jax.tree.structure(state).unflatten(arrays), curve.tolist()
+
+    order = _draw_order(len(splits["train"]), (run.steps + STAGE) * task.batch, run.seed)
+    order = order.reshape(run.steps + STAGE, NODES, -1)
+    for first in range(len(losses) * STAGE, run.steps, STAGE):
+        batches = splits["train"][order[first : first + STAGE]]
+        state = _advance(task, method, values, state, batches, first, run.steps)
+        if checkpoint:
+            losses.append(held_out_loss(task, learners.average(state[0]), splits["dev"]))
+            with whole_file.draft(checkpoint) as draft, draft.open("wb") as file:
+                np.savez(file, losses, *jax.tree.leaves(state))
+    return learners.average(state[0]), losses
+
+
+def held_out_loss(task: Task, weights: Any, rows: np.ndarray) -> float:
+    """Returns the mean loss of rows, which are taken a few at a time."""
+    batches = np.split(rows, range(32, len(rows), 32))
+    losses = [jax.jit(task.loss)(weights, batch) for batch in batches]
+    return float(np.average(losses, weights=list(map(len, batches))))
+
+
+def _draw_order(num_rows: int, length: int, seed: int) -> np.ndarray:
+    """Returns indices of rows, shuffled anew for each epoch."""
+    generator = np.random.default_rng(seed)
+    epochs = [generator.permutation(num_rows) for _ in range(0, length, num_rows)]
+    return np.concatenate(epochs)[:length]
+
+
+@functools.partial(jax.jit, static_argnames="method")
+def _start(method: Method, values: Hyperparameters, weights: Any) -> Any:
+    """Returns weights and state with a leading axis of nodes; dense nodes share a single copy."""
+    state = weights, method.build(values, STEPS).init(weights)
+    return jax.tree.map(lambda x: jnp.stack([x] * (1 if method.is_dense else NODES)), state)
+
+
+@functools.partial(jax.jit, static_argnames=("task", "method"))
+def _advance(
+    task: Task,
+    method: Method,
+    values: Hyperparameters,
+    state: Any,
+    batches: jax.Array,  # [STAGE, NODES, rows of a node, length of a row]
+    first: int,
+    num_steps: int,
+) -> Any:
+    """Takes the steps of the stage that begins with step `first`."""
+    update = jax.vmap(method.build(values, num_steps).update, axis_name=AXIS)
+
+    def step(index: jax.Array, state: Any) -> Any:
+        weights, optimizer_state = state
+
+        def gradient(node: jax.Array) -> Any:
+            own = jax.tree.map(lambda x: x[0 if method.is_dense else node], weights)
+            return jax.grad(task.loss)(own, batches[index, node])
+
+        # One node after another, whose activations then stay in the processor's cache.
+        gradients = jax.lax.map(gradient, jnp.arange(NODES))
+        if method.is_dense:
+            gradients = jax.tree.map(lambda x: sum(jnp.split(x, NODES)) / NODES, gradients)
+        updates, optimizer_state = update(gradients, optimizer_state, weights)
+        return optax.apply_updates(weights, updates), optimizer_state
+
+    return jax.lax.fori_loop(0, jnp.minimum(STAGE, num_steps - first), step, state)
