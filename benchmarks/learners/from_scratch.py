@@ -69,6 +69,9 @@ def draw(study: Study, methods: list[str], link: Link, path: Path) -> None:
             axes.spines[["top", "right"]].set_visible(False)
     left.set(xlabel="million tokens", ylabel="held-out loss", xlim=(0, None))
     right.set(xlabel=f"minutes at {link} (computed)", xlim=(0, None))
+    points = [line.get_xydata() for line in left.lines]
+    losses = np.array(points)[:, 2:, 1]  # The first two stages would hide how the ends differ.
+    left.set_ylim(losses.min() - 0.03, losses.max())
     right.legend(frameon=False)
     figure.suptitle("A Transformer of 2.1 million weights on four nodes", size=11)
     figure.savefig(path, dpi=90)
