@@ -42,7 +42,7 @@ def update(transform, engine="vmap"):
     return run(params, random_tree(1, 4), state)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_that_a_learner_may_skip_is_refused(name):
     lonely = optax.apply_if_finite(optax.chain(optax.trace(0.9), LINKS[name]), 3)
@@ -95,7 +95,7 @@ WRONG_ORDERS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.newest
 @pytest.mark.parametrize("name", WRONG_ORDERS)
 def test_a_wrong_order_is_refused_in_other_spellings(name):
     with pytest.raises(ValueError, match="must be the last link of an optax chain, got optax"):

@@ -45,7 +45,7 @@ def trace(name, engine, axes):
     return jax.eval_shape(mapped, *trained, np.ones((2, 3), np.float32))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, newest=2)
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
 @pytest.mark.parametrize("name", ["sparse", "gossip", "local_steps"])
 def test_unmapped_arrays_that_differ_are_refused(name, engine):

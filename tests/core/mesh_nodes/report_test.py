@@ -54,7 +54,7 @@ def test_arrays_that_miss_their_rate_are_named():
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.newest
 def test_residuals_that_the_users_shardings_gather_are_named():
     mesh = make_mesh(2, 1)
     optimizer = gossamer.across_nodes(gossamer.sparse_adamw(0.1), mesh)

@@ -159,7 +159,7 @@ def kernel_operands(function, *inputs):
     return "".join(line for line in lines if calls.ATTENTION in line)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize("name", RECOGNIZED)
 def test_attention_enters_the_kernel_and_gives_the_same(name):
     function, inputs = RECOGNIZED[name], (QUERY, KEY, VALUE, MASK)
@@ -220,7 +220,7 @@ def test_the_handler_refuses_arrays_that_do_not_fit(place, shape, axis):
         call(*arrays, **axes, is_shifted=True).block_until_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.newest
 def test_gelu_beside_attention_is_computed_by_erf():
     def layer(*inputs):
         mixed = 4 * written(masked)(*inputs)
