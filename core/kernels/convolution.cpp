@@ -31,6 +31,9 @@ constexpr int kTaskPixels = 256;            // pixels that a thread rounds at a 
 constexpr int kThreadTasks = 8;             // tasks for each thread, which even out their speeds
 constexpr double kWakeProducts = 3e6;       // multiplications that take as long as waking a thread of a pool
 
+// Of the strips that are unpacked together.  They fit a second cache beside the images; the best of 20, 64 and 160 kB for ResNet-50.
+constexpr size_t kUnpackedBytes = 160 << 10;
+
 constexpr int kZero = -1, kUnread = -2;  // positions without a pixel: padding, and those that a stride skips
 
 // Whether codes are multiplied as they are, and their sums by their steps; else as whole bytes.
@@ -278,7 +281,7 @@ class MatrixPatches {
   Ints* const bytes_;    // [pairs, 3, lines of a group, 2]
 };
 
-// The product of rounded patches with a weight, a strip at a time.
+// The product of rounded patches with a weight, a few strips at a time.
 template <int kBits>
 class PatchProduct {
  public:
@@ -317,7 +320,10 @@ class PatchProduct {
         return;
       }
     }
-    for (int strip = strips.first; strip < strips.end; ++strip) multiply_strip(strip, corners, count, y);
+    // A tile passes several strips, so that outputs and residuals are met in the order of memory.
+    const int together = std::max<int>(1, kUnpackedBytes / (kParts * offsets_.size() * sizeof(Panel)));
+    for (int first = strips.first; first < strips.end; first += together)
+      multiply_strips({first, std::min(strips.end, first + together)}, corners, count, y);
   }
 
   // Writes the `panels` [parts, groups] of a strip as whole bytes.
@@ -351,18 +357,23 @@ class PatchProduct {
   // Moves the zero point of each byte from 128 to `kByteZero`.
   static Ints lower_zero(Ints bytes) { return Ints(Words(bytes) - (128 - kByteZero) * 0x01010101u); }
 
-  // Writes the outputs of one strip for `count` patches.
-  void multiply_strip(int index, const char* const* corners, int count, float* y) const {
-    const Strip strip(weight_, index);
-    Panel* const panels = scratch<Panel, 0>(kParts * offsets_.size() * sizeof(Panel) / kBytes);
-    if constexpr (kKeepsSteps<kBits>) unpack_with_steps(index, panels);
-    else unpack_bytes(strip, panels);
-    Floats scales[kHalves];
-    strip.read_scales(scales);
-    for (int first = 0; first < count; first += kTilePatches) {
-      float* const rows = y + size_t(first) * weight_.outputs + index * kStrip;
-      multiply_tile<kTilePatches>(strip, panels, scales, corners + first, count - first, rows);
+  // Unpacks some strips, and writes their outputs for `count` patches, a tile at a time.
+  void multiply_strips(Range strips, const char* const* corners, int count, float* y) const {
+    const size_t strip_panels = kParts * offsets_.size();
+    Panel* const panels = scratch<Panel, 0>((strips.end - strips.first) * strip_panels * sizeof(Panel) / kBytes);
+    const auto panels_of = [&](int index) { return panels + (index - strips.first) * strip_panels; };
+    for (int index = strips.first; index < strips.end; ++index) {
+      if constexpr (kKeepsSteps<kBits>) unpack_with_steps(index, panels_of(index));
+      else unpack_bytes(Strip(weight_, index), panels_of(index));
     }
+    for (int first = 0; first < count; first += kTilePatches)
+      for (int index = strips.first; index < strips.end; ++index) {
+        const Strip strip(weight_, index);
+        Floats scales[kHalves];
+        strip.read_scales(scales);
+        float* const rows = y + size_t(first) * weight_.outputs + index * kStrip;
+        multiply_tile<kTilePatches>(strip, panels_of(index), scales, corners + first, count - first, rows);
+      }
   }
 
   // Writes the outputs of one strip for up to `kPatches` of the `count` patches that are left.

@@ -57,6 +57,7 @@ void write_with_epilogue(const Epilogue epilogue, float* y, int column, int rows
       }
   };
   if (epilogue.activation == Epilogue::kNone) return write(before_activation);
+  if (epilogue.activation == Epilogue::kRelu) return write([&](int row, int i) { return larger(before_activation(row, i), Floats{}); });
   Floats tile[kMatrixRows * kVectors], room[kMatrixRows * kVectors];
   for (int row = 0; row < rows; ++row)
     for (int i = 0; i < kVectors; ++i) tile[row * kVectors + i] = before_activation(row, i);

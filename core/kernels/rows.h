@@ -14,6 +14,8 @@
 
 namespace {
 
+constexpr int kPrefetchInputs = 512;  // half a page of floats: the processor's own prefetching stops at the end of each page
+
 // One stage of a Hadamard transform within a vector: lanes that are `kHalf` apart become their sum and difference.
 template <int kHalf, int... kLane>
 Floats mix(Floats a, std::integer_sequence<int, kLane...> lanes) {
@@ -60,6 +62,7 @@ float rotate_and_measure(const float* x, const float* factors, Floats* y, int le
     Floats block[kVectors];
 #pragma GCC unroll 32
     for (int i = 0; i < kVectors; ++i) {
+      if (i * kBytes % kLine == 0) __builtin_prefetch(x + first + i * kLanes + kPrefetchInputs);
       const Floats smoothed = load<Floats>(x + first + i * kLanes) * load<Floats>(factors + first + i * kLanes);
       block[i] = mix<1>(smoothed, std::make_integer_sequence<int, kLanes>());
     }
