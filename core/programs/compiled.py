@@ -18,6 +18,7 @@ from typing import Any
 
 import jax
 import jaxlib.version
+import numpy as np
 from jax.experimental import serialize_executable
 
 from ... import __version__
@@ -28,17 +29,47 @@ Function = Callable[..., Any]
 
 # What reading or writing a program may raise; none is fatal, since it can be compiled anew.
 _FAILURES = OSError, ValueError, NotImplementedError, jax.errors.JaxRuntimeError
+# Arrays up to this size are four fifths of a quantized MiniLM's, with a twentieth of its bytes.
+_SMALL_BYTES = 32 * 1024
 
 
 class Weights:
-    """Parameters on the device, as a flat list, which a program is passed faster than a tree."""
+    """Parameters on the device, as a flat list, which a program is passed faster than a tree.
 
-    def __init__(self, params: Any):
+    Args:
+        params: a tree of arrays.
+        embeds_small: whether small arrays become constants of the programs. That saves some
+            microseconds for each in every call, but other weights cannot share those programs.
+    """
+
+    def __init__(self, params: Any, *, embeds_small: bool = False):
         leaves, self.tree = jax.tree.flatten(params)
-        self.leaves = jax.device_put(leaves)
+        leaves = jax.device_put(leaves)
+        self._constants = {
+            index: np.asarray(leaf)
+            for index, leaf in enumerate(leaves)
+            if embeds_small and _is_small(leaf)
+        }
+        self.leaves = [leaf for index, leaf in enumerate(leaves) if index not in self._constants]
         # Weights with the same digest can share their programs.
-        types = [(leaf.shape, str(leaf.dtype)) for leaf in self.leaves]
-        self.digest = hashlib.sha256(f"{self.tree} {types}".encode()).hexdigest()
+        types = [(leaf.shape, str(leaf.dtype)) for leaf in leaves]
+        values = b"".join(constant.tobytes() for constant in self._constants.values())
+        self.digest = hashlib.sha256(f"{self.tree} {types}".encode() + values).hexdigest()
+
+    def unflatten(self, leaves: Sequence[Any]) -> Any:
+        """Returns the whole tree inside a program, which is given `leaves` as arguments."""
+        # Behind the barrier XLA folds none of them, which would round in another order.
+        constants, passed = jax.lax.optimization_barrier(self._constants), iter(leaves)
+        indices = range(self.tree.num_leaves)
+        return self.tree.unflatten(
+            constants[i] if i in constants else next(passed) for i in indices
+        )
+
+
+def _is_small(array: jax.Array) -> bool:
+    """Tells whether an array suits a constant. NumPy has no random keys and no weak types."""
+    is_plain = jax.dtypes.issubdtype(array.dtype, np.number) and not array.weak_type
+    return is_plain and array.nbytes <= _SMALL_BYTES
 
 
 class ProgramCache:
@@ -85,7 +116,7 @@ class ProgramCache:
 
             @functools.wraps(function, updated=())
             def flat(leaves: list[Any], *inputs: Any) -> Any:
-                return transformed(weights.tree.unflatten(leaves), *inputs)
+                return transformed(weights.unflatten(leaves), *inputs)
 
             name = f"{key} {self._transform is None} {self._variant}"
             arguments = weights.leaves, *inputs

@@ -16,7 +16,7 @@ import numpy as np
 from ...core import blas
 from ...core.kernels import calls
 from ...core.programs import compiled
-from ...core.quantization.fusion.program import for_inference
+from ...core.quantization.pretrained.network import for_inference
 from ..decoding.beam import split_logits
 from ..runtime.array_layers import ArrayNetwork
 from . import mel, network

@@ -7,7 +7,7 @@ from jax.extend.core import jaxprs_in_params
 
 import gossamer
 from gossamer.core import jaxprs
-from gossamer.core.quantization.fusion.program import for_inference
+from gossamer.core.quantization.pretrained.network import for_inference
 
 from ..arrays import draw_on_device as draw
 

@@ -48,6 +48,17 @@ def is_eager() -> bool:
     return not isinstance(jnp.zeros(()), Tracer)
 
 
+def is_transformed() -> bool:
+    """Tells whether any transformation of JAX is at work here, such as `jit`, `grad` or `vmap`."""
+    with take_current_trace() as current:
+        return not _only_evaluates(current)
+
+
+def _only_evaluates(trace: Any) -> bool:
+    with eval_context(), take_current_trace() as evaluating:
+        return trace is evaluating
+
+
 class WeightTracer(Tracer):
     """Stands for a view or concatenation of weights."""
 
@@ -110,9 +121,7 @@ class WeightTrace(Trace):
 
     def _process_custom(self, rule: str, /, *arguments: Any, **options: Any) -> Any:
         """Runs a function with a custom derivative; its operands are the last argument."""
-        with eval_context(), take_current_trace() as evaluating:
-            is_transformed = self.parent is not evaluating
-        if not is_transformed:
+        if _only_evaluates(self.parent):
             return self._process_function(rule, *arguments, **options)
         # Within this call, JAX lets either the function or its derivative run, but not both.
         if any(map(self._owns, arguments[-1])):

@@ -7,23 +7,22 @@ import jax
 
 from ...jaxprs import bind, interpret
 from ...kernels import calls
-from ..pretrained.network import deployed
 from .cpu_equations import list_equations
 from .epilogues import fuse_epilogues
 from .idioms import Step, replace_idioms
 
 
-def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Is `deployed`, for a function of arrays that is compiled for the first device, as it is.
+def fuse(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Rewrites a `deployed` function of arrays, to be compiled as it is for the first device.
 
     On a CPU the result can be neither differentiated, mapped nor exported. Its numbers differ from
     those of `deployed` as those of two processors do, by the rounding of float32.
     """
     if jax.default_backend() != "cpu" or not calls.register():
-        return deployed(function)
+        return function
 
     def fused(*arguments: Any) -> Any:
-        closed, shapes = jax.make_jaxpr(deployed(function), return_shape=True)(*arguments)
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(*arguments)
         program = fuse_epilogues(replace_idioms(list_equations(closed)))
         results = interpret(program, jax.tree.leaves(arguments), _run)
         return jax.tree.unflatten(jax.tree.structure(shapes), results)

@@ -20,6 +20,8 @@ from .._tracing.reader import is_stored
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..any_network import QuantizedNetwork, find_function, quantize
 from ..files import network_file
+from ..fusion.inference import Inference
+from ..fusion.program import fuse
 from ..modules import equinox_modules, linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
 from . import _module_file
@@ -73,6 +75,14 @@ class PretrainedNetwork:
     """The quantized parameters, in the tree structure of the float ones."""
     report: Report
 
+    def __call__(self, *inputs: Any, **keywords: Any) -> Any:
+        """The function's outputs with these weights, by a compiled program; it needs no `jit`.
+
+        Each shape is compiled at its first use. On a CPU the kernels are fused, so floats may be
+        rounded otherwise than by `apply`. A call that is traced or sharded equals `apply`.
+        """
+        return self._inference(self.params, *inputs, **keywords)
+
     @property
     def module(self) -> Any:
         """A new module of the model's class: with these weights, or, in linen, to apply to them."""
@@ -115,6 +125,10 @@ class PretrainedNetwork:
         from ..files import onnx_file  # which needs the reader of graphs
 
         onnx_file.write(Path(path), Path(original), self.params)
+
+    @functools.cached_property
+    def _inference(self) -> Inference:
+        return Inference(deployed(self.function))
 
 
 def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> Callable[..., Any]:
@@ -172,6 +186,11 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
         return run_call(weights, (inputs, keywords), run)
 
     return apply
+
+
+def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Is `deployed` with fused kernels, for a program that is only run; see `fuse`."""
+    return fuse(deployed(function))
 
 
 def load_pretrained(

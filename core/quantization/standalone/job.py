@@ -9,8 +9,7 @@ import jax
 from ...files import whole_file
 from ...models.onnx_files import OWN_GRAPHS
 from ..files import onnx_file
-from ..fusion.program import for_inference
-from ..pretrained.network import deployed
+from ..pretrained.network import for_inference
 from ..pretrained.post_training import quantize_pretrained, split_batches
 from . import _comparison, _samples, _sources
 from ._batching import Samples
@@ -88,8 +87,7 @@ def quantize_model(
         StandaloneModel(apply, small.params, small.report, source.reader, head).save(output)
         runtime, divergence = "gossamer", small.report.divergence
         float_runtime, exact = _open_float(source, answer, held_out[0])
-        transform = deployed if source.reader is None else for_inference  # as the file will run
-        runs = [exact, _comparison.in_jax(transform(answer), small.params)]
+        runs = [exact, _comparison.in_jax(for_inference(answer), small.params)]
     float_seconds, seconds = _comparison.measure_seconds(runs, held_out[0])
 
     figures = Figures(

@@ -27,9 +27,9 @@ from ...onnx_graphs.function import GraphFunction
 from ...onnx_graphs.positions import limit_length
 from ...programs import compiled
 from ..files import packed_file, weight_file
-from ..fusion.program import for_inference
+from ..fusion.inference import Inference
 from ..pretrained import network
-from ..pretrained.network import PretrainedNetwork
+from ..pretrained.network import PretrainedNetwork, for_inference
 from . import _answers
 from ._heads import Head
 from ._images import ImageReader
@@ -45,6 +45,7 @@ _SOURCES = (
     "core/onnx_graphs",
     "core/kernels",
     "core/layers",
+    "core/programs/compiled.py",
     "core/depthwise.py",
 )
 _READERS = {"texts": TextReader, "images": ImageReader, "sounds": SoundReader}
@@ -68,7 +69,7 @@ class StandaloneModel(PretrainedNetwork):
     )
     head: Head | None = dataclasses.field(default=None, repr=False)
 
-    def __call__(self, *inputs: Any) -> Any:
+    def __call__(self, *inputs: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Returns the model's answers, as arrays of NumPy.
 
         Args:
@@ -171,7 +172,7 @@ class StandaloneModel(PretrainedNetwork):
         outputs, is_valid = self._run_with_validity(self.params, named)
         if any(isinstance(x, Tracer) for x in jax.tree.leaves(outputs)):
             return outputs  # to a caller's own program, which stays pure
-        if not is_valid or function.loses_units(named):
+        if not np.asarray(is_valid) or function.loses_units(named):
             function.run_and_verify(self._run_with_checks, self.params, named)
         return jax.device_get(outputs)
 
@@ -182,7 +183,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _run_with_validity(self) -> Callable[..., Any]:
-        return jax.jit(network.deployed(self._graph_function.run_with_validity))
+        return Inference(network.deployed(self._graph_function.run_with_validity))
 
     @functools.cached_property
     def _run_with_checks(self) -> Callable[..., Any]:
@@ -191,7 +192,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _weights(self) -> compiled.Weights:
-        return compiled.Weights(self.params)
+        return compiled.Weights(self.params, embeds_small=True)
 
     @functools.cached_property
     def _programs(self) -> compiled.ProgramCache:
