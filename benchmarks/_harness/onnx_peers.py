@@ -31,6 +31,11 @@ def open_session(path: Path, threads: int = 0) -> onnxruntime.InferenceSession:
     return onnxruntime.InferenceSession(path, options)
 
 
+def as_feed(batch: Feed) -> Feed:
+    """A batch with the integers of 64 bits that graphs take."""
+    return {name: x.astype(np.int64) if x.dtype.kind == "i" else x for name, x in batch.items()}
+
+
 def write_four_bits(exact: Path, path: Path, method: str, feeds: Sequence[Feed]) -> None:
     """Matrices by one of `FOUR_BITS`, and tables by RTN, the only method that takes them."""
     logging.disable(logging.WARNING)  # Its quantizers name every node.

@@ -27,6 +27,7 @@ import jax
 import numpy as np
 
 from gossamer.benchmarks._harness import hub_tasks, onnx_peers, plain_errors
+from gossamer.benchmarks._harness.onnx_peers import as_feed
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.quantization.files import onnx_file
@@ -66,10 +67,6 @@ class InOnnxRuntime(StandaloneModel):
         assert self.head is not None
         (output,) = self.session.run([self.head.output], as_feed(batch))
         return np.asarray(self.head.answer(output, batch))
-
-
-def as_feed(batch: onnx_peers.Feed) -> onnx_peers.Feed:
-    return {name: x.astype(np.int64) if x.dtype.kind == "i" else x for name, x in batch.items()}
 
 
 def spread(inputs: Sequence[Any], number: int) -> list[Any]:

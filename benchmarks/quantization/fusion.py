@@ -1,0 +1,141 @@
+"""Files of `gossamer quantize` with and without fused kernels, beside ONNX Runtime's int8.
+
+    pip install '.[torch]' sympy
+    taskset -c 0 python benchmarks/quantization/fusion.py MODEL FILE SAMPLES
+
+MODEL and SAMPLES are what the command made FILE of. Texts are joined and cut to exact numbers of
+tokens. A list is timed with its tokenizer or the decoding of its images, on both sides. Of ONNX
+Runtime's forms of int8, the fastest counts. Run it on an idle machine.
+"""
+
+import argparse
+import functools
+import logging
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
+
+# isort: split
+import jax
+import numpy as np
+import scipy.stats
+
+from gossamer.benchmarks._harness import minilm_peers, onnx_peers, plain_errors
+from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core import hub
+from gossamer.core.quantization import load_pretrained
+from gossamer.core.quantization.standalone import _samples, _sources
+from gossamer.core.quantization.standalone._texts import Batch, TextReader
+
+SHAPES = (1, 16), (32, 32), (8, 256)  # texts, and tokens of each
+NUM_IMAGES = 1, 4
+TURN_TOKENS = 256  # at least; a service sends one short text after the other
+
+
+def open_peers(name: str, samples: Path) -> list[Any]:
+    """Returns the model's sessions in int8: dynamic for texts, and static for images."""
+    source = _sources.open_source(name)
+    with tempfile.TemporaryDirectory() as folder:
+        paths = [Path(folder, "plain.onnx")]
+        if isinstance(source.reader, TextReader):
+            paths.append(Path(folder, "fused.onnx"))
+            onnx_peers.write_dynamic(source.path, paths[0], fuses=False)
+            onnx_peers.write_dynamic(source.path, paths[1], fuses=True)
+        else:
+            batches = _samples.read_samples(samples, source).batches
+            onnx_peers.write_static(source.path, paths[0], 8, batches)
+        if name.endswith("/all-MiniLM-L6-v2"):  # which is also published in int8
+            file, revision = "onnx/model_quantized.onnx", minilm_peers.ONNX_REVISION
+            paths.append(hub.download(minilm_peers.ONNX_NAME, file, revision=revision))
+        return [onnx_peers.open_session(path, threads=1) for path in paths]
+
+
+def list_cases(reader: Any, samples: Path) -> Iterator[tuple[str, list[Any], int]]:
+    """Yields the name of a shape, inputs of that shape, and the calls of a turn."""
+    if not isinstance(reader, TextReader):
+        for number in NUM_IMAGES:
+            yield f"images: {number}", sorted(samples.iterdir())[:number], 1
+        return
+    words = samples.read_text(encoding="utf-8").split()
+    (added,) = map(len, reader.encode([""]))  # tokens around every text
+    words = [
+        x for x, tokens in zip(words, reader.encode(words), strict=True) if len(tokens) == added + 1
+    ]
+    for rows, length in SHAPES:
+        texts = [" ".join(row) for row in np.resize(words, (rows, length - added))]
+        yield f"tokens: {rows} x {length}", texts, max(1, TURN_TOKENS // (rows * length))
+
+
+def prepare(reader: Any, inputs: list[Any]) -> Batch:
+    """Returns all inputs as one batch."""
+    if not isinstance(reader, TextReader):
+        return {reader.name: np.stack([*map(reader.prepare, inputs)])}
+    encodings = reader.encode(inputs)
+    return onnx_peers.as_feed(reader.stack(encodings, len(inputs), len(encodings[0])))
+
+
+def answer_list(session: Any, reader: Any, inputs: list[Any]) -> np.ndarray:
+    """Does in ONNX Runtime what a model does with a list: states are pooled to embeddings."""
+    outputs = session.run(None, prepare(reader, inputs))[0]
+    if outputs.ndim == 2:
+        return outputs
+    pooled = outputs.mean(axis=1)
+    return pooled / np.linalg.norm(pooled, axis=-1, keepdims=True)
+
+
+def repeat(run: Callable[[], Any], calls: int) -> None:
+    for _ in range(calls):
+        run()
+
+
+def describe_speedup(slow: Sequence[float], fast: Sequence[float]) -> str:
+    """The median ratio of the turns, with its 95% interval by the sign test."""
+    ratios = np.divide(slow, fast)
+    low, high = scipy.stats.quantile_test(ratios).confidence_interval()
+    return f"{np.median(ratios):.2f} ({low:.2f} to {high:.2f})"
+
+
+def compare(model: Any, sessions: list[Any], inputs: list[Any], calls: int, turns: int) -> None:
+    """Prints the times and speedups for one shape."""
+    batch, unfused = prepare(model.reader, inputs), jax.jit(model.apply)
+    runs = {
+        "list": lambda: model(inputs),
+        "arrays": lambda: model(batch),
+        "arrays, unfused": lambda: jax.device_get(unfused(model.params, batch)),
+    }
+    ours = [*runs]
+    for index, session in enumerate(sessions):
+        runs[f"int8 list {index}"] = functools.partial(answer_list, session, model.reader, inputs)
+        runs[f"int8 arrays {index}"] = functools.partial(session.run, None, batch)
+    repeated = {name: functools.partial(repeat, run, calls) for name, run in runs.items()}
+    seconds = alternate(repeated, turns, clock=time.process_time)
+    for name in ours:
+        kind = name.partition(",")[0]
+        peer = min((x for key, x in seconds.items() if f"int8 {kind}" in key), key=np.median)
+        own, of_peer = (1e3 * np.median(x) / calls for x in (seconds[name], peer))
+        speedup = describe_speedup(peer, seconds[name])
+        print(f"  {name:16}{own:8.1f} ms, int8 {of_peer:6.1f} ms, speedup {speedup}")
+    gain = describe_speedup(seconds["arrays, unfused"], seconds["arrays"])
+    print(f"  fused over unfused: {gain}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Fused and unfused kernels beside int8.")
+    parser.add_argument("model", help="its name on the hub")
+    parser.add_argument("file", type=Path)
+    parser.add_argument("samples", type=Path, help="a file of texts, or a folder of images")
+    parser.add_argument("--turns", type=int, default=21, help="at least 6, for an interval")
+    options = parser.parse_args()
+    logging.disable(logging.INFO)  # which importing ONNX Runtime's quantizer turns on
+    model, sessions = load_pretrained(options.file), open_peers(options.model, options.samples)
+    for shape, inputs, calls in list_cases(model.reader, options.samples):
+        print(shape)
+        compare(model, sessions, inputs, calls, options.turns)
+
+
+if __name__ == "__main__":
+    plain_errors.run(main)
