@@ -5,7 +5,8 @@ from collections.abc import Sequence
 
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.record_builder import RecordBuilder, tfds
-from . import records
+from ._rows import class_names, generate
+from .folders import Row
 
 
 class Folder(RecordBuilder):
@@ -14,14 +15,14 @@ class Folder(RecordBuilder):
     def __init__(
         self,
         name: str,
-        rows: Sequence[records.Row],
+        rows: Sequence[Row],
         on_error: str,
         data_dir: str,
         rules: ImageRules = CURRENT_RULES,
     ):
         features = {
             "image": tfds.features.Image(shape=(None, None, 3)),
-            "label": tfds.features.ClassLabel(names=records.class_names(rows)),
+            "label": tfds.features.ClassLabel(names=class_names(rows)),
         }
-        generate = functools.partial(records.generate, rows, on_error, rules)
-        super().__init__(name, features, generate, data_dir)
+        records = functools.partial(generate, rows, on_error, rules)
+        super().__init__(name, features, records, data_dir)

@@ -13,7 +13,7 @@ import json
 import os
 import pathlib
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
@@ -24,13 +24,14 @@ from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.images import SUFFIXES as SUFFIXES
 from ..core.guards import paths
 from . import prepared_sets
+from ._rows import SPLITS, class_names, generate
+from ._rows import decode as decode
 from .folders import TEST_SHARE as TEST_SHARE
 from .folders import Row as Row
 from .folders import list_images as list_images
 from .prepared_sets import PreparedSet
 
 KEPT_BYTES = 2**29  # of the decoded images of a split, of which each has an equal share
-_SPLITS = ("train", "test")  # of a folder
 _HELD_OUT = "test", "validation", "val", "valid", "dev"  # as tensorflow-datasets may call it
 _DRAWN_ONE_IN = 10  # images, for the test of a set that has none
 
@@ -40,44 +41,6 @@ class Opened(NamedTuple):
 
     splits: Mapping[str, tuple[Callable[[int], np.ndarray], np.ndarray]]  # reader and labels
     class_names: tuple[str, ...]
-
-
-def class_names(rows: Sequence[Row]) -> tuple[str, ...]:
-    """Returns the classes of a folder, in the order of their stored numbers."""
-    return tuple(sorted({row.label for row in rows}))
-
-
-def generate(
-    rows: Sequence[Row], on_error: str, rules: ImageRules, split: str, skipped: list[str]
-) -> Iterator[dict[str, Any]]:
-    """Yields the records of a split; corrupt images are refused, or noted in `skipped`."""
-    labels = {name: number for number, name in enumerate(class_names(rows))}
-    is_empty = True
-    for row in (row for row in rows if row.split == split):
-        content = row.path.read_bytes()
-        try:
-            decode(content, 3, rules)  # only a check: the record keeps the file's compressed bytes
-        except ValueError as error:
-            if on_error == "raise":
-                raise ValueError(
-                    f"{row.path}: {error}; remove it, or leave such images out with "
-                    "`--data.on-error skip`."
-                ) from None
-            skipped.append(f"{row.path}: {error}")
-            continue
-        yield {"image": content, "label": labels[row.label]}
-        is_empty = False
-    if is_empty and split in _SPLITS:
-        raise ValueError(
-            f"`folder` must have images of both splits, got none for {split}"
-            f"{', first reason: ' + skipped[0] if skipped else ''}; add some, or "
-            "leave out the folders train and test to have them split."
-        )
-
-
-def decode(content: bytes, num_channels: int, rules: ImageRules = CURRENT_RULES) -> np.ndarray:
-    """Decodes an image to uint8 ``[height, width, num_channels]``; ValueError if it is corrupt."""
-    return images.to_pixels(images.decode(content, rules), num_channels)
 
 
 def with_rules(read: Callable[[int], np.ndarray], rules: ImageRules) -> Callable[[int], np.ndarray]:
@@ -119,7 +82,7 @@ def open_with_rows(
         warnings.warn(f"Left out {len(skipped)} of {len(rows)} images:{reasons}", stacklevel=4)
     kept = [row for row in rows if not any(x.startswith(f"{row.path}: ") for x in skipped)]
     opened = {}
-    for split in _SPLITS:
+    for split in SPLITS:
         source = stored.open(split)
         opened[split] = (_Reader(source, 3, {}, rules), _labels(stored.path, split, source))
     return Opened(opened, class_names(rows)), kept

@@ -5,16 +5,16 @@ its name holds a digest of the rows, so changed texts are never mistaken for pre
 """
 
 import functools
-import hashlib
 import importlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from ...core.files import data_folder, record_folder
 from ...core.guards import paths
+from ._rows import Row as Row
+from ._rows import folder_name, generate
 
-Row = Any  # a NamedTuple of strings with a field "split"
 SPLITS = record_folder.SPLITS
 
 
@@ -24,20 +24,6 @@ def store(
     """Writes array_record files, unless there, into a folder named by the label and the rows."""
     name = folder_name(label, rows)
     return record_folder.store(name, functools.partial(generate, rows), data_dir)
-
-
-def folder_name(label: str, rows: Sequence[Row]) -> str:
-    """Returns the label with a digest of the rows."""
-    digest = hashlib.sha256(repr(list(rows)).encode()).hexdigest()[:16]
-    return f"{label}-{digest}"
-
-
-def generate(rows: Sequence[Row], split: str, skipped: list[str]) -> Iterator[dict[str, str]]:
-    """Yields the rows of a split, each as a dict of its other fields."""
-    del skipped  # every text can be stored
-    for row in rows:
-        if row.split == split:
-            yield {field: text for field, text in row._asdict().items() if field != "split"}
 
 
 def decode(value: Any) -> str:

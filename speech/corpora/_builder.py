@@ -8,7 +8,7 @@ import numpy as np
 
 from ...core.files import data_folder
 from ...core.files.record_builder import RecordBuilder, tfds
-from .records import Reading, Row, folder_name, generate
+from ._rows import Reading, Row, folder_name, generate
 
 
 class Recordings(RecordBuilder):
