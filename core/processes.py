@@ -17,6 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
+from . import jax_cache
 from .guards.texts import show
 
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
@@ -40,7 +41,7 @@ def join(cluster: str) -> None:
     """
     _meet(cluster)
     if _have_only_cpus():
-        jax.config.update("jax_enable_compilation_cache", False)
+        jax_cache.turn_off("its programs can hang on the CPUs of several processes")
 
 
 def _have_only_cpus() -> bool:

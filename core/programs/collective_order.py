@@ -6,8 +6,8 @@ collectives in different orders: they hang, or silently receive the array of ano
 """
 
 import jax
-from jax.experimental.compilation_cache import compilation_cache
 
+from .. import jax_cache
 from ..wire import hlo, volume
 
 # Programs that fail so with jax 0.10.2 are right with 0.12.1; releases in between are not trusted.
@@ -28,9 +28,11 @@ def disable_unsafe_cache(mesh: jax.sharding.AbstractMesh) -> None:
 
     Call it before such a program is compiled. JAX has no switch for a single program.
     """
-    if _LOADING_KEEPS_ORDER or not jax.config.values["jax_enable_compilation_cache"]:
+    if _LOADING_KEEPS_ORDER:
         return
     device = mesh.abstract_device
     if mesh.size > 1 and device is not None and device.device_kind == "cpu":
-        jax.config.update("jax_enable_compilation_cache", False)
-        compilation_cache.reset_cache()  # or JAX would remember that the cache is on
+        jax_cache.turn_off(
+            "this jax may reorder the collectives of a stored program for several CPUs; with jax "
+            "0.12.1 or newer the cache stays on"
+        )
