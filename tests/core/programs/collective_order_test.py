@@ -67,6 +67,14 @@ def test_only_programs_without_nested_collectives_are_stored(tmp_path, swap_time
     assert len(list(tmp_path.rglob("*.program"))) == num_files
 
 
+@pytest.mark.usefixtures("as_in_a_cluster")
+def test_a_program_that_calls_python_is_not_stored(tmp_path):
+    lowered = jax.jit(lambda x: jax.pure_callback(np.sin, x, x)).lower(np.float32(0))
+    assert "callback" in lowered.as_text()  # by which calibration, too, tells such a program
+    assert compiled.load_lowered(tmp_path, lowered, jax.devices()[:1])(np.float32(0)) == 0
+    assert not list(tmp_path.rglob("*.program"))
+
+
 def take_local_step(map_learners):
     optimizer = gossamer.local_steps(optax.sgd(0.1), 2)
     step = map_learners(lambda x: optimizer.update(x, optimizer.init(x), x), axis_name="learner")
