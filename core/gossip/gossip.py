@@ -203,8 +203,10 @@ def dpsgd(
 ) -> optax.GradientTransformationExtraArgs:
     """Builds decentralized parallel SGD: any local optimizer, followed by gossip averaging.
 
+    It gives no privacy: ``optax.contrib.dpsgd`` is another method, differentially private SGD.
+
     Start all learners from identical parameters: the initial disagreement otherwise dominates.
-    The model to evaluate is the mean over the learners, see `learners.average`.
+    The model to evaluate is the mean over the learners, by `mean_model` or `learners.average`.
 
     Args:
         inner: the optimizer each learner runs on its own gradients.
@@ -217,13 +219,26 @@ def dpsgd(
         finite counts as zero, so that it does not stay in a momentum.
 
     Example:
-        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8), order="atc")
-        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
-        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
-        >>> state = gossamer.init_state(jnp.zeros(3), optimizer, jax.random.key(0), num_learners=8)
-        >>> batch = jnp.ones((8, 32, 3))  # [learners, rows, features]
-        >>> state, metrics = gossamer.parallelize(step, 8)(state, batch)
-        >>> model = gossamer.average(state.params)
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.5), gossamer.topology.ring(2))
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
+            arXiv:1705.09056.
+        W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
+            Stochastic Gradient Descent", 2021, arXiv:2112.01433.
     """
     return of_good_gradients(optax.chain(inner, mix(topology, axis_name, order)))
 
@@ -302,13 +317,26 @@ def delay_by_one(
         A transform whose ``update`` needs `params`.
 
     Example:
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
         >>> from gossamer.core.gossip import gradient_params
-        >>> optimizer = gossamer.delay_by_one(optax.sgd(0.1), 8, form="B")
-        >>> def step(params, state):
-        ...     gradient = jax.grad(lambda w: w @ w)(gradient_params(state, params))
-        ...     return optimizer.update(gradient, state, params)
-        >>> first = gossamer.replicate((jnp.ones(3), optimizer.init(jnp.ones(3))), 8)
-        >>> updates, states = gossamer.parallelize(step, 8)(*first)
+        >>> optimizer = gossamer.delay_by_one(optax.sgd(0.5), 2, form="B")
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     gradient = jax.grad(loss)(gradient_params(state, weights), rows)
+        ...     updates, state = optimizer.update(gradient, state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        X. Cui et al., "Asynchronous Decentralized Distributed Training of Acoustic Models", 2021,
+            arXiv:2110.11199.
     """
     if form not in get_args(Form):
         raise ValueError(f'`form` must be "A" or "B", got {form!r}.')

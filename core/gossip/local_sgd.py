@@ -66,8 +66,28 @@ def local_steps(
             less memory, and no `exchange`. The state is another, so decide before training.
         axis_name: the axis of learners; None for a single learner.
 
+    Returns:
+        An optimizer whose ``update`` needs `params`. Weights and state are each learner's own.
+
     Example:
-        >>> optimizer = gossamer.local_steps(optax.adamw(1e-3), 100, gossamer.topology.ring(8))
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = gossamer.local_steps(optax.adamw(1e-2), 10)
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        A. Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
+            2023, arXiv:2311.08105.
     """
     if lean and exchange is not None:
         raise ValueError(

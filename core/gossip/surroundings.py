@@ -71,9 +71,9 @@ def check(axis_name: str) -> None:
     except NameError:
         raise NameError(
             f"there is no axis of learners {axis_name!r} here: run the step by "
-            "`learners.parallelize(step, number)` or your own jax.shard_map. In a program of "
-            "jax.jit and shardings use `across_nodes` and `per_node`, and give the transform their "
-            "`axis_name`."
+            "`gossamer.parallelize(step, number)` or your own jax.shard_map. In a program of "
+            "jax.jit, wrap the optimizer in `gossamer.across_nodes` and the step in "
+            "`gossamer.per_node`."
         ) from None
     mesh = jax.sharding.get_abstract_mesh()
     collective_order.disable_unsafe_cache(mesh)

@@ -93,7 +93,26 @@ def muloco(
         An optimizer whose ``update`` needs `params`. Weights and state are each learner's own.
 
     Example:
-        >>> optimizer = gossamer.muloco(1e-3, weight_decay=0.1, rate=100)
+        Two nodes. With one device they are simulated, for which the mesh must come first.
+
+        >>> mesh = gossamer.make_mesh((2,), ("data",))
+        >>> tx = gossamer.across_nodes(gossamer.muloco(1e-2, lean=True, balanced=True), mesh)
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def train_step(weights, state, rows):
+        ...     updates, state = tx.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step = jax.jit(gossamer.per_node(train_step, mesh, batch="rows", mean_every=None))
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (512, 32))
+        >>> weights, state = start, tx.init(start)
+        >>> for _ in range(400):
+        ...     weights, state = jax.block_until_ready(step(weights, state, rows))
+        >>> trained = gossamer.mean_model(weights, state)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(trained, rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        B. Thérien et al., "MuLoCo: Muon is a practical inner optimizer for DiLoCo", 2025,
+            arXiv:2505.23725.
     """
     num_steps = count_local_steps(rate)
     if isinstance(outer_momentum, int | float) and not 0 <= outer_momentum < 1:

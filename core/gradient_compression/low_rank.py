@@ -53,7 +53,24 @@ def low_rank(
         A transform of local gradients; its output is the same on all learners.
 
     Example:
-        >>> optimizer = optax.chain(gossamer.low_rank(100), optax.rmsprop(1e-3))
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = optax.chain(gossamer.low_rank(8), optax.sgd(0.5))
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        T. Vogels, S. P. Karimireddy, M. Jaggi, "PowerSGD: Practical Low-Rank Gradient Compression
+            for Distributed Optimization", 2019, arXiv:1905.13727.
     """
     return error_feedback(
         power_sgd(seed), rate, axis_name=axis_name, dense=dense, warmup_steps=warmup_steps
@@ -74,7 +91,24 @@ def power_sgd(seed: int = 0) -> Compressor:
         A compressor. Its memory is the list of the factors Q, with None for arrays sent whole.
 
     Example:
-        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100, compressor=gossamer.power_sgd())
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = gossamer.sparse_adamw(1e-2, rate=8, compressor=gossamer.power_sgd())
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        T. Vogels, S. P. Karimireddy, M. Jaggi, "PowerSGD: Practical Low-Rank Gradient Compression
+            for Distributed Optimization", 2019, arXiv:1905.13727.
     """
 
     def init(arrays, rates=None):

@@ -93,17 +93,24 @@ def sparse_adamw(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100)
-        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
-        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
-        >>> weights, key = jnp.zeros((64, 32)), jax.random.key(0)
-        >>> state = gossamer.init_state(weights, optimizer, key, num_learners=4)
-        >>> batch = jnp.ones((4, 8, 64))  # [learners, rows, features]
-        >>> state, metrics = gossamer.parallelize(step, 4)(state, batch)
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
 
-        With another compressor:
+        >>> optimizer = gossamer.sparse_adamw(1e-2, rate=10)
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
 
-        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100, compressor=gossamer.power_sgd())
+    References:
+        C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
+            Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
     """
     is_dense = _find_dense(rate, dense, axis_name)
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
@@ -154,7 +161,25 @@ def low_rank_adamw(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = gossamer.low_rank_adamw(1e-3, rate=100)
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = gossamer.low_rank_adamw(1e-2, rate=10)
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        T. Vogels, S. P. Karimireddy, M. Jaggi, "PowerSGD: Practical Low-Rank Gradient Compression
+            for Distributed Optimization", 2019, arXiv:1905.13727.
+        K. Ahn et al., "Dion: Distributed Orthonormalized Updates", 2025, arXiv:2504.05295.
     """
     is_dense = _find_dense(rate, False, axis_name)
 
@@ -207,7 +232,24 @@ def sparse_sgd(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = gossamer.sparse_sgd(0.1, momentum=0.9, rate=100)
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = gossamer.sparse_sgd(0.05, momentum=0.9, rate=10)
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
+            Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
     """
     if isinstance(momentum, int | float) and not 0 <= momentum < 1:
         raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")

@@ -51,9 +51,8 @@ def scalecom(
     """Builds ScaleCom, the first transform of a chain: sparse mean gradients at constant traffic.
 
     At step t learner t mod n leads.  All send their u = residual + gradient at the leader's indices
-    and go on from the residual (1 - beta) residual + beta (u - sent).  This is the paper's
-    algorithm, which begins with dense steps and lowers `beta` to 0.1 where the learning rate is
-    scaled up for large batches.
+    and go on from the residual (1 - beta) residual + beta (u - sent).  For large batches
+    with a scaled-up learning rate, begin with dense steps and lower `beta` to 0.1.
 
     Put no momentum after it: the residual is one, and a second one makes training unstable.
     `sparse_adamw` and `sparse_sgd` are whole optimizers that see to that.
@@ -73,7 +72,24 @@ def scalecom(
         A transform of local gradients; its output is the same on all learners.
 
     Example:
-        >>> optimizer = optax.chain(gossamer.scalecom(100), optax.sgd(1.0))
+        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+
+        >>> optimizer = optax.chain(gossamer.scalecom(10), optax.sgd(0.5))
+        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
+        >>> def step(weights, state, rows):
+        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
+        ...     return optax.apply_updates(weights, updates), state
+        >>> step_of_all = gossamer.parallelize(step, 2)
+        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
+        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
+        >>> for _ in range(400):
+        ...     weights, state = step_of_all(weights, state, rows)
+        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
+            Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
     """
     return error_feedback(
         clt_k(selection),

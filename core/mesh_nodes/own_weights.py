@@ -187,9 +187,9 @@ def mean_model(params: Any, opt_state: Any) -> Any:
         A new tree like `params`.
 
     Example:
-        >>> mesh = jax.make_mesh((1,), ("node",))
-        >>> local = gossamer.local_steps(optax.sgd(0.1), 10, axis_name="node")
-        >>> opt_state = gossamer.across_nodes(local, mesh, "node").init(jnp.ones(2))
+        >>> mesh = gossamer.make_mesh((1,), ("data",))
+        >>> local = gossamer.local_steps(optax.sgd(0.1), 10)
+        >>> opt_state = gossamer.across_nodes(local, mesh).init(jnp.ones(2))
         >>> gossamer.mean_model(jnp.ones(2), opt_state).tolist()
         [1.0, 1.0]
     """

@@ -92,6 +92,10 @@ def measure_traffic(
         axis_name: the axis of the mesh whose links are slow; a step of `per_node` knows its own.
         **keywords: further arguments of the step.
 
+    Returns:
+        The bytes and messages that a node sends in a step, beside those of dense training. Print
+        it to see which arrays miss their rate.
+
     Example:
         >>> mesh = jax.make_mesh((1,), ("node",))
         >>> step = jax.jit(jnp.mean)

@@ -157,6 +157,9 @@ def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
     It takes the operators of encoders, vision and recurrent networks, from opset 11 on. Sizes that
     the file leaves open, such as the batch size, may differ from call to call.
 
+    Returns:
+        The pair of ``apply(params, *inputs)`` and `params`, the weights by their names.
+
     Raises:
         ValueError: if the file is damaged, or has operators that are not supported; all are named.
 

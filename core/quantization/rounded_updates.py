@@ -74,16 +74,25 @@ def straight_through(
         A transform whose ``update`` needs `params`, and whose state has the `float_params`.
 
     Example:
-        >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
-        >>> x = jnp.ones((2, 64))
-        >>> tx = gossamer.straight_through(optax.adam(1e-3), apply, x)
-        >>> opt_state = tx.init(params)
-        >>> gradients = jax.grad(lambda params: apply(params, x).sum())(params)
-        >>> updates, opt_state = jax.jit(tx.update)(gradients, opt_state, params)
-        >>> params = optax.apply_updates(params, updates)  # rounded
-        >>> gossamer.pack_model(tx, opt_state).report.bits
+        >>> loss = lambda params, rows: jnp.mean((rows @ params["kernel"] - rows) ** 2)
+        >>> start = {"kernel": jnp.zeros((32, 32))}
+        >>> rows = jax.random.normal(jax.random.key(0), (512, 32))
+        >>> tx = gossamer.straight_through(optax.adam(1e-2), loss, rows)
+        >>> @jax.jit
+        ... def step(params, state):
+        ...     updates, state = tx.update(jax.grad(loss)(params, rows), state, params)
+        ...     return optax.apply_updates(params, updates), state  # rounded
+        >>> params, state = start, tx.init(start)
+        >>> for _ in range(400):
+        ...     params, state = step(params, state)
+        >>> print(f"loss {loss(start, rows):.1f} -> {loss(params, rows):.1f}")
+        loss 1.0 -> 0.0
+        >>> gossamer.pack_model(tx, state).report.bits
         {'kernel': 4}
+
+    References:
+        M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
+            binary weights during propagations", 2015, arXiv:1511.00363.
     """
     if isinstance(function, Policy) or not callable(function):
         raise TypeError(

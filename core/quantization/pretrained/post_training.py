@@ -87,6 +87,9 @@ def quantize_pretrained(
             if these are few, or unlike the inputs in use.
         compare: if False, no batch is held out, and the report has no divergence.
 
+    Returns:
+        The network with its packed `params`, and a `report` of its size and divergence.
+
     Raises:
         ValueError: if weights or activations are not finite, `max_bytes` is out of reach, or
             another process uses `checkpoints`.

@@ -34,6 +34,9 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
         release: "0.5.0" rounds as this release did, whose levels did not grow with their weights;
             for its checkpoints. By default the weights keep the rules that they were packed with.
 
+    Returns:
+        A tree or module like `params`, with float arrays in place of each packed weight.
+
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]
         >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
