@@ -21,7 +21,7 @@ DESCRIPTION = """Check that gossamer computes on your GPU or TPU what it does on
 
 Small programs run on both, those of the README first, and each is timed beside its plain
 counterpart. The exit status is 1 if any fails. Nothing is downloaded or sent. The report is a small
-file without personal data, which you may send to the maintainers.
+file without personal data, which you may attach to a report of a fault.
 
 examples:
   gossamer check
