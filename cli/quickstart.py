@@ -17,9 +17,9 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..quickstart.training import Method, Result
 
-DESCRIPTION = """Train one network on four simulated nodes: dense, by ScaleCom, by gossip, and in
-four bits. Compare accuracy, bytes between nodes and the size of the file, and then transcribe a
-recording in four bits. It downloads nothing, and takes about a minute on two cores.
+DESCRIPTION = """Train one network on four simulated nodes: dense, by ScaleCom, by gossip, and by
+MuLoCo in four bits. Compare accuracy, bytes between nodes and the size of the file, and then
+transcribe a recording in four bits. It downloads nothing, and takes about a minute on two cores.
 
 examples:
   gossamer quickstart

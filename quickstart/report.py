@@ -43,7 +43,7 @@ def render(results: Sequence[Result], transcript: str, command: str) -> str:
         ),
         page.section(
             "Curves",
-            page.lead("On the development images. For gossip, of the mean of the nodes' weights."),
+            page.lead("On the development images, with the mean of the nodes' weights."),
             page.image(curves, "Loss and accuracy by step, and accuracy by the bytes sent"),
         ),
         page.section(
@@ -103,7 +103,8 @@ def _list_notes(results: Sequence[Result]) -> list[str]:
         "Gossip saves few bytes: a node sends all its weights, to one neighbor. It saves waiting, "
         f"with one round of messages where an all-reduce around a ring has {ring_rounds}. Each "
         "mean of the nodes' weights, for a score or the file, costs a dense step more.",
-        "Four bits, of weights and activations, shrink the file and not the messages.",
+        "MuLoCo takes local steps of Muon, where the others have AdamW, and then exchanges their "
+        "changes. Its weights in four bits shrink the file and not the messages.",
     ]
 
 

@@ -1,4 +1,4 @@
-"""Trains one network on four simulated nodes: dense, by ScaleCom, by gossip, and in four bits.
+"""Trains a network on four simulated nodes: dense, by ScaleCom, by gossip, by MuLoCo in four bits.
 
     python training.py
 
@@ -80,13 +80,13 @@ class Result:
 def list_methods() -> list[Method]:
     """Returns the methods, which all have the learning rate of dense training."""
     schedule = optax.cosine_decay_schedule(LEARNING_RATE, STEPS)
-    scalecom = gossamer.sparse_adamw(schedule, rate=RATE)  # 1: for optax.adamw(schedule)
+    muloco = gossamer.muloco(schedule, lean=True, balanced=True)  # 1: for optax.adamw(schedule)
     one_neighbor = gossamer.topology.one_peer_exponential(NODES)
     return [
         Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # which is optax.adamw
-        Method("ScaleCom", scalecom),
+        Method("ScaleCom", gossamer.sparse_adamw(schedule, rate=RATE)),
         Method("gossip", gossamer.dpsgd(optax.adamw(schedule), one_neighbor)),
-        Method("ScaleCom in 4 bits", scalecom, in_four_bits=True),
+        Method("MuLoCo in 4 bits", muloco, in_four_bits=True),
     ]
 
 
@@ -153,7 +153,7 @@ def train(
         # Simulated nodes share a few cores, so none may run ahead into later steps.
         params, state = jax.block_until_ready(step(params, state, draw_batch(number)))
         if number % SCORE_EVERY == 0 or number == STEPS:
-            weights = jax.device_get(gossamer.mean_model(params, state))  # 5: for gossip
+            weights = jax.device_get(gossamer.mean_model(params, state))  # 5
             loss, accuracy = score(model.apply, weights, development)
             curve.append(Score(number, float(loss), float(accuracy)))
             on_score(curve[-1])
@@ -168,7 +168,9 @@ def name_file(method: Method) -> str:
 
 def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print) -> Result:
     """Trains by a method, writes the weights into a folder, and scores what the file holds."""
-    model = gossamer.quantize(Perceptron()) if method.in_four_bits else Perceptron()  # 6
+    model = Perceptron()
+    if method.in_four_bits:
+        model = gossamer.quantize(model, activation_bits=8)  # 6
     weights, curve, sent_bytes = train(model, method, on_score)
 
     file = folder / name_file(method)

@@ -81,6 +81,6 @@ def test_the_whole_command_shows_what_its_notes_say(capsys):
     dense, scalecom, gossip, four_bits = read_table(capsys.readouterr().out).values()
     for accuracy, _, _ in (dense, scalecom, gossip, four_bits):
         assert accuracy > 82  # dense training's 86, less twice the 1.5 points of chance, and one
-    assert scalecom[1] == four_bits[1] < dense[1] / 50
+    assert four_bits[1] < scalecom[1] < dense[1] / 50
     assert dense[1] / 2 < gossip[1] < dense[1]
     assert four_bits[2] < dense[2] / 6

@@ -56,7 +56,8 @@ def test_a_copy_runs_and_prints_the_true_figures(tmp_path, monkeypatch, capsys):
     dense, scalecom, gossip, four_bits = sent
     assert dense == 1.5 * WEIGHT_BYTES  # an all-reduce of four nodes sends 2 * 3 / 4 of all
     assert gossip == WEIGHT_BYTES
-    assert four_bits == scalecom < dense / 20
+    assert scalecom < dense / 20
+    assert four_bits < dense / 80  # of a rate of 100; small arrays fill no whole blocks
 
     # The held-out accuracy of gossip's file, by NumPy and from the archive of the images.
     first, last = serialization.msgpack_restore(files[2].read_bytes())["params"].values()
