@@ -3,9 +3,9 @@
     pip install equinox
     python examples/gossip_with_modules.py
 
-Each function below trains the same perceptron with four learners on a ring. What differs is how a
-library keeps its parameters: linen gives a tree of arrays, nnx a module that a step changes and
-returns, equinox a module whose arrays are partitioned from its functions.
+Each function below trains the same perceptron on four nodes in a ring, in its library's usual loop.
+`across_nodes` wraps the optimizer, `per_node` the step, and `mean_model` gives the result. Any
+other optimizer of gossamer, such as `muloco`, can take the place of `dpsgd`.
 """
 
 import equinox as eqx
@@ -18,83 +18,81 @@ from flax import nnx
 
 import gossamer
 
-LEARNERS, STEPS = 4, 400
-OPTIMIZER = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(LEARNERS))
+NODES, STEPS = 4, 400
+MESH = gossamer.make_mesh((NODES,), ("data",))  # simulated, unless there are four devices
+GOSSIP = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(NODES))
 
 
-def batches():
-    """Points [learners, rows, 2], and whether they lie in a ring."""
-    generator = np.random.default_rng(0)
-    for _ in range(STEPS):
-        x = generator.normal(size=(LEARNERS, 32, 2)).astype(np.float32)
-        yield x, (np.abs(np.linalg.norm(x, axis=-1) - 1.2) < 0.5).astype(np.float32)
+def draw(seed, number=128):
+    """Points [number, 2], and whether they lie in a ring."""
+    x = np.random.default_rng(seed).normal(size=(number, 2)).astype(np.float32)
+    return x, (np.abs(np.linalg.norm(x, axis=-1) - 1.2) < 0.5).astype(np.float32)
 
 
-def entropy(logits, y):
-    """The mean loss of a batch."""
-    return optax.sigmoid_binary_cross_entropy(logits[:, 0], y).mean()
+def loss(network, x, y):
+    """The cross-entropy of a function from points to logits [number, 1]."""
+    return optax.sigmoid_binary_cross_entropy(network(x)[:, 0], y).mean()
 
 
-def train_linen():
+def train_linen(tx):
     """Parameters are a tree of arrays."""
     model = nn.Sequential([nn.Dense(32), nn.tanh, nn.Dense(32), nn.tanh, nn.Dense(1)])
 
-    def step(params, state, x, y):
-        loss, gradients = jax.value_and_grad(lambda p: entropy(model.apply(p, x), y))(params)
-        updates, state = OPTIMIZER.update(gradients, state, params)
-        return optax.apply_updates(params, updates), state, loss
+    def train_step(params, state, batch):
+        gradients = jax.grad(lambda params: loss(model.bind(params), *batch))(params)
+        updates, state = tx.update(gradients, state, params)
+        return optax.apply_updates(params, updates), state
 
-    run = gossamer.parallelize(step, LEARNERS)
+    step = jax.jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
     params = model.init(jax.random.key(0), jnp.zeros((1, 2)))
-    params, state = gossamer.replicate((params, OPTIMIZER.init(params)), LEARNERS)
-    loss = jnp.zeros(LEARNERS)
-    for x, y in batches():
-        params, state, loss = run(params, state, x, y)
-    return loss, gossamer.average(params)
+    state = tx.init(params)
+    for seed in range(STEPS):
+        # Simulated nodes share a few cores, so none may run ahead into later steps.
+        params, state = jax.block_until_ready(step(params, state, draw(seed)))
+    return model.bind(gossamer.mean_model(params, state))
 
 
-def train_nnx():
-    """The step changes a module and its optimizer, and returns both."""
+def train_nnx(tx):
+    """The step changes a module and its optimizer in place."""
     rngs = nnx.Rngs(0)
     layers = [nnx.Linear(2, 32, rngs=rngs), nnx.tanh, nnx.Linear(32, 32, rngs=rngs), nnx.tanh]
     model = nnx.Sequential(*layers, nnx.Linear(32, 1, rngs=rngs))
-    optimizer = nnx.Optimizer(model, OPTIMIZER, wrt=nnx.Param)
 
-    def step(model, optimizer, x, y):
-        loss, gradients = nnx.value_and_grad(lambda model: entropy(model(x), y))(model)
-        optimizer.update(model, gradients)
-        return model, optimizer, loss
+    def train_step(model, optimizer, batch):
+        optimizer.update(model, nnx.grad(loss)(model, *batch))
 
-    run = gossamer.parallelize(step, LEARNERS)
-    model, optimizer = gossamer.replicate((model, optimizer), LEARNERS)
-    loss = jnp.zeros(LEARNERS)
-    for x, y in batches():
-        model, optimizer, loss = run(model, optimizer, x, y)
-    return loss, gossamer.average(model)
+    step = nnx.jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
+    optimizer = nnx.Optimizer(model, tx, wrt=nnx.Param)
+    for seed in range(STEPS):
+        step(model, optimizer, draw(seed))
+        jax.block_until_ready(optimizer)
+    return gossamer.mean_model(model, optimizer)
 
 
-def train_equinox():
-    """The arrays of a module are partitioned from the rest."""
+def train_equinox(tx):
+    """A module is a tree of arrays and functions, and takes one point at a time."""
     model = eqx.nn.MLP(2, 1, 32, 2, activation=jnp.tanh, key=jax.random.key(0))
-    params, rest = eqx.partition(model, eqx.is_array)
 
-    def step(params, state, x, y):
-        def loss_of(params):
-            return entropy(jax.vmap(eqx.combine(params, rest))(x), y)
+    def train_step(model, state, batch):
+        gradients = eqx.filter_grad(lambda model: loss(jax.vmap(model), *batch))(model)
+        updates, state = tx.update(gradients, state, eqx.filter(model, eqx.is_array))
+        return eqx.apply_updates(model, updates), state
 
-        loss, gradients = jax.value_and_grad(loss_of)(params)
-        updates, state = OPTIMIZER.update(gradients, state, params)
-        return eqx.apply_updates(params, updates), state, loss
+    step = eqx.filter_jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
+    state = tx.init(eqx.filter(model, eqx.is_array))
+    for seed in range(STEPS):
+        model, state = jax.block_until_ready(step(model, state, draw(seed)))
+    return jax.vmap(gossamer.mean_model(model, state))
 
-    run = gossamer.parallelize(step, LEARNERS)
-    params, state = gossamer.replicate((params, OPTIMIZER.init(params)), LEARNERS)
-    loss = jnp.zeros(LEARNERS)
-    for x, y in batches():
-        params, state, loss = run(params, state, x, y)
-    return loss, eqx.combine(gossamer.average(params), rest)
+
+def main():
+    """Prints the accuracy of each network."""
+    x, y = draw(STEPS, number=10_000)  # a seed that training does not use
+    with jax.set_mesh(MESH):
+        for train in (train_linen, train_nnx, train_equinox):
+            network = train(gossamer.across_nodes(GOSSIP, MESH))
+            print(f"{train.__name__:14}{np.mean((network(x)[:, 0] > 0) == y):.1%} right")
 
 
 if __name__ == "__main__":
-    for train in (train_linen, train_nnx, train_equinox):
-        losses, _ = train()
-        print(f"{train.__name__:14} loss of each learner: {', '.join(f'{x:.3f}' for x in losses)}")
+    main()

@@ -2,6 +2,9 @@
 
     python examples/quantize_lstm.py
 
+`gossamer.quantize(model)` does that in one line. This example is for those who want to choose each
+quantizer, as arXiv:2108.12074 does.
+
 The model is a plain function, `classify`, that predicts at which of eight speeds a noisy point runs
 around a circle. Quantization asks two things of it: each product names its weight, and what it
 multiplies passes the quantizer of a named site. A policy then decides what becomes codes and how:

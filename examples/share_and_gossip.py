@@ -27,47 +27,36 @@ def predict(params, x):
 
 
 def loss(params, batch):
-    """Mean squared error on a node's batch."""
+    """Mean squared error on a batch."""
     x, y = batch
     return jnp.mean(jnp.square(predict(params, x) - y))
 
 
-def share(tree):
-    """Shards every matrix by rows over the devices of the node."""
-    return jax.tree.map(
-        lambda x: jax.lax.with_sharding_constraint(x, jax.P("device")) if jnp.ndim(x) else x, tree
-    )
-
-
 def main():
     """Trains, and prints what a device holds."""
-    mesh = gossamer.make_mesh((NODES, DEVICES), ("node", "device"))
-    optimizer = gossamer.dpsgd(
-        optax.sgd(0.03, momentum=0.9), gossamer.topology.ring(NODES), axis_name="node"
-    )
+    mesh = gossamer.make_mesh((NODES, DEVICES), ("data", "fsdp"))
+    gossip = gossamer.dpsgd(optax.sgd(0.03, momentum=0.9), gossamer.topology.ring(NODES))
+    tx = gossamer.across_nodes(gossip, mesh)
 
-    def step(params, state, batch):
+    def train_step(params, state, batch):
         value, gradients = jax.value_and_grad(loss)(params, batch)
-        updates, state = optimizer.update(gradients, state, params)
-        params = optax.apply_updates(params, updates)
-        return share(params), share(state), jax.lax.pmean(value, "node")
+        updates, state = tx.update(gradients, state, params)
+        return optax.apply_updates(params, updates), state, value
 
-    run = gossamer.parallelize(
-        step, NODES, engine="shard_map", mesh=mesh, axis_name="node", donate_argnums=(0, 1)
-    )
+    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch", mean_every=None))
     generator = np.random.default_rng(0)
-    draw = [generator.normal(size=size) / size[0] ** 0.5 for size in SIZES]
-    start = [jnp.asarray(kernel, jnp.float32) for kernel in draw]
-    teacher = [jnp.roll(kernel, 1, axis=0) for kernel in start]
-    rows = jax.NamedSharding(mesh, jax.P("node", "device"))
-    params = jax.device_put(gossamer.replicate(start, NODES), rows)
-    state = gossamer.replicate(optimizer.init(start), NODES)
-    for number in range(STEPS):
-        x = generator.normal(size=(NODES, 32, SIZES[0][0])).astype(np.float32)
-        batch = jax.device_put((x, predict(teacher, x)), rows)
-        params, state, value = run(params, state, batch)
-        if number % 50 == 49:
-            print(f"step {number + 1}: loss {float(value[0]):.4f}")
+    start = [(generator.normal(size=size) / size[0] ** 0.5).astype(np.float32) for size in SIZES]
+    teacher = [np.roll(kernel, 1, axis=0) for kernel in start]
+    with jax.set_mesh(mesh):
+        params = jax.device_put(start, jax.P("fsdp"))  # each matrix by rows, inside a node
+        state = tx.init(params)
+        for number in range(1, STEPS + 1):
+            x = generator.normal(size=(128, SIZES[0][0])).astype(np.float32)
+            batch = jax.device_put((x, predict(teacher, x)), jax.P(("data", "fsdp")))
+            params, state, value = jax.block_until_ready(step(params, state, batch))
+            if number % 50 == 0:
+                print(f"step {number}: loss {float(value):.4f}")
+        params = gossamer.mean_model(params, state)
     whole = sum(x.size for x in start)
     held = sum(x.addressable_shards[0].data.size for x in params)
     print(f"a device holds {held:,} of {whole:,} parameters")

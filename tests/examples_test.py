@@ -3,6 +3,7 @@
 import os
 import re
 import runpy
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -16,9 +17,8 @@ pytestmark = [pytest.mark.checkout, pytest.mark.slow]
 FOLDER = Path(__file__).parents[1] / "examples"
 SMOLLM = FOLDER / "quantize_smollm.py"  # takes minutes as it stands
 PEER = FOLDER / "gossip_without_waiting.py"  # needs a head, so transport_test.py runs it
-EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER})
-
-LONG_LOOPS = {"train_images"}  # worth the time that optimized machine code takes to compile
+NODES = FOLDER / "four_bits_on_nodes.py"
+EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, NODES})
 
 
 def test_there_are_examples():
@@ -33,7 +33,7 @@ def test_example_runs(path, tmp_path, request):
     run = subprocess.run(
         [sys.executable, path],
         cwd=tmp_path,
-        env=os.environ | {"JAX_DISABLE_MOST_OPTIMIZATIONS": str(int(path.stem not in LONG_LOOPS))},
+        env=os.environ | {"JAX_DISABLE_MOST_OPTIMIZATIONS": "1"},
         capture_output=True,
         text=True,
     )
@@ -57,3 +57,26 @@ def test_two_layers_of_smollm_come_out_near_their_floats(tmp_path, monkeypatch, 
     assert (len(report.bits), report.bits["model.embed_tokens.weight"]) == (15, 4)
     assert output.stat().st_size < 22_000_000
     assert report.divergence < 0.2
+
+
+@pytest.mark.release
+def test_two_processes_go_on_from_the_checkpoint_of_four_nodes(tmp_path, request):
+    def start(*words):
+        command = [sys.executable, NODES, *words]
+        variables = {key: x for key, x in os.environ.items() if key != "JAX_NUM_CPU_DEVICES"}
+        run = subprocess.Popen(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE)
+        request.addfinalizer(run.kill)
+        return run
+
+    def finish(run):
+        printed, _ = run.communicate(timeout=400)
+        assert run.returncode == 0
+        return printed.decode()
+
+    assert "step 50:" in finish(start("--nodes=4", "--steps=50"))
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    runs = [start(f"--cluster=localhost:{port},2,{index}", "--steps=52") for index in (0, 1)]
+    printed, _ = map(finish, runs)
+    assert re.findall(r"step (\d+):", printed) == ["52"]
+    assert float(re.search(r"([\d.]+)%", printed)[1]) > 70  # far more than two steps learn
