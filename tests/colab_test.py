@@ -28,7 +28,7 @@ MINIATURES = {  # replacements in the code of the notebooks that take long
     "explanation": {"steps=200": "steps=20", "test[:15]": "test[:1]"},
     "four_bits": {"join(texts)": "join(texts[:200])"},
     "images": {"steps=60": "steps=10", "linspace(-1, 1, 9)": "linspace(-1, 1, 2)"},
-    "slow_links": {"STEPS = 600": "STEPS = 101"},
+    "first_steps": {"STEPS = 420": "STEPS = 28"},
     "spins": {"measurements=200": "measurements=50", "steps=100": "steps=10"},
     "whisper": {"steps=50": "steps=5", '== "test"]': '== "test"][:3]'},
 }
@@ -91,7 +91,7 @@ def run_first_cell(path, python):
 
 
 def has_extra(path):
-    return "{wheel}[" in read_first_cell(path)
+    return 'EXTRAS = "[' in read_first_cell(path)
 
 
 @pytest.fixture(scope="module")

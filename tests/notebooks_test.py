@@ -24,7 +24,7 @@ DOWNLOADS = {
     "four_bits": ("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx"),
     "whisper": ("openai/whisper-tiny", "model.safetensors"),
 }
-LONG_LOOPS = {"slow_links", "spins", "whisper"}  # worth the time of compiling optimized code
+LONG_LOOPS = {"first_steps", "spins", "whisper"}  # worth the time of compiling optimized code
 
 
 def read_code(path):
@@ -46,8 +46,8 @@ def read_first_cell(path):
 
 
 def test_first_cells_differ_only_in_extras_that_exist():
-    cells, with_extra = list(map(read_first_cell, NOTEBOOKS)), r'f"\{wheel\}\[(\w+)\]"'
-    assert len({re.sub(with_extra, "wheel", cell) for cell in cells}) == 1
+    cells, with_extra = list(map(read_first_cell, NOTEBOOKS)), r'EXTRAS = "\[(\w+)\]"'
+    assert len({re.sub(with_extra, 'EXTRAS = ""', cell) for cell in cells}) == 1
     extras = set(re.findall(with_extra, "".join(cells)))
     assert extras <= set(importlib.metadata.metadata("gossamer").get_all("Provides-Extra") or ())
 
@@ -73,6 +73,25 @@ def test_the_first_cell_installs_what_the_runtime_needs(plugin, extra, tmp_path,
             exec(cell, {})
     assert pip.call_args.args[0][-2:] == ["gossamer-7-py3-none-any.whl", f"jax[{extra}]"]
     assert extra in importlib.metadata.metadata("jax").get_all("Provides-Extra")
+
+
+@pytest.mark.parametrize(
+    ("url", "file", "package"),
+    [
+        ("", "gossamer-7.tar.gz", "gossamer-7.tar.gz[ray]"),
+        ("", "gossamer-main.zip", "gossamer-main.zip[ray]"),
+        ("file:///repository", "gossamer.zip", "gossamer[ray] @ git+file:///repository"),
+    ],
+)
+def test_the_first_cell_installs_sources_uncompiled(url, file, package, tmp_path, monkeypatch):
+    cell = read_first_cell(FOLDER / "peers.ipynb").replace('GIT_URL = ""', f"GIT_URL = {url!r}")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(subprocess, "run", pip := mock.Mock())
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
+    Path(file).touch()
+    with pytest.raises(SystemExit):
+        exec(cell, {})
+    assert pip.call_args.args[0][-3:-1] == ["-Ckernels=none", package]
 
 
 def provide_for(path, request):
