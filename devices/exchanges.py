@@ -25,7 +25,7 @@ _SIMULATED_LEARNERS = 4
 
 
 def train_on_nodes(optimizer: Optimizer, devices: Devices) -> Trial:
-    """Trains by the three changed lines, on two nodes; a single device is a single node."""
+    """Trains by the README's calls, on two nodes; a single device is a single node."""
     num_nodes = min(2, len(devices))
     shape, names = (num_nodes, len(devices) // num_nodes), ("data", "fsdp")
     if devices[0] == jax.devices()[0]:

@@ -1,4 +1,4 @@
-"""The tables of docs/experiments/physics.md: series, polarizabilities, dressed states, convergence.
+"""Tables of the exciton solver: series, polarizabilities, dressed states, convergence.
 
     OPENBLAS_NUM_THREADS=1 python benchmarks/physics/exciton_tables.py
 
