@@ -315,6 +315,8 @@ class Reader:
         if equation.primitive.name == "all_gather" and self._edition(weight) > Edition.V0_6:
             like: Any = equation.outvars[0].aval
             results = [all_gathers.follow(weight.view, equation.params, like.shape)]
+        elif weight.floats is None and views.gathers_any_number_of_rows(equation):
+            results = [None]  # A view has a static shape, so the whole table is dequantized.
         else:
             results = views.follow(weight.view, equation, others)
         if any(view is None for view in results):

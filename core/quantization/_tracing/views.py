@@ -208,6 +208,14 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     return [None]
 
 
+def gathers_any_number_of_rows(equation: Any) -> bool:
+    """Tells whether an equation is a lookup whose indices have a symbolic shape, for an export."""
+    if equation.primitive.name != "gather":
+        return False
+    is_symbolic = any(map(jax.export.is_symbolic_dim, equation.invars[1].aval.shape))
+    return is_symbolic and sum(size != 1 for size in equation.params["slice_sizes"]) <= 1
+
+
 def fill(rows: jax.Array, shape: Sequence[int], indices: Any, options: dict[str, Any]) -> jax.Array:
     """Applies the fill value of a gather from an array of `shape` to out-of-bounds indices."""
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:

@@ -3,13 +3,14 @@
 import subprocess
 import sys
 
+import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
 from jax import export
 
-from gossamer.core.quantization import quantize_pretrained
+from gossamer.core.quantization import pack_model, quantize, quantize_pretrained
 
 SHAPES = {"table": (40, 64), "dense": (64, 64), "pixels": (3, 64, 64), "patches": (5, 48, 96)}
 ANY_BATCH = jax.ShapeDtypeStruct(export.symbolic_shape("batch, 8"), np.int32)
@@ -58,6 +59,16 @@ def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, input
     assert not small.report.float_convolutions
     data = export.export(jax.jit(small.apply))(small.params, inputs).serialize()
     assert_same(export.deserialize(data).call(small.params, draw_tokens(3)), small, draw_tokens(3))
+
+
+@pytest.mark.slow
+def test_a_packed_embedding_is_exported_for_any_batch_and_length():
+    model, tokens = quantize(nn.Embed(128, 32)), draw_tokens(3)
+    packed = pack_model(model, jax.jit(model.init)(jax.random.key(0), tokens))
+    assert [*packed.report.bits.values()] == [4]
+    inputs = jax.ShapeDtypeStruct(export.symbolic_shape("batch, length"), np.int32)
+    program = export.export(jax.jit(packed))(inputs)
+    np.testing.assert_allclose(program.call(tokens), packed(tokens), atol=1e-6)
 
 
 @pytest.mark.release
