@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 import jaxlib.version
 import numpy as np
 from jax.experimental import serialize_executable
@@ -68,7 +69,7 @@ class Weights:
 
 def _is_small(array: jax.Array) -> bool:
     """Tells whether an array suits a constant. NumPy has no random keys and no weak types."""
-    is_plain = jax.dtypes.issubdtype(array.dtype, np.number) and not array.weak_type
+    is_plain = jnp.issubdtype(array.dtype, jnp.number) and not array.weak_type
     return is_plain and array.nbytes <= _SMALL_BYTES
 
 

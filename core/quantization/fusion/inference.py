@@ -22,7 +22,7 @@ class Inference:
         # The arrays of the latest parameters, and the program that holds them.
         self._bound: tuple[list[Any], Callable[..., Any]] | None = None
 
-    def __call__(self, params: Any, *inputs: Any, **keywords: Any) -> Any:
+    def __call__(self, params: Any, /, *inputs: Any, **keywords: Any) -> Any:
         """Returns the outputs. Keywords that are booleans or strings are not traced."""
         flags = tuple((key, x) for key, x in keywords.items() if isinstance(x, bool | str))
         arguments = inputs, {key: x for key, x in keywords.items() if key not in dict(flags)}
