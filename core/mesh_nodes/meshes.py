@@ -155,8 +155,9 @@ def _enough_devices(number: int) -> list[Any]:
     if len(simulated) < number:
         raise ValueError(
             f"the mesh needs {number} devices, but JAX has started with {len(devices)}. To "
-            "simulate them, call `make_mesh` before any array is made, or start Python with "
-            f"JAX_NUM_CPU_DEVICES={number}; a notebook must be restarted."
+            "simulate them, call `make_mesh` before any array is made or JAX is asked for its "
+            f"devices or processes, or start Python with JAX_NUM_CPU_DEVICES={number}; a notebook "
+            "must be restarted."
         )
     warnings.warn(
         f"the mesh needs {number} devices, and this machine has {len(devices)} of the kind "

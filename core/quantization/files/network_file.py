@@ -152,7 +152,8 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
         differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
         raise ValueError(
             f"{os.fspath(path)}: of another network than `like`, which differs in "
-            f"{', '.join(differing)[:200]}."
+            f"{', '.join(differing)[:200]}; give the module or parameters that were packed, with "
+            "the same sizes."
         )
 
     def place(key: Any, leaf: Any) -> Any:

@@ -197,6 +197,9 @@ def load_pretrained(
     path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
 ) -> PretrainedNetwork:
     """Loads any file of quantized weights for its function or module; see `standalone.model`."""
+    if isinstance(apply, type):
+        name = apply.__name__
+        raise TypeError(f"`apply` must be an instance, got the class {name}; write {name}(...).")
     if isinstance(apply, QuantizedNetwork):
         apply = find_function(apply).function
     function = as_function(apply)

@@ -225,7 +225,8 @@ def load_pretrained(
 
     Args:
         path: the file.
-        apply: its float function or module; a file of ``gossamer quantize`` has its own.
+        apply: its float function or module; a file of ``gossamer quantize`` has its own. A module
+            keeps its flags, so turn off its dropout first, as by ``eval()`` in nnx.
         like: the float parameters of a function, or their shapes; needed only where they are more
             than dictionaries, lists and tuples. For a module of equinox, its fresh
             ``equinox.nn.State``, if the file has one.
@@ -250,7 +251,10 @@ def load_pretrained(
         return network.load_pretrained(path, apply, like)
     loaded = network.load_pretrained(path, _no_function)
     if not isinstance(loaded.params, dict) or _DESCRIPTION not in loaded.params:
-        raise ValueError(f"{os.fspath(path)}: holds weights alone; give their function as `apply`.")
+        raise ValueError(
+            f"{os.fspath(path)}: holds weights alone; give their function as `apply`, or their "
+            "module, as in load_pretrained(path, Net())."
+        )
     params = dict(loaded.params)
     text = _unpack_description(path, np.asarray(params.pop(_DESCRIPTION)).tobytes())
     with packed_file.refuse_damage(path, weight_file.KIND):

@@ -13,6 +13,7 @@ from gossamer.core.quantization import (
     Policy,
     groups,
     load,
+    load_pretrained,
     max_abs,
     pact_plus,
     quantize,
@@ -120,3 +121,8 @@ def test_no_flipped_bit_goes_unnoticed(tmp_path):
         )
         with pytest.raises(ValueError, match=r"damaged|not a packed|expected"):
             load(path, params)
+
+
+def test_a_class_is_refused_in_place_of_its_module():
+    with pytest.raises(TypeError, match=r"write Dense\(...\)"):
+        load_pretrained("net.safetensors", nn.Dense)
