@@ -263,3 +263,16 @@ def test_docstrings_become_markup(api):
             "",
         ]
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("example", "markup"),
+    [
+        (":\n\n    >>> f()", "pycon\n\n   >>> f()"),
+        ("::\n\n        f()", "python\n\n   f()"),
+    ],
+)
+def test_the_prose_of_an_example_is_not_shown_as_code(api, example, markup):
+    found = api.pages.to_rst(f"Example:\n    Call it{example}")
+    assert found == f".. rubric:: Example\n\nCall it:\n\n.. code-block:: {markup}\n"

@@ -56,8 +56,7 @@ def _section(title: str, body: str) -> str:
     if not title:
         return _text(body)
     if title == "Example":
-        language = "pycon" if body.lstrip().startswith(">>>") else "python"
-        return f".. rubric:: Example\n\n.. code-block:: {language}\n\n{_indent(body)}"
+        return f".. rubric:: Example\n\n{_example(body)}"
     if title == "References":
         entries = "\n".join("- " + escape(re.sub(r"\n +", "\n  ", item)) for item in _items(body))
         return f".. rubric:: References\n\n{entries}"
@@ -69,6 +68,17 @@ def _section(title: str, body: str) -> str:
         name, rest = (match[1], match[2] + entry[match.end() :]) if match else ("", entry)
         fields.append(_field(f":{FIELDS[title]} {escape(name)}:", rest))
     return "\n".join(fields)
+
+
+def _example(body: str) -> str:
+    """Sessions of the interpreter between paragraphs, or a paragraph and its indented program."""
+    lead, _, program = body.partition("::\n\n")
+    if program and ">>>" not in body:
+        return f"{_text(lead)}:\n\n.. code-block:: python\n\n{_indent(textwrap.dedent(program))}"
+    return "\n\n".join(
+        f".. code-block:: pycon\n\n{_indent(part)}" if ">>>" in part else _text(part)
+        for part in body.split("\n\n")
+    )
 
 
 def _items(body: str) -> list[str]:
