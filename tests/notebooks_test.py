@@ -80,7 +80,7 @@ def test_the_first_cell_installs_what_the_runtime_needs(plugin, extra, tmp_path,
     [
         ("", "gossamer-7.tar.gz", "gossamer-7.tar.gz[ray]"),
         ("", "gossamer-main.zip", "gossamer-main.zip[ray]"),
-        ("file:///repository", "gossamer.zip", "gossamer[ray] @ git+file:///repository"),
+        ("file://localhost/x", "gossamer.zip", "gossamer[ray] @ git+file://localhost/x"),
     ],
 )
 def test_the_first_cell_installs_sources_uncompiled(url, file, package, tmp_path, monkeypatch):
