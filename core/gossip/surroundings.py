@@ -72,8 +72,8 @@ def check(axis_name: str) -> None:
         raise NameError(
             f"there is no axis of learners {axis_name!r} here: run the step by "
             "`gossamer.parallelize(step, number)` or your own jax.shard_map. In a program of "
-            "jax.jit, wrap the optimizer in `gossamer.across_nodes` and the step in "
-            "`gossamer.per_node`."
+            "jax.jit, use `across_nodes` around the optimizer and `per_node` around the step. If "
+            "you give the transform an axis, it must be their `axis_name`."
         ) from None
     mesh = jax.sharding.get_abstract_mesh()
     collective_order.disable_unsafe_cache(mesh)
