@@ -59,7 +59,7 @@ make = lambda number: readers.ReadAhead(load, number)
 """
 
 
-@pytest.mark.release
+@pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize(
     "make", [IMAGES, PROMPTS + TRANSDUCER, PROMPTS + HYBRID], ids=["images", "transducer", "hybrid"]
 )
