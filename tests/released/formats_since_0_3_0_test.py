@@ -4,12 +4,14 @@ import json
 from pathlib import Path
 from typing import Any
 
+import jax
 import numpy as np
 import pytest
 
 from gossamer.cli.main import main
 from gossamer.core.files import cache_entries
 from gossamer.core.runs import metrics
+from gossamer.quickstart import own_files
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
 from gossamer.speech.pipeline import journal
@@ -26,7 +28,7 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
+RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
 # In place of the fixture `release`: the first tier has each format once, of the newest release.
 newest_release_first = pytest.mark.parametrize(
     "release", [*(pytest.param(x, marks=pytest.mark.slow) for x in RELEASES[:-1]), RELEASES[-1]]
@@ -62,6 +64,23 @@ def test_recordings_stay_prepared():
     words = "--corpus recordings.tsv --beam 2 --number 2 --output lists.jsonl"
     assert main(["alternatives", "runs/speech", *words.split()]) == 0
     assert set(Path("cache").rglob("*")) == prepared
+
+
+@pytest.mark.slow
+def test_a_transducer_normalizes_by_the_stored_moments_of_sides(unpack):
+    unpack("0.7.0")
+    (moments,) = Path("cache").rglob("side-moments.npy")
+    written_at = moments.stat().st_mtime
+    today, released = write_archive.measure_sides(), read_json("expected.json")["sides"]
+    # Scores are written with three digits.
+    assert jax.tree.leaves(today) == pytest.approx(jax.tree.leaves(released), abs=1.5e-3)
+    assert moments.stat().st_mtime == written_at
+
+
+def test_the_quickstart_replaces_a_file_that_its_record_names(unpack):
+    unpack("0.7.0")
+    own_files.write(Path("runs/quickstart"), {"dense.msgpack": b"new"})
+    assert Path("runs/quickstart/dense.msgpack").read_bytes() == b"new"
 
 
 @newest_release_first
@@ -159,7 +178,7 @@ def test_whisper_transcribes_the_same_in_four_bits(release, unpack):
     assert write_archive.transcribe_by_whisper() == pytest.approx(released, abs=0.05)
 
 
-@pytest.fixture(params=["0.4.0", "0.5.0", "0.6.0"])
+@pytest.fixture(params=["0.4.0", "0.5.0", "0.6.0", "0.7.0"])
 def later_release(request):
     return request.param
 

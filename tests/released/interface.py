@@ -35,7 +35,7 @@ COMMANDS = [
     *("train parakeet", "train whisper demo", "quantize", "serve", "head", "node", "cache"),
     *("paper", "classify", "train transducer demo", "train classifier"),
     *("check", "corpus an4", "train transducer 2103.09935", "train transducer 2108.12074-bac"),
-    *("train hybrid 2110.11199-single", "train hybrid paper"),
+    *("train hybrid 2110.11199-single", "train hybrid paper", "quickstart"),
 ]
 
 

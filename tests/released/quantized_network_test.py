@@ -51,7 +51,9 @@ def write():
     np.save("outputs.npy", network.apply(packed, clips, TOKENS))
 
 
-@pytest.mark.parametrize("archive", ["quantized_network", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+@pytest.mark.parametrize(
+    "archive", ["quantized_network", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+)
 def test_a_network_gives_its_outputs_also_when_saved_anew(archive, unpack):
     unpack(archive)
     save("anew.safetensors", *load("network.safetensors", LIKE))

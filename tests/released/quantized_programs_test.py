@@ -54,8 +54,9 @@ def upgrade(name, path, like):
 @pytest.mark.sampled(1, 4)
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize("name", NAMES)
-def test_a_checkpoint_of_0_6_0_resumes(name, unpack):
-    unpack("quantized-0.6.0", odd=False)  # orbax itself is called
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+def test_a_checkpoint_resumes(name, release, unpack):
+    unpack(f"quantized-{release}", odd=False)  # orbax itself is called
     program, path = quantized_programs.create(name), Path("quantized", name, "checkpoint")
     state = quantized_programs.restore(name, path, program.first_state)
     check_resumption(name, program, state)

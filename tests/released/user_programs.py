@@ -4,8 +4,10 @@ Each takes `STEPS` steps, saves its state by orbax, and takes as many again. `wr
 checkpoint and what came after it; `user_programs_test.py` resumes with today's code.
 """
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import flax.linen as nn
@@ -18,6 +20,8 @@ from flax.training.train_state import TrainState
 
 import gossamer
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
+
+from ..core.mesh_nodes import named_arrays
 
 STEPS = 3  # odd, so that the checkpoint falls between two exchanges, and two rounds of gossip
 WIDTH = 32  # A kernel then has 1,024 elements, the fewest that are quantized or compressed.
@@ -40,10 +44,20 @@ OPTIMIZERS_SINCE_0_6 = {
     "local_gossip": lambda: gossamer.local_steps(MOMENTUM, 2, gossamer.topology.ring(2)),
     "one_peer": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.one_peer_exponential(4)),
 }
+OPTIMIZERS_SINCE_0_7 = {
+    "lean_muloco": lambda: gossamer.muloco(2e-2, rate=15, lean=True, balanced=True),
+    "lean_overlap_muloco": lambda: gossamer.muloco(2e-2, rate=15, lean=True, overlap=True),
+    "lean_steps": lambda: gossamer.local_steps(MOMENTUM, 2, lean=True),
+    "frozen_muloco": lambda: optax.selective_transform(
+        gossamer.muloco(2e-2, rate=15, lean=True), freeze_mask={"hidden": False, "head": True}
+    ),
+}
 QUANTIZED = [f"{library}-{policy}" for library in ("linen", "nnx") for policy in POLICIES]
 QUANTIZED.append("codes-default")  # trains on from the packed file of "linen-default"
 ACROSS_NODES = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS]
 ACROSS_NODES_SINCE_0_6 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_6]
+SINCE_0_7 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_7]
+SINCE_0_7 += ["haliax-lean_steps", "straight-default", "straight-q4_0"]
 
 
 class Program(NamedTuple):
@@ -77,13 +91,15 @@ class NnxNet(nnx.Module):
 
 
 def create(name: str) -> Program:
-    """The program of a name in `QUANTIZED`, `ACROSS_NODES` or `ACROSS_NODES_SINCE_0_6`."""
+    """The program of a name in one of the lists above."""
     kind, variant = name.split("-")
     makers = {
         "linen": _quantized_linen,
         "nnx": _quantized_nnx,
         "codes": _trainable_codes,
         "nodes": _across_nodes,
+        "haliax": _with_named_arrays,
+        "straight": _straight_through,
     }
     return makers[kind](variant)
 
@@ -97,7 +113,8 @@ def advance(program: Program, state: Any) -> Any:
 
 def write() -> None:
     """Writes `programs/NAME` for each program; it needs four devices."""
-    for name in [*QUANTIZED, *ACROSS_NODES, *ACROSS_NODES_SINCE_0_6]:
+    sys.modules["haliax"] = named_arrays
+    for name in [*QUANTIZED, *ACROSS_NODES, *ACROSS_NODES_SINCE_0_6, *SINCE_0_7]:
         program, folder = create(name), Path("programs", name).absolute()
         state = advance(program, program.first_state)
         with ocp.StandardCheckpointer() as writer:
@@ -161,20 +178,52 @@ def _trainable_codes(policy: str) -> Program:
     )
 
 
-def _across_nodes(optimizer_name: str) -> Program:
+def _straight_through(policy: str) -> Program:
+    def apply(params, x):
+        return Net().apply({"params": params}, x)
+
+    options = {"policy": gossamer.q4_0()} if policy == "q4_0" else {}
+    optimizer = gossamer.straight_through(MOMENTUM, apply, BATCH, **options)
+    return Program(
+        _create_state(Net(), optimizer),
+        jax.jit(lambda state: _linen_step(state, (BATCH, TARGETS))),
+        jax.jit(lambda state: apply(state.params, BATCH)),
+        lambda state: gossamer.pack_model(optimizer, state.opt_state),
+    )
+
+
+def _with_named_arrays(optimizer_name: str) -> Program:
+    """Needs `named_arrays` as the module "haliax"."""
+
+    def init(key, x):
+        def name(array):
+            return named_arrays.NamedArray(array, ("inputs", "outputs")[-array.ndim :])
+
+        return jax.tree.map(name, Net().init(key, x))
+
+    def apply(variables, x):
+        arrays = jax.tree.map(lambda named: named.array, variables, is_leaf=named_arrays.is_named)
+        return Net().apply(arrays, x)
+
+    return _across_nodes(optimizer_name, SimpleNamespace(init=init, apply=apply))
+
+
+def _across_nodes(optimizer_name: str, model: Any = None) -> Program:
+    model = model or Net()
     automatic = (jax.sharding.AxisType.Auto,) * 2
     shape = (4, 1) if optimizer_name == "one_peer" else (2, 2)  # it changes its peer from four on
     mesh = jax.make_mesh(shape, ("learner", "fsdp"), automatic, devices=jax.devices()[:4])
-    optimizer = gossamer.across_nodes((OPTIMIZERS | OPTIMIZERS_SINCE_0_6)[optimizer_name](), mesh)
+    optimizers = OPTIMIZERS | OPTIMIZERS_SINCE_0_6 | OPTIMIZERS_SINCE_0_7
+    optimizer = gossamer.across_nodes(optimizers[optimizer_name](), mesh)
     step = jax.jit(gossamer.per_node(_linen_step, mesh, batch="batch"))
 
     def predict(state):
-        return Net().apply({"params": gossamer.mean_model(state.params, state.opt_state)}, BATCH)
+        return model.apply({"params": gossamer.mean_model(state.params, state.opt_state)}, BATCH)
 
     def onto_mesh(leaf):  # Counters begin on one device, where orbax would restore and pin them.
         is_astray = isinstance(leaf, jax.Array) and len(leaf.devices()) == 1
         return jax.device_put(leaf, jax.NamedSharding(mesh, jax.P())) if is_astray else leaf
 
-    first_state = _create_state(Net(), optimizer, jax.NamedSharding(mesh, jax.P("fsdp")))
+    first_state = _create_state(model, optimizer, jax.NamedSharding(mesh, jax.P("fsdp")))
     first_state = jax.tree.map(onto_mesh, first_state)
     return Program(first_state, lambda state: step(state, (BATCH, TARGETS)), predict)

@@ -1,5 +1,6 @@
 """A user's program resumes from its checkpoint, and goes on as the release that wrote it did."""
 
+import sys
 from pathlib import Path
 
 import equinox as eqx
@@ -11,7 +12,7 @@ import pytest
 import gossamer
 
 from . import packed_modules, user_programs
-from .user_programs import ACROSS_NODES, ACROSS_NODES_SINCE_0_6, BATCH, QUANTIZED
+from .user_programs import ACROSS_NODES, ACROSS_NODES_SINCE_0_6, BATCH, QUANTIZED, SINCE_0_7
 
 ROUNDING = 1e-4  # of outputs near 1, after three steps on another processor
 # Another processor may give a change the next code of four bits. That moves one weight by a
@@ -19,7 +20,7 @@ ROUNDING = 1e-4  # of outputs near 1, after three steps on another processor
 ANOTHER_CODE = 2e-3
 
 
-@pytest.fixture(params=["0.5.0", "0.6.0"])
+@pytest.fixture(params=["0.5.0", "0.6.0", "0.7.0"])
 def release(request, unpack):
     unpack(f"programs-{request.param}", odd=False)  # orbax itself is called
     return request.param
@@ -36,7 +37,7 @@ def check_resumption(name, release):
     outputs = program.predict(state)
     np.testing.assert_allclose(outputs, np.load(folder / "outputs.npy"), atol=ROUNDING)
     outputs = program.predict(user_programs.advance(program, state))
-    tolerance = ANOTHER_CODE if name == "nodes-muloco" else ROUNDING
+    tolerance = ANOTHER_CODE if name.endswith("muloco") else ROUNDING
     np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=tolerance)
 
 
@@ -57,6 +58,24 @@ def test_a_program_across_nodes_resumes(name, release):
 def test_a_program_resumes_in_the_middle_of_a_round(name, unpack):
     unpack("programs-0.6.0", odd=False)
     check_resumption(name, "0.6.0")
+
+
+@pytest.mark.sampled(1, 4)
+@pytest.mark.parametrize("name", SINCE_0_7)
+def test_a_lean_or_quantizing_optimizer_resumes(name, unpack, monkeypatch):
+    unpack("optimizers-0.7.0", odd=False)
+    monkeypatch.setitem(sys.modules, "haliax", user_programs.named_arrays)
+    check_resumption(name, "0.7.0")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["straight-default", "straight-q4_0"])
+def test_a_file_of_straight_through_gives_the_trained_outputs(name, unpack):
+    unpack("optimizers-0.7.0")
+    path, net = Path("programs", name, "packed.safetensors"), user_programs.Net()
+    small = gossamer.load_pretrained(path, lambda params, x: net.apply({"params": params}, x))
+    outputs = jax.jit(small.apply)(small.params, BATCH)
+    np.testing.assert_allclose(outputs, np.load(path.with_name("outputs.npy")), atol=ROUNDING)
 
 
 @pytest.mark.slow

@@ -33,6 +33,7 @@ from gossamer.cli.main import main
 from gossamer.language.classification import classifier
 from gossamer.language.hub import bert
 from gossamer.language.texts import data
+from gossamer.quickstart import own_files
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.decoding import hybrid, recognizer
 from gossamer.speech.hub import whisper, whisper_files
@@ -41,7 +42,6 @@ from gossamer.speech.networks import acoustic
 from gossamer.speech.pipeline.engine import Piece, Result
 from gossamer.speech.pipeline.journal import BatchJournal
 from gossamer.speech.transcript import Word, of_words
-from gossamer.vision import classifier as image_classifier
 
 from .. import onnx_models
 from ..language.hub import checkpoints
@@ -69,6 +69,10 @@ _TRANSDUCER = (
 _TWO_STEPS = "--optimizer.steps 2 --log-every 1"
 COMMANDS = {
     "speech": f"train speech single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS}",
+    "sides": (
+        f"train speech single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS} "
+        "--data.normalization side --readers 1"
+    ),
     "trunk": (
         f"train speech english {_RECORDINGS} {_TRANSDUCER} --optimizer.ctc-steps 0 {_TWO_STEPS}"
     ),
@@ -144,6 +148,13 @@ def measure_recognizer(model: str) -> list[dict[str, Any]]:
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         assert main(["transcribe", *options, "recordings/8.flac", "recordings/at.flac"]) == 0
     return [json.loads(line) for line in printed.getvalue().splitlines()]
+
+
+def measure_sides() -> list[dict[str, Any]]:
+    """The n-best lists of the transducer that normalizes by sides, from the stored moments."""
+    words = "alternatives runs/sides --corpus recordings.tsv --beam 2 --number 2 --output"
+    assert main([*words.split(), "sides.jsonl"]) == 0
+    return [json.loads(line) for line in Path("sides.jsonl").read_bytes().splitlines()]
 
 
 def measure_classifier() -> np.ndarray:
@@ -303,14 +314,6 @@ def _remove_working_folder() -> None:
             path.write_text(text.replace(prefix, replacement), encoding="utf-8")
 
 
-def _relocate_images(run: str) -> None:
-    """Saves the classifier of a run anew, with its folder of images in `PROJECT`."""
-    model = image_classifier.load(run)
-    options = dataclasses.replace(model.config.data, location=f"{PROJECT}/{model.config.data.name}")
-    config = dataclasses.replace(model.config, data=options)
-    image_classifier.save(image_classifier.find_file(run), model._replace(config=config))
-
-
 def _pack(name: str, paths: Sequence[str]) -> None:
     """Packs files and folders, without what no command reads again and without their owner.
 
@@ -348,8 +351,11 @@ def write_formats() -> None:
     _write_exports()
     compression_test.write(RELEASE, ["scalecom"])
     quantized_network_test.write()
+    Path("runs/quickstart").mkdir()
+    own_files.write(Path("runs/quickstart"), {"dense.msgpack": b"weights"})
 
     expected = {model: measure_recognizer(model) for model in RECOGNIZERS}
+    expected["sides"] = measure_sides()
     expected["classifier"] = measure_classifier().tolist()
     expected["bert"] = measure_bert().tolist()
     expected["influence"] = measure_influence().tolist()
@@ -399,7 +405,6 @@ def write_awkward() -> None:
     """Writes the archive of models with their outputs for awkward images, texts and sounds."""
     awkward_inputs.write_photos()
     train("photos")
-    _relocate_images("runs/photos")
     _interrupt("photos", "compiling")
     awkward_inputs.write_image_model()
     awkward_inputs.write_text_model()
@@ -418,7 +423,6 @@ def write_awkward() -> None:
 
     awkward_inputs.write_album()
     train("album")
-    _relocate_images("runs/album")
     paths += ["album", "runs/album"]
 
     Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
@@ -432,7 +436,10 @@ def write_programs() -> None:
     subprocess.run([sys.executable, "-c", code], env=devices, check=True)
     jax.config.update("jax_traceback_in_locations_limit", 0)  # An export would name our files.
     packed_modules.write()
-    _pack(f"programs-{RELEASE}", ["programs", "packed"])
+    newer = [f"programs/{name}" for name in user_programs.SINCE_0_7]
+    older = sorted({str(path) for path in Path("programs").iterdir()} - set(newer))
+    _pack(f"programs-{RELEASE}", [*older, "packed"])
+    _pack(f"optimizers-{RELEASE}", newer)
 
 
 def write_quantized() -> None:
