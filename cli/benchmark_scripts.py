@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from ..core.guards import resources
+
 OWN = Path(__file__).parents[1] / "benchmarks"  # of a checkout; a wheel has none
 # Folders and modules that are no scripts.
 SHARED = (
@@ -49,12 +51,10 @@ def find(folder: Path | None = None) -> dict[str, Script]:
 
 def describe_host() -> dict[str, str]:
     """Describes the processor, the cores that this process may use, memory and load."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return {
         "processor": _processor(),
-        "cores": str(cores),
-        "memory": f"{memory_bytes / 2**30:.0f} GiB",
+        "cores": str(resources.count_cores()),
+        "memory": f"{resources.count_memory() / 2**30:.0f} GiB",
         "load": f"{os.getloadavg()[0]:.1f}",
     }
 

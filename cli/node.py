@@ -1,11 +1,11 @@
 """``gossamer node``: lend a machine to the learners of a run."""
 
 import dataclasses
-import os
 
 import tyro
 
 from ..core.asynchrony import _ray_nodes
+from ..core.guards import resources
 from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
 from ._parsing import parse
@@ -22,7 +22,7 @@ example:
 class _Arguments:
     head: tyro.conf.Positional[str]
     """HOST:PORT, as `gossamer head` prints it."""
-    cpus: int = os.cpu_count() or 1
+    cpus: int = resources.count_cores()
     """Learners (data-parallel replicas) that this machine takes."""
 
 

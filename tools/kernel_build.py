@@ -8,6 +8,7 @@ that several sets of instructions have in common is compiled once.
 import hashlib
 import importlib.util
 import os
+import runpy
 import subprocess
 import sys
 import tempfile
@@ -183,8 +184,9 @@ def _count_source_bytes(unit: Unit) -> int:
 
 
 def _count_cores() -> int:
-    """The cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    """Counts the available cores with the package's own code, which cannot be imported yet."""
+    resources = runpy.run_path(str(Path(__file__).parents[1] / "core/guards/resources.py"))
+    return resources["count_cores"]()
 
 
 def _jaxlib_include() -> Path:

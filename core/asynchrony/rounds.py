@@ -15,7 +15,6 @@ References:
 import concurrent.futures
 import contextlib
 import functools
-import os
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple
@@ -25,6 +24,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
+from ..guards import resources
 from . import _ray_cluster, event_scan, exchange, runtime, simulation, threads
 from ._optimizers import with_common_schedule
 from .event_scan import AsyncState, Batches, Gradient
@@ -158,7 +158,7 @@ class Rounds:
         if self._engine == "threads":
             return self._pool.submit(self._learner.compute, i, step, params)
         if i not in self._actors:
-            threads_each = max(1, (os.cpu_count() or 1) // self._num_learners)
+            threads_each = max(1, resources.count_cores() // self._num_learners)
             variables = runtime.learner_environment(threads_each, self._environment)
             options = {"num_cpus": 1, "runtime_env": {"env_vars": variables}}
             kind = _ray_cluster.import_ray().remote(scheduling_strategy="SPREAD", **options)

@@ -1,14 +1,21 @@
-"""Refuses work that the disk or the memory of this machine cannot hold, before it begins."""
+"""Counts the available cores and memory, and refuses work that does not fit before it begins.
+
+Docker, Kubernetes, Slurm and systemd limit a job through control groups (cgroups), while the usual
+system calls still report the entire host. A limit on any ancestor of a cgroup applies to it too.
+"""
 
 import contextlib
+import functools
 import math
 import os
+import re
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 # The memory that a container may use, under cgroups of version 2 and 1.
 _CONTAINER_LIMITS = "/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"
+_PROC_SELF = Path("/proc/self")
 
 
 def check_disk(needs: Iterable[tuple[Path, float, str]], purpose: str) -> None:
@@ -44,11 +51,70 @@ def check_memory(size: float, purpose: str, remedy: str) -> None:
 
 
 def count_memory() -> float:
-    """Counts the bytes of memory of this machine or its container; infinity if that is unknown."""
+    """Counts the bytes of memory that the machine and its cgroups allow; infinity if unknown."""
     limits = [math.inf]
     with contextlib.suppress(AttributeError, ValueError, OSError):  # Windows has no `sysconf`
         limits.append(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))
-    for path in _CONTAINER_LIMITS:
-        with contextlib.suppress(ValueError, OSError):  # without a limit the file says "max"
-            limits.append(int(Path(path).read_text()))
+    files = [Path(path) for path in _CONTAINER_LIMITS]
+    for cgroup in _find_cgroups("memory"):
+        files += [cgroup / "memory.max", cgroup / "memory.limit_in_bytes"]
+        # Version 1 also reports the limit of ancestors that a container cannot see.
+        statistics = _read(cgroup / "memory.stat")
+        limits += map(int, re.findall(r"hierarchical_memory_limit (\d+)", statistics))
+    # Without a limit, version 2 says "max" and version 1 a huge number.
+    limits += [int(text) for text in map(_read, files) if text.isdecimal()]
     return min(limits)
+
+
+def count_cores() -> int:
+    """Counts the cores that this process may use, given its CPU affinity and cgroup quota."""
+    if hasattr(os, "sched_getaffinity"):
+        return min([len(os.sched_getaffinity(0)), *_read_cpu_quotas()])
+    return os.cpu_count() or 1
+
+
+@functools.cache  # The native kernels count the cores for every matmul.
+def _read_cpu_quotas() -> tuple[int, ...]:
+    """Returns the CPU quotas that apply to this process, in cores, rounded up."""
+    quotas = []
+    for cgroup in _find_cgroups("cpu"):
+        quota, _, period = _read(cgroup / "cpu.max").partition(" ")
+        if not quota:  # version 1
+            quota, period = _read(cgroup / "cpu.cfs_quota_us"), _read(cgroup / "cpu.cfs_period_us")
+        with contextlib.suppress(ValueError, ZeroDivisionError):
+            if int(quota) > 0:  # Without a quota, version 2 says "max" and version 1 says -1.
+                quotas.append(math.ceil(int(quota) / int(period)))
+    return tuple(quotas)
+
+
+def _find_cgroups(controller: str) -> Iterator[Path]:
+    """Yields the directories of this process's cgroup and its visible ancestors; see cgroups(7)."""
+    memberships = {}  # the cgroup's path, by file system type
+    for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _read(_PROC_SELF / "cgroup")):
+        if not controllers:
+            memberships["cgroup2"] = Path(path)
+        elif controller in controllers.split(","):
+            memberships["cgroup"] = Path(path)
+    for line in _read(_PROC_SELF / "mountinfo").splitlines():
+        mount, _, file_system = line.partition(" - ")
+        kind, options = file_system.partition(" ")[0], file_system.rpartition(" ")[2].split(",")
+        if kind not in memberships or (kind == "cgroup" and controller not in options):
+            continue
+        # A container often mounts only a subtree, which begins at `root`.
+        root, mount_point = map(_unescape, mount.split(" ")[3:5])
+        path = memberships[kind]
+        if path.is_relative_to(root) and ".." not in (relative := path.relative_to(root)).parts:
+            yield from (mount_point / level for level in (relative, *relative.parents))
+
+
+def _unescape(field: str) -> Path:
+    """Decodes a path in mountinfo, where spaces and backslashes are octal escapes."""
+    return Path(re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), field))
+
+
+def _read(path: Path) -> str:
+    """Returns the text of a kernel file; empty if it is missing or unreadable."""
+    try:
+        return os.fsdecode(path.read_bytes()).strip()
+    except OSError:
+        return ""

@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from ..guards import resources
+
 SETS = ("amx", "vnni", "avx512", "avxvnni", "avx2", "dotprod", "plain")  # best first; see sets.h
 LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
@@ -248,9 +250,9 @@ def _check_shape(name: str, shape: tuple[int, ...], expected: tuple[int, ...]) -
 
 def _cores() -> int:
     """The cores available to this process, at most OMP_NUM_THREADS."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    cores = resources.count_cores()
     limit = os.environ.get("OMP_NUM_THREADS", "")
-    return min(cores or 1, int(limit)) if limit.isdecimal() else cores or 1
+    return min(cores, int(limit)) if limit.isdecimal() else cores
 
 
 def _open(name: str) -> ctypes.CDLL | None:

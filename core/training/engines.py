@@ -22,6 +22,7 @@ from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.rounds import Rounds
 from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
+from ..guards import resources
 from ..guards.texts import show
 from ..learners_config import LearnersConfig
 from . import asynchronous, distribute, host_memory, loop
@@ -196,7 +197,7 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
         *arguments,
         seed=config.seed,
         patience=PATIENCE,
-        num_threads=max(1, (os.cpu_count() or 1) // num_learners),
+        num_threads=max(1, resources.count_cores() // num_learners),
         environment=_actor_environment(),
         **options,
     )

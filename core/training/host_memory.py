@@ -13,6 +13,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from ..guards import resources
+
 # Parameters of mallopt(3).
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 _LARGEST = 2**31 - 1  # that mallopt takes
@@ -23,7 +25,7 @@ def keep_freed_memory(share: float = 1 / 64) -> bool:
     """Makes glibc keep freed memory for reuse; returns whether it was configured (Linux only).
 
     Call it before JAX's first computation starts its threads: one arena then serves all of them,
-    since per-thread arenas cannot hold large buffers. Buffers above `share` of the machine's memory
+    since per-thread arenas cannot hold large buffers. Buffers above `share` of the memory limit
     (at most 2 GiB) are still released: kept, they fragment the heap, which may grow to several
     times its need. It does nothing if ``MALLOC_*`` or ``GLIBC_TUNABLES`` is set.
 
@@ -38,10 +40,9 @@ def keep_freed_memory(share: float = 1 / 64) -> bool:
     library = ctypes.CDLL(None)
     if not hasattr(library, "gnu_get_libc_version"):  # musl has no such parameters
         return False
-    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     settings = {
         _ARENA_MAX: 1,
-        _MMAP_THRESHOLD: min(int(share * memory), _LARGEST),
+        _MMAP_THRESHOLD: int(min(share * resources.count_memory(), _LARGEST)),
         _TRIM_THRESHOLD: _LARGEST,
     }
     return all([library.mallopt(name, value) == 1 for name, value in settings.items()])

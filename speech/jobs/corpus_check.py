@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import soundfile
 
+from ...core.guards import resources
 from ...core.guards.paths import as_bytes
 from .. import audio
 from ..corpora import manifest_file
@@ -59,7 +60,9 @@ def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
         speakers=speakers,
     )
     kept, seconds, first = [], [], {}
-    with concurrent.futures.ThreadPoolExecutor() as pool:
+    # Python's default formula, which by itself would count all cores of the host.
+    num_threads = min(32, resources.count_cores() + 4)
+    with concurrent.futures.ThreadPoolExecutor(num_threads) as pool:
         for row, sound in zip(rows, pool.map(_listen, rows), strict=True):
             row_faults = [sound.fault] if sound.fault else []
             if sound.digest:
