@@ -2,10 +2,14 @@
 
 A cluster sends SIGTERM before it kills, a person presses Ctrl-C.  Inside `Interruption` the first
 signal only sets a flag, which the training loop reads after each step; a second one acts as usual.
+
+Both signals usually reach every process of a job. Workers must keep running until the main process
+has saved, so they start inside `shield_children`, and call `exit_with_parent`.
 """
 
 import contextlib
 import errno
+import multiprocessing
 import os
 import signal
 import sys
@@ -15,6 +19,7 @@ from collections.abc import Iterator
 from .guards.texts import show
 
 _SIGPIPE = 13  # `signal` lacks it on Windows
+_STOP_SIGNALS = signal.SIGINT, signal.SIGTERM
 
 
 class Interruption:
@@ -32,7 +37,7 @@ class Interruption:
 
     def __enter__(self) -> "Interruption":
         if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGINT, signal.SIGTERM):
+            for number in _STOP_SIGNALS:
                 self._previous[number] = signal.signal(number, self._note)
         return self
 
@@ -49,6 +54,43 @@ class Interruption:
             number, handler = self._previous.popitem()
             # None stands for a handler that was not installed from Python; it cannot be put back.
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+
+@contextlib.contextmanager
+def shield_children() -> Iterator[None]:
+    """Blocks SIGINT and SIGTERM in the threads and processes that start in this context.
+
+    They inherit the signal mask, which, unlike a handler, also protects them during their imports.
+    The calling process loses no signal, but may not handle it until the context exits.
+    """
+    if not hasattr(signal, "pthread_sigmask"):  # Windows
+        yield
+        return
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+
+
+def exit_with_parent() -> None:
+    """Makes this `multiprocessing` worker exit when its parent dies or terminates it."""
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+
+    def wait_for_death() -> None:
+        parent.join()
+        os._exit(1)
+
+    def wait_for_terminate() -> None:
+        # At exit, `multiprocessing` sends SIGTERM to its daemons and waits without a timeout.
+        while signal.sigwaitinfo([signal.SIGTERM]).si_pid != parent.pid:
+            pass
+        os._exit(128 + signal.SIGTERM)
+
+    threading.Thread(target=wait_for_death, daemon=True).start()
+    if sys.platform == "linux" and signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+        threading.Thread(target=wait_for_terminate, daemon=True).start()
 
 
 @contextlib.contextmanager

@@ -13,6 +13,7 @@ import os
 import secrets
 import site
 import socket
+import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -98,7 +99,7 @@ def _start_temporary(ray: Any, num_cpus: int) -> None:
     # Actors run the user's code, so they get back the home that `isolated` hides.
     actors = {"env_vars": {"HOME": str(Path.home())}}
     # The processes of the node would take an inherited "local" as an order to start another one.
-    with isolated(LOOPBACK), _environment({"RAY_ADDRESS": ""}):
+    with isolated(LOOPBACK), _environment({"RAY_ADDRESS": ""}), _own_process_groups():
         ray.init(
             "local",  # Without it Ray takes the address that any `ray start` left, living or not.
             num_cpus=num_cpus,
@@ -106,6 +107,25 @@ def _start_temporary(ray: Any, num_cpus: int) -> None:
             log_to_driver=False,
             runtime_env=actors,
         )
+
+
+@contextlib.contextmanager
+def _own_process_groups() -> Iterator[None]:
+    """Starts Ray's processes outside the job's process group, so that a signaled run can save.
+
+    Blocking SIGTERM instead would break Ray's shutdown, which relies on that signal.
+    """
+    services = vars(importlib.import_module("ray._private.services"))
+    popen = services.get("ConsolePopen")
+    # On Linux the kernel ends them with their parent. Elsewhere Ray needs the shared group for it.
+    if popen is None or sys.platform != "linux":
+        yield
+        return
+    services["ConsolePopen"] = functools.partial(popen, start_new_session=True)
+    try:
+        yield
+    finally:
+        services["ConsolePopen"] = popen
 
 
 @contextlib.contextmanager

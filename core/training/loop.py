@@ -5,6 +5,7 @@ checkpoints of everything that determines a run: state with its random key, data
 metrics, best validation so far. A run killed at any moment resumes bit-exactly.
 """
 
+import copy
 import dataclasses
 import signal as signals
 import sys
@@ -27,6 +28,8 @@ from .step import staged as staged
 from .step import train_step as train_step
 
 State = TypeVar("State")  # `TrainState`, or whatever a step carries
+# What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
+_WORKER_ERRORS = RuntimeError, ChildProcessError
 
 
 @folder_lock.holding("run_folder")
@@ -57,7 +60,8 @@ def fit(
 
     On SIGTERM or Ctrl-C a checkpoint is written after the current step and the process exits; the
     same call then continues.  The metrics of ``metrics.jsonl`` are means since the last line; those
-    of `validate` are written as "validation/<name>".
+    of `validate` are written as "validation/<name>".  If a worker process of `batches` dies, a
+    single-process run saves its finished steps before it raises the error.
 
     Several processes (see `processes`) share the folder, in which the first writes; all stop at the
     next log line after any of them receives a signal.  A `TrainState` of another number of
@@ -127,9 +131,17 @@ def fit(
     window = metrics.Window(memory.window)
     signal = 0  # the number of a signal that asks to stop
     values: dict[str, Any] = {}  # the metrics of the latest step
+    # The last recorded data position, and its step. `get_state` may be too slow for every step.
+    known_step = start
+    # Before the first batch, only `check_start` requires a position; without one, batches are
+    # skipped from the beginning.
+    known_position = _position(batches) if start or check_start else None
 
     def store():
-        saved = dataclasses.replace(memory, window=window.values, data=_position(batches))
+        position = known_position
+        if position is not None and known_step < memory.step:
+            position = {"after": position, "skip": memory.step - known_step}
+        saved = dataclasses.replace(memory, window=window.values, data=position)
         metadata = dataclasses.asdict(saved)
         checkpoint.save(folder / "checkpoints", memory.step, state, metadata, keep=keep)
 
@@ -145,7 +157,21 @@ def fit(
             if number == 1 and fingerprint is not None:
                 memory.start, memory.origin = fingerprint, _position(batches)
             asked = time.monotonic()
-            batch = _next(batches, number, num_steps)
+            try:
+                batch = _next(batches, number, num_steps)
+            except Exception as error:
+                # A signal to the entire job also kills the workers of the user's own data loader.
+                is_interrupted = stop.received or isinstance(error, _WORKER_ERRORS)
+                if not is_interrupted or processes.are_several():  # These can only save together.
+                    raise
+                if known_step < memory.step:
+                    _watch(memory, window.drain(), max_skipped, schedule, folder)
+                    state = read(state)
+                    store()  # The failed iterator's own position may be past the lost batch.
+                signal = stop.received or 0
+                if not signal:
+                    raise
+                break
             if _is_computed(values):  # else the devices still had work meanwhile
                 display.note_wait(time.monotonic() - asked)
             if number == 1 and memory.start and memory.origin is not None:
@@ -184,6 +210,7 @@ def fit(
             if last or stops or number % checkpoint_every == 0:
                 _watch(memory, window.drain(), max_skipped, schedule, folder)
                 state = read(state)
+                known_position, known_step = _position(batches), number
                 store()
             if stops:
                 break
@@ -244,7 +271,10 @@ def _resume(
                 f"`batches` must have `set_state`, as they had when the run in {folder} began, got "
                 f"{type(batches).__name__}; give the iterator of a grain dataset."
             )
-        batches.set_state(_decode_position(memory.data))
+        # After a data loader failure, a checkpoint has an earlier position and batches to skip.
+        batches.set_state(_decode_position(memory.data.get("after", memory.data)))
+        for number in range(memory.step - memory.data.get("skip", 0), memory.step):
+            _next(batches, number + 1, memory.step)
     else:
         for number in range(memory.step):
             _next(batches, number + 1, memory.step)
@@ -302,7 +332,7 @@ def _position(batches: Any) -> Any:
     """The position of a grain iterator as JSON; None for plain iterators."""
     if not hasattr(batches, "get_state"):
         return None
-    position = batches.get_state()
+    position = copy.deepcopy(batches.get_state())  # The iterator may update it in place.
     return {"bytes": position.decode()} if isinstance(position, bytes) else {"json": position}
 
 

@@ -2,35 +2,41 @@
 
 Threads start at once, but share Python's lock, so that more than a few gain little. Processes take
 seconds to start. Batches depend on their numbers alone, so a run can begin with threads, and change
-to processes once it has waited for long enough to pay for them.
+to processes once it has waited for long enough to pay for them. For the same reason, a worker that
+dies loses nothing: new workers continue at the next number.
 """
 
+import atexit
 import contextlib
+import functools
+import itertools
 import os
 import pickle
 import shutil
 import sys
+import tempfile
 import time
 import types
+import weakref
 from collections.abc import Callable, Iterator
+from multiprocessing import resource_tracker
 from typing import Any
 
 import cloudpickle
 import grain
 import jax
 
+from .. import interruption
+from ..guards import resources
+from ..guards.resources import count_cores
+from ..guards.texts import show
+
 _MOST_THREADS = 4
 _PATIENCE = 10.0  # seconds of waiting: a few times what a process needs to import JAX
 _NOTABLE_SHARE = 0.1  # of the time, below which waiting is not worth the memory of processes
 _BATCHES_OF_READER = 4  # at once: one in the making, its copy, and one in each of grain's queues
 _PROCESS_BYTES = 2**30  # allowed for a process's libraries, and its lists of the corpus
-
-
-def count_cores() -> int:
-    """Counts the cores that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+_WORKER_DIED = "terminated unexpectedly"  # in grain's message; the error has no class of its own
 
 
 def count_readers(asked: int | None) -> int:
@@ -64,19 +70,21 @@ class ReadAhead(grain.DatasetIterator):
         self._may_change = copies and num_readers > _MOST_THREADS
         self.num_processes = 0  # that read at present
         self._number = 0
+        self._died_at: int | None = None  # the batch number at which a worker last died
         self._stream: Any = None
         self._started = self._waited = 0.0
 
     def __next__(self) -> Any:
         if self._number >= self._length:
             raise StopIteration
-        if self._stream is None:
-            batch = self._start()
-            self._started, self._waited = time.monotonic(), 0.0
-        else:
-            asked = time.monotonic()
-            batch = next(self._stream)
-            self._waited += time.monotonic() - asked
+        while True:
+            try:
+                batch = self._fetch()
+                break
+            except Exception as error:
+                if not self.num_processes:
+                    raise
+                self._recover(error)
         self._number += 1
         if self._may_change and self._waited > _PATIENCE:
             self._consider_processes(batch)
@@ -97,21 +105,65 @@ class ReadAhead(grain.DatasetIterator):
         if stream is not None:
             stream.close()
 
-    def _start(self) -> Any:
-        """Starts the readers, and returns the first batch."""
-        batches = grain.MapDataset.source(range(self._number, self._length)).map(self._read)
-        num_threads = 0 if self.num_processes else min(self._num_readers, _MOST_THREADS)
+    def _fetch(self) -> Any:
+        """Returns the next batch, starting the workers if necessary."""
+        if self._stream is None:
+            self._stream = self._start_processes() if self.num_processes else self._start_threads()
+            batch = next(self._stream)
+            self._started, self._waited = time.monotonic(), 0.0
+        else:
+            asked = time.monotonic()
+            batch = next(self._stream)
+            self._waited += time.monotonic() - asked
+        return batch
+
+    def _remaining(self, load: Callable[[int], Any], num_threads: int) -> grain.IterDataset:
+        """Returns the dataset of the batches from the current position on."""
+        batches = grain.MapDataset.source(range(self._number, self._length)).map(load)
         options = grain.ReadOptions(num_threads, prefetch_buffer_size=2 * num_threads)
-        batches = batches.to_iter_dataset(options)
-        if not self.num_processes:
-            self._stream = iter(batches)
-            return next(self._stream)
-        with _without_main_script():
-            stream = iter(batches.mp_prefetch(grain.MultiprocessingOptions(self.num_processes)))
-            # grain starts its processes in the background; each has once it has given a batch.
-            first = [batch for _, batch in zip(range(self.num_processes), stream, strict=False)]
-        self._stream = _in_turn(first, stream)
-        return next(self._stream)
+        return batches.to_iter_dataset(options)
+
+    def _start_threads(self) -> Iterator[Any]:
+        return iter(self._remaining(self._read, min(self._num_readers, _MOST_THREADS)))
+
+    def _start_processes(self) -> Iterator[Any]:
+        # Python unblocks the signals when it starts its tracker, so that has to happen first.
+        resource_tracker.ensure_running()
+        with (
+            _through_file(self._read) as load,
+            _without_main_script(),
+            contextlib.ExitStack() as on_failure,
+        ):
+            batches = self._remaining(load, num_threads=0).mp_prefetch(
+                grain.MultiprocessingOptions(self.num_processes),
+                worker_init_fn=lambda _index, _count: interruption.exit_with_parent(),
+            )
+            with interruption.shield_children():
+                stream = iter(batches)
+                on_failure.callback(stream.close)
+                # grain starts its processes in the background; each has once it has given a batch.
+                first = list(itertools.islice(stream, self.num_processes))
+            on_failure.pop_all()
+        return _in_turn(first, stream)
+
+    def _recover(self, error: Exception) -> None:
+        """Stops the processes after an error, and chooses the workers that retry the batch."""
+        self.close()
+        if _WORKER_DIED not in str(error):
+            # Threads raise the error again if the data caused it.
+            self.num_processes = 0
+            reason = f"failed ({type(error).__name__}); retrying with threads"
+        elif self._died_at == self._number:
+            # In a thread, a decoder that crashes would end the run before it could save.
+            raise ChildProcessError(
+                f"a data loader process died twice at or soon after batch {self._number}; check "
+                "the memory limit and the data, or use fewer workers (`--readers`)."
+            ) from error
+        else:
+            # The usual cause is a lack of memory or shared memory.
+            self._died_at, self.num_processes = self._number, max(1, self.num_processes // 2)
+            reason = f"died; continuing with {self.num_processes} of them"
+        show(f"gossamer: one of the data loader processes {reason}.", file=sys.stderr)
 
     def _consider_processes(self, batch: Any) -> None:
         """Changes to processes if the threads are too slow, and there is room for more readers."""
@@ -122,6 +174,14 @@ class ReadAhead(grain.DatasetIterator):
         if number > _MOST_THREADS and _can_copy(self._read):
             self.close()
             self.num_processes = number
+            atexit.register(_close_at_exit, weakref.ref(self))
+
+
+def _close_at_exit(reference: weakref.ref[ReadAhead]) -> None:
+    """Frees the prefetched batches; during interpreter shutdown, grain prints errors for them."""
+    if (batches := reference()) is not None:
+        with contextlib.suppress(ValueError):  # A daemon thread may be inside the generator.
+            batches.close()
 
 
 def _in_turn(first: list[Any], stream: Any) -> Iterator[Any]:
@@ -137,8 +197,9 @@ def _count_room(batch_bytes: int) -> int:
     if not os.path.isdir("/dev/shm"):  # through which batches travel; a container may have little
         return 0
     held = max(1, _BATCHES_OF_READER * batch_bytes)
-    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return min(memory // (held + _PROCESS_BYTES), shutil.disk_usage("/dev/shm").free // held) // 2
+    in_memory = resources.count_memory() / (held + _PROCESS_BYTES)
+    in_shared_memory = shutil.disk_usage("/dev/shm").free / held
+    return int(min(in_memory, in_shared_memory)) // 2
 
 
 def _can_copy(load: Callable[[int], Any]) -> bool:
@@ -148,6 +209,26 @@ def _can_copy(load: Callable[[int], Any]) -> bool:
     except (pickle.PicklingError, TypeError, ValueError, RuntimeError):
         return False
     return True
+
+
+@contextlib.contextmanager
+def _through_file(load: Callable[[int], Any]) -> Iterator[Callable[[int], Any]]:
+    """Yields a small proxy for `load`, which each worker must first call inside this context.
+
+    `multiprocessing` writes a new worker's arguments to a pipe. If they exceed the pipe's buffer
+    and the worker dies during its imports, that write blocks forever.
+    """
+    with tempfile.NamedTemporaryFile(prefix="gossamer-loader-") as file:
+        cloudpickle.dump(load, file)
+        file.flush()
+        path = file.name
+        yield lambda number: _unpickle(path)(number)
+
+
+@functools.cache
+def _unpickle(path: str) -> Callable[[int], Any]:
+    with open(path, "rb") as file:
+        return pickle.load(file)
 
 
 @contextlib.contextmanager

@@ -24,7 +24,9 @@ from typing import Any, NamedTuple
 import numpy as np
 import soundfile
 
+from ....core import interruption
 from ....core.files import locks, whole_file
+from ....core.guards import resources
 from ....core.guards.paths import as_bytes
 from ....core.guards.texts import format_tsv
 from . import synthesis, telephone
@@ -251,10 +253,12 @@ def _render_all(
     if processes == 0:
         for job in jobs:
             yield job, render(folder, job)
-    processes = processes or os.cpu_count() or 1
+    processes = processes or resources.count_cores()
     # Spawned, since forking a process with threads is unsafe.
     context = multiprocessing.get_context("spawn")
-    pool = concurrent.futures.ProcessPoolExecutor(processes, mp_context=context)
+    pool = concurrent.futures.ProcessPoolExecutor(
+        processes, mp_context=context, initializer=interruption.exit_with_parent
+    )
     waiting: collections.deque[tuple[Job, concurrent.futures.Future[Rendered]]]
     waiting = collections.deque()
     try:
