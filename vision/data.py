@@ -84,6 +84,8 @@ class Images:
     labels: np.ndarray  # ``[len]`` int32
     paths: Sequence[pathlib.Path] = ()  # of each image, if they are a user's files
     draw: Draw | None = None  # of held-out images that the user has not chosen
+    chosen_from: tuple[pathlib.Path, ImageRules] | None = None
+    """For a test set that depends on the rules: the prepared set's folder, and the rules used."""
 
     def __len__(self) -> int:
         """Number of images."""
@@ -115,8 +117,13 @@ class ImageData:
         return replace(self, train=self.train.with_rules(rules), test=self.test.with_rules(rules))
 
     def with_split_of(self, options: DataConfig) -> "ImageData":
-        """Splits a folder without a test set as a run did, lest its training images be scored."""
+        """Splits the data as a run did, so that its training images are not scored."""
         draw, rules, keys = self.test.draw, options.image_rules, options.held_out
+        if self.test.chosen_from is not None:
+            path, used = self.test.chosen_from
+            if used != _rules_for_prepared(rules):
+                own = _open_prepared(self.name, path, rules)
+                return replace(self, train=own.train, test=own.test)
         if draw is None or (draw.rules, draw.held_out) == (rules, keys):
             return self
         try:
@@ -158,7 +165,7 @@ def open_data(
             tenth of each class is drawn from a folder without a test set.
 
     Raises:
-        ValueError: if there is none of that name, or it cannot be prepared.
+        ValueError: if there is none of that name, or it is damaged, or cannot be prepared.
 
     Example:
         >>> from gossamer.vision import open_data
@@ -179,9 +186,7 @@ def open_data(
     if pathlib.Path(name).is_dir():
         return folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
     if found := prepared_sets.find(name, data_dir):
-        prepared = prepared_sets.read(found)
-        scale = GRAY_SCALE if prepared.num_channels == 1 else IMAGENET_SCALE
-        return _gather(name, records.open_prepared(prepared, rules), scale)
+        return _open_prepared(name, found, rules)
     searched = " or ".join(map(str, prepared_sets.list_data_dirs(data_dir)))
     raise ValueError(
         f"`data` must be fashion, {', '.join(NAMED)} or the path of a folder, got {name!r}. Any "
@@ -280,6 +285,21 @@ def for_scoring(
 
     labels = np.array([class_names.index(row.label) for row in rows], np.int32)
     return Images(read, labels, [row.path for row in rows])
+
+
+def _open_prepared(name: str, path: pathlib.Path, rules: ImageRules) -> ImageData:
+    """Opens a prepared set that is not in `NAMED`."""
+    prepared, rules = prepared_sets.read(path), _rules_for_prepared(rules)
+    scale = GRAY_SCALE if prepared.num_channels == 1 else IMAGENET_SCALE
+    data = _gather(name, records.open_prepared(prepared, rules), scale)
+    if not records.split_depends_on_rules(prepared):
+        return data
+    return replace(data, test=replace(data.test, chosen_from=(path.absolute(), rules)))
+
+
+def _rules_for_prepared(rules: ImageRules) -> ImageRules:
+    """Resolves `open_data`'s default: release 0.6.0 opened only `NAMED`, so has no rules here."""
+    return ImageRules.V0_8 if rules == ImageRules.V0_6 else rules
 
 
 def _gather(

@@ -32,7 +32,6 @@ from .folders import list_images as list_images
 from .prepared_sets import PreparedSet
 
 KEPT_BYTES = 2**29  # of the decoded images of a split, of which each has an equal share
-_HELD_OUT = "test", "validation", "val", "valid", "dev"  # as tensorflow-datasets may call it
 _DRAWN_ONE_IN = 10  # images, for the test of a set that has none
 
 
@@ -114,21 +113,29 @@ def open_prepared(
     """
 
     def open_split(split: str) -> tuple[_Reader, np.ndarray]:
-        if split not in prepared.splits:
+        source = prepared.open(split)
+        source.check_pixels(rules)
+        return _Reader(source, prepared.num_channels, {}, rules), source.labels.copy()
+
+    def open_labeled(*names: str) -> tuple[_Reader, np.ndarray]:
+        if not (found := prepared.match_splits(names)):
             raise ValueError(
-                f"{prepared.folder}: must have a split {split}, got {sorted(prepared.splits)}; "
+                f"{prepared.folder}: must have a split {names[0]}, got {sorted(prepared.splits)}; "
                 "take a set for training, or a folder of images."
             )
-        source = prepared.open(split)
-        reader = _Reader(source, prepared.num_channels, {}, rules)
-        return reader, _labels(prepared.folder, split, source)
+        reader, labels = open_split(found[0])
+        if not len(labels):
+            raise ValueError(f"{prepared.folder}: {found[0]} is empty; prepare this set again.")
+        if labels.min() < 0:  # which stands for no label
+            raise ValueError(
+                f"{prepared.folder}: {found[0]} has images without a label; take another set."
+            )
+        return reader, labels
 
     if splits is not None:
-        return Opened({ours: open_split(x) for ours, x in splits.items()}, prepared.class_names)
-    reader, labels = train = open_split("train")
-    if labels.min() < 0:  # which stands for no label
-        raise ValueError(f"{prepared.folder}: train has images without a label; take another set.")
-    held_out = (open_split(split) for split in _HELD_OUT if split in prepared.splits)
+        return Opened({ours: open_labeled(x) for ours, x in splits.items()}, prepared.class_names)
+    reader, labels = train = open_labeled("train", "training")
+    held_out = map(open_split, prepared.list_held_out(rules))
     test = next((split for split in held_out if split[1].min() >= 0), None)
     if test is None:
         by_class = np.argsort(labels, kind="stable")
@@ -136,6 +143,14 @@ def open_prepared(
         parts = np.setdiff1d(by_class, drawn), drawn
         train, test = ((reader._replace(chosen=part), labels[part]) for part in parts)
     return Opened({"train": train, "test": test}, prepared.class_names)
+
+
+def split_depends_on_rules(prepared: PreparedSet) -> bool:
+    """Tells whether the editions of the rules may choose different test sets."""
+    earlier = prepared.list_held_out(ImageRules.V0_7)
+    if earlier == prepared.list_held_out(CURRENT_RULES):
+        return False
+    return all(prepared.open(split).labels.min() < 0 for split in earlier)
 
 
 class _Reader(NamedTuple):
@@ -157,7 +172,10 @@ class _Reader(NamedTuple):
         index = int(index if self.chosen is None else self.chosen[index])
         if index in self.kept:
             return self.kept[index]
-        picture = images.decode(self.source[index]["image"], self.rules)
+        if isinstance(self.source, prepared_sets.Examples):
+            picture = self.source.decode(index, self.rules)
+        else:
+            picture = images.decode(self.source[index]["image"], self.rules)
         # Cached only if a whole split of such images would fit into `KEPT_BYTES`.
         if picture.width * picture.height * self.num_channels * len(self.source) <= KEPT_BYTES:
             self.kept[index] = images.to_pixels(picture, self.num_channels)
@@ -186,7 +204,8 @@ def _digest(rows: Sequence[Row], on_error: str, rules: ImageRules) -> str:
     # Records hold the files' bytes, so the rules decide only which files are skipped. Those of
     # 0.5.0 add nothing, so that the folders which it prepared stay in use.
     if on_error == "skip" and rules != ImageRules.V0_5:
-        digest.update(rules.name.encode())
+        edition = ImageRules.V0_7 if rules == ImageRules.V0_8 else rules  # They skip alike.
+        digest.update(edition.name.encode())
     for row in rows:
         state = row.path.stat()
         digest.update(f"{row} {state.st_size} {state.st_mtime_ns}".encode())

@@ -22,6 +22,8 @@ class ImageRules(enum.IntEnum):
     """The same pixels. Folders may have subfolders and more suffixes, and are split by class."""
     V0_7 = 5
     """The same pixels. Splits may be named `Training` and `Testing`, in any case."""
+    V0_8 = 6
+    """The same for files. Prepared sets give their stored pixels, and have more split names."""
 
 
-CURRENT_RULES = ImageRules.V0_7
+CURRENT_RULES = ImageRules.V0_8

@@ -7,8 +7,10 @@ reveals whatever color lies under transparent pixels. Of several pages or frames
 Models of earlier releases get the pixels that they were made with, see `image_rules`.
 """
 
+import contextlib
 import io
 import os
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -33,16 +35,39 @@ def decode(
 
     With `least_side`, a large JPEG may come out smaller, down to so many pixels, which is quicker.
     """
+    with _open(content) as image:
+        if least_side is not None:
+            image.draft(None, (least_side, least_side))
+        if rules == ImageRules.V0_4:  # which turn a file, but no image that is open already
+            ImageOps.exif_transpose(image, in_place=True)
+        if rules >= ImageRules.V0_4 and _is_shown_as_stored(image):  # It spares two copies.
+            image.load()
+            return image
+        return _to_rgb(image, rules)
+
+
+def decode_as_stored(content: bytes) -> tuple[Image.Image, bool]:
+    """Decodes to 8-bit RGB like TensorFlow, ignoring orientation, color profiles and alpha.
+
+    Returns:
+        The image, and whether an alpha channel was dropped that was not fully opaque.
+    """
+    with _open(content) as image:
+        image.load()
+        if image.mode == "RGB":
+            return image, False
+        drops_alpha = False
+        if image.has_transparency_data:
+            drops_alpha = image.convert("RGBA").getchannel("A").getextrema() != (255, 255)
+        return _to_rgb(image, ImageRules.V0_4), drops_alpha  # This edition only scales 16 bits.
+
+
+@contextlib.contextmanager
+def _open(content: bytes) -> Iterator[Image.Image]:
+    """Opens an encoded image, and turns decoding errors in the context into `ValueError`."""
     try:
         with Image.open(io.BytesIO(content)) as image:
-            if least_side is not None:
-                image.draft(None, (least_side, least_side))
-            if rules == ImageRules.V0_4:  # which turn a file, but no image that is open already
-                ImageOps.exif_transpose(image, in_place=True)
-            if rules >= ImageRules.V0_4 and _is_shown_as_stored(image):  # It spares two copies.
-                image.load()
-                return image
-            return _to_rgb(image, rules)
+            yield image
     except (OSError, SyntaxError, ValueError, Image.DecompressionBombError) as error:
         # Pillow's message would name the address of the buffer.
         reason = "unknown format" if "cannot identify" in str(error) else error

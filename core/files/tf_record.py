@@ -1,8 +1,8 @@
 """Random access to TFRecord files, without TensorFlow.
 
-A file is a row of records. Each has its length in eight bytes, a checksum of that in four, its
-content, and a checksum of that. Checksums are not verified; a damaged length is noticed all the
-same, since the records then do not end with the file.
+A file is a sequence of records. Each has its length in eight bytes, a checksum of the length in
+four, its content, and a checksum of the content. Both checksums are verified whenever a record is
+read. If both are zero, the writer computed none, and the record is accepted.
 """
 
 import os
@@ -13,6 +13,9 @@ from typing import Any
 import numpy as np
 
 _LENGTH_BYTES, _CHECKSUM_BYTES = 8, 4
+_HEADER_BYTES = _LENGTH_BYTES + _CHECKSUM_BYTES
+_NO_CHECKSUMS = bytes(2 * _CHECKSUM_BYTES)
+_MASK_DELTA = 0xA282EAD8  # part of the TFRecord format
 
 
 class TFRecords(Sequence[bytes]):
@@ -29,8 +32,23 @@ class TFRecords(Sequence[bytes]):
     def __getitem__(self, index: Any) -> Any:
         number, offset, length = self._places[index].tolist()
         with open(self._files[number], "rb") as file:
-            file.seek(offset)
-            return file.read(length)
+            file.seek(offset - _HEADER_BYTES)
+            header, content, footer = map(file.read, (_HEADER_BYTES, length, _CHECKSUM_BYTES))
+        stored = header[_LENGTH_BYTES:] + footer
+        if stored == _NO_CHECKSUMS and any(header):  # A header of only zeros is a hole in the file.
+            return content
+        if stored != _checksum(header[:_LENGTH_BYTES]) + _checksum(content):
+            raise ValueError(f"{self._files[number].name} has a wrong checksum at byte {offset}")
+        return content
+
+
+def _checksum(data: bytes) -> bytes:
+    """Computes the masked CRC-32C: rotated right by 15 bits, plus a constant."""
+    import google_crc32c  # Late, since it is installed only where tensorflow-datasets is.
+
+    crc = google_crc32c.value(data)
+    masked = (((crc >> 15) | (crc << 17)) + _MASK_DELTA) % 2**32
+    return masked.to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def _find_records(path: Path) -> Iterator[tuple[int, int]]:
@@ -40,7 +58,7 @@ def _find_records(path: Path) -> Iterator[tuple[int, int]]:
         while position < size:
             file.seek(position)
             length = int.from_bytes(file.read(_LENGTH_BYTES), "little")
-            offset = position + _LENGTH_BYTES + _CHECKSUM_BYTES
+            offset = position + _HEADER_BYTES
             position = offset + length + _CHECKSUM_BYTES
             if position > size:
                 raise ValueError(f"{path.name} ends inside a record")
