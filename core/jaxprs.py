@@ -1,13 +1,14 @@
 """The loop of our interpreters of jaxprs, and what they must know of JAX in all its versions."""
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from jax.extend import source_info_util
-from jax.extend.core import JaxprEqn, Literal
+from jax.extend.core import JaxprEqn, Literal, jaxprs_in_params
 from jax.interpreters import mlir
 
 # The primitives that call one jaxpr, by what is lost if its equations take their place.
@@ -69,6 +70,45 @@ def context_of(equation: JaxprEqn) -> Iterator[None]:
     scopes = source_info_util.current_name_stack() + source.name_stack
     with source_info_util.user_context(source.traceback, name_stack=scopes), equation.ctx.manager:
         yield
+
+
+def walk(jaxpr: Any) -> Iterator[JaxprEqn]:
+    """Yields the equations of a jaxpr and of all jaxprs nested in it; a shared jaxpr only once."""
+    pending, seen = [open_jaxpr(jaxpr)[0]], set()
+    while pending:
+        if (current := pending.pop()) in seen:
+            continue
+        seen.add(current)
+        for equation in current.eqns:
+            yield equation
+            pending.extend(jaxprs_in_params(equation.params))
+
+
+def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
+    """Applies `rule` to every equation of a jaxpr and of its nested jaxprs, innermost first.
+
+    JAX's own traversal decides which parameters of an equation contain jaxprs.
+    """
+
+    def of_parameter(value: Any) -> Any:
+        if not list(jaxprs_in_params({"value": value})):
+            return value
+        if isinstance(value, tuple):  # the branches of `cond`; a named tuple for linear solvers
+            return getattr(value, "_make", tuple)(map(of_parameter, value))
+        return of_jaxpr(value)
+
+    @functools.cache  # A function that is called twice is still compiled once.
+    def of_jaxpr(jaxpr: Any) -> Any:
+        inner, _ = open_jaxpr(jaxpr)
+        if inner is not jaxpr:
+            return jaxpr.replace(jaxpr=of_jaxpr(inner))
+        return jaxpr.replace(eqns=list(map(of_equation, jaxpr.eqns)))
+
+    def of_equation(equation: JaxprEqn) -> JaxprEqn:
+        parameters = {key: of_parameter(value) for key, value in equation.params.items()}
+        return rule(equation.replace(params=parameters))
+
+    return of_jaxpr(jaxpr)
 
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:

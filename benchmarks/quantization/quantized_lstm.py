@@ -30,7 +30,7 @@ from typing import Any
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
-from jax.extend.core import Jaxpr
+from jax.extend.core import Jaxpr, jaxprs_in_params
 
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
@@ -255,10 +255,8 @@ def operations(program: Jaxpr, trips: int = 1) -> Iterator[tuple[str, int]]:
         if primitive == "round":
             yield "round", trips
         inner = trips * equation.params["length"] if primitive == "scan" else trips
-        for leaf in jax.tree.leaves(equation.params):
-            within = getattr(leaf, "jaxpr", leaf)
-            if isinstance(within, Jaxpr):
-                yield from operations(within, inner)
+        for within in jaxprs_in_params(equation.params):
+            yield from operations(within, inner)
 
 
 def deviation(outputs: jax.Array, expected: jax.Array) -> float:

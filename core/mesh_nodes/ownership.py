@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import jax
-from jax.extend.core import JaxprEqn, Literal
+from jax.extend.core import JaxprEqn, Literal, jaxprs_in_params
 
 from .. import annotations, jaxprs
 
@@ -95,8 +95,15 @@ def _follow_equation(equation: JaxprEqn, operands: list[bool], axis_name: str) -
         return _repeat(turn, carry)
     if name == "optimization_barrier":
         return operands
-    if name in _SHARING | _PARTING:
-        axes = annotations.as_axes(options.get("axes") or options["axis_name"])
-        if axis_name in axes:
-            return [name in _PARTING] * len(equation.outvars)
+    if name in _SHARING | _PARTING and _is_over(equation, axis_name):
+        return [name in _PARTING] * len(equation.outvars)
+    # Any other primitive with a body, such as a linear solver, may use the node's index there.
+    nested = (inner for body in jaxprs_in_params(options) for inner in jaxprs.walk(body))
+    if any(inner.primitive.name in _PARTING and _is_over(inner, axis_name) for inner in nested):
+        return [True] * len(equation.outvars)
     return [any(operands)] * len(equation.outvars)
+
+
+def _is_over(collective: JaxprEqn, axis_name: str) -> bool:
+    options = collective.params
+    return axis_name in annotations.as_axes(options.get("axes") or options["axis_name"])

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 import jax
-from jax.extend.core import Jaxpr, JaxprEqn
+from jax.extend.core import Jaxpr, JaxprEqn, jaxprs_in_params
 
 from .. import depthwise
 from ..files import text_table
@@ -113,7 +113,7 @@ def audit(
     params = jax.tree.map(lambda x: x.codes if is_quantized(x) else x, params, is_leaf=is_quantized)
     quantizers = weight_paths(policy, params)
     paths = {path.replace("/", "."): path for path, _ in named_leaves(params)}
-    (program,) = _programs(jax.make_jaxpr(function)(*arguments))
+    program, _ = open_jaxpr(jax.make_jaxpr(function)(*arguments))
     products = _merge(_products(program, paths))
     _check_weights(products, quantizers, allow_unused)
     _check_activations(products, policy, sites)
@@ -177,17 +177,11 @@ def _products(
             yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
         trips = equation.params["length"] if primitive == "scan" else 1
         unknown = open_ended or primitive == "while"
-        programs = _programs(equation.params)
+        programs = list(jaxprs_in_params(equation.params))
         if equation.params.get("branches_platforms"):  # one product for each platform
             programs = programs[-1:]
         for within in programs:
             yield from _products(within, paths, inner, count * trips, unknown)
-
-
-def _programs(tree: Any) -> list[Jaxpr]:
-    """The jaxprs among the leaves of a tree; jax 0.10 wraps some in a `ClosedJaxpr`."""
-    leaves = (open_jaxpr(leaf)[0] for leaf in jax.tree.leaves(tree))
-    return [leaf for leaf in leaves if isinstance(leaf, Jaxpr)]
 
 
 def _read_mark(scopes: str, paths: dict[str, str]) -> tuple[str, int, int]:

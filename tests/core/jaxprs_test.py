@@ -7,6 +7,7 @@ from jax.extend.core import jaxprs_in_params
 
 import gossamer
 from gossamer.core import jaxprs
+from gossamer.core.mesh_nodes.ownership import find_ownership
 from gossamer.core.quantization.pretrained.network import for_inference
 
 from ..arrays import draw_on_device as draw
@@ -40,6 +41,18 @@ def test_a_rule_may_compute_anything():
     closed = jax.make_jaxpr(lambda x: jax.lax.sin(x) * 2.0)(1.0)
     found = jaxprs.interpret(closed, ["x"], spell, lambda _, value: f"{float(value):g}")
     assert found == ["mul(sin(x), 2)"]
+
+
+@pytest.mark.newest
+def test_ownership_sees_the_nodes_index_inside_a_linear_solver():
+    def update(gradient, weight):
+        def scale(x):
+            return x * (1 + jax.lax.axis_index("node"))
+
+        return jax.scipy.sparse.linalg.cg(scale, jax.lax.psum(gradient, "node"))[0]
+
+    jaxpr = jax.make_jaxpr(update, axis_env=[("node", 2)])(draw(3), draw(3))
+    assert find_ownership(jaxpr, (), "node").weights
 
 
 @pytest.mark.newest
