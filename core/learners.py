@@ -21,7 +21,7 @@ learner differentiates its own loss, under every engine, whatever the function c
 import functools
 import sys
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Literal, get_args
 
 import jax
@@ -54,7 +54,9 @@ def parallelize(
         num_learners: number of learners n >= 1.
         engine: "vmap" for n learners on one device, "shard_map" or "pmap" for one device each,
             "auto" for one device each if there are enough, else for n / devices learners on each
-            if that is a whole number, else "vmap".
+            if that is a whole number, else "vmap". If learners that share a device cannot run
+            `function`, "auto" warns and uses "vmap". It also moves arguments that are committed to
+            other devices; inside an outer ``jax.jit`` it cannot, so call `place` first.
         axis_name: the name of the axis of learners inside `function`.
         devices: JAX devices of the learners, in their order; the default is the first n of
             ``jax.devices()``, none for "vmap".
@@ -73,10 +75,12 @@ def parallelize(
         >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
     """
+    is_auto = engine == "auto"
     engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
     placement = None
+    vmap = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
     if engine == "vmap":
-        over_all = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
+        over_all = vmap
     elif engine == "shard_map":
         placement = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
         over_all = functools.partial(
@@ -106,17 +110,23 @@ def parallelize(
             mine = [x if i in static else next(rest) for i, x in enumerate(arguments)]
             return _call_and_keep_changes(function, mine)
 
+        def simulate() -> Any:
+            return _on_any_mesh(vmap(per_learner), arrays)
+
         if engine == "vmap":
-            return _on_any_mesh(over_all(per_learner), arrays)
+            return simulate()
         if num_devices < num_learners:
             of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
-            return over_all(of_device)(*arrays)
+            return _share_or_simulate(lambda: over_all(of_device)(*arrays), simulate)
         if placement is not None:
             return over_all(_on_slices(per_learner))(*_lay_on_axis(arrays, placement))
         return over_all(per_learner)(*arrays)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
-    return jitted if placement is None else keep_programs(jitted, placement.mesh, static)
+    if placement is None:
+        return jitted
+    jitted = keep_programs(jitted, placement.mesh, static)
+    return _MovingArguments(jitted, placement, static) if is_auto else jitted
 
 
 spread = parallelize  # its name in release 0.1.0
@@ -183,7 +193,9 @@ def learner_sharding(
         >>> batch.addressable_shards[0].data.shape  # what one device holds
         (1, 32, 3)
     """
-    if mesh is None and devices is None and not jax.sharding.get_mesh().empty:
+    # `get_mesh` raises under a transformation, even if no mesh is set.
+    is_mesh_set = not jax.sharding.get_abstract_mesh().empty
+    if mesh is None and devices is None and is_mesh_set and not jax.sharding.get_mesh().empty:
         mesh = jax.sharding.get_mesh()
     if mesh is None:
         mesh = jax.sharding.Mesh(
@@ -328,6 +340,66 @@ def _is_on_devices(leaf: Any) -> bool:
     """Whether an array lies on more than one device."""
     is_array = isinstance(leaf, jax.Array) and not isinstance(leaf, Tracer)
     return is_array and len(leaf.sharding.device_set) > 1
+
+
+def _share_or_simulate(share: Callable[[], Any], simulate: Callable[[], Any]) -> Any:
+    """Traces learners that share devices, or else warns and falls back to ``jax.vmap``."""
+    try:
+        return share()
+    except (NotImplementedError, KeyError, TypeError, ValueError) as error:
+        # Besides collectives without a translation, JAX rejects code and arrays of other meshes.
+        # An error in the user's function is raised again here, before any warning.
+        results = simulate()
+        reason = f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(".")
+    warnings.warn(
+        'engine="auto" falls back to "vmap", which may use only one device, because tracing with '
+        f'several learners per device failed ({reason}). Pass engine="vmap" to silence this.',
+        stacklevel=2,
+    )
+    return results
+
+
+class _MovingArguments:
+    """A jitted function that accepts arguments on any device, as the engine "vmap" does.
+
+    ``jax.jit`` rejects arrays that are committed to other devices than its mesh has, such as a
+    state restored by orbax. They are moved only after that error, so other calls pay nothing.
+    """
+
+    def __init__(self, jitted: Any, placement: jax.NamedSharding, static: Collection[int]):
+        functools.update_wrapper(self, jitted, updated=())
+        self._jitted, self._placement, self._static = jitted, placement, static
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._call(self._jitted, arguments, keywords)
+
+    def lower(self, *arguments: Any, **keywords: Any) -> Any:
+        """See ``jax.stages.Wrapped.lower``."""
+        return self._call(self._jitted.lower, arguments, keywords)
+
+    def trace(self, *arguments: Any, **keywords: Any) -> Any:
+        """See ``jax.stages.Wrapped.trace``."""
+        return self._jitted.trace(*arguments, **keywords)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_jitted"), name)
+
+    def _call(self, function: Callable[..., Any], arguments: Sequence[Any], keywords: Any) -> Any:
+        try:
+            return function(*arguments, **keywords)
+        except ValueError as error:
+            if "incompatible devices" not in str(error):
+                raise
+        moved = [
+            argument if position in self._static else jax.tree.map(self._move, argument)
+            for position, argument in enumerate(arguments)
+        ]
+        return function(*moved, **keywords)
+
+    def _move(self, leaf: Any) -> Any:
+        if isinstance(leaf, Tracer):
+            return jax.device_put(leaf, self._placement)
+        return processes.put(leaf, self._placement) if isinstance(leaf, jax.Array) else leaf
 
 
 def _on_slices(function: Callable[..., Any]) -> Callable[..., Any]:

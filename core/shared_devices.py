@@ -5,10 +5,12 @@ one axis of all n learners. Each of its collectives is then replaced by one amon
 learners, which ``jax.vmap`` computes in place, and one between the devices. Only what leaves a
 device is sent: of a ring's shift one array, and of a sum the device's own sum.
 
-Take gradients inside the function. A custom derivative that is first traced outside it would see
-the devices in place of the learners.
+No collective may stay untranslated, since it would silently run over the devices in place of the
+learners. Whatever has no translation raises `NotImplementedError`, and `parallelize` then falls
+back to ``jax.vmap``.
 """
 
+import dataclasses
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -16,11 +18,21 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.extend.core import ClosedJaxpr, Jaxpr, JaxprEqn
+from jax.extend import linear_util
+from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from . import jaxprs
 
 LOCAL_AXIS = "gossamer.on_one_device"
+# Collectives are translated inside these primitives. Others may have rules in Python that run the
+# untranslated code again, as `custom_vmap` does.
+_TRANSPARENT = (jaxprs.CALLS - {jaxprs.CUSTOM_VMAP}) | {
+    "scan",
+    "while",
+    "cond",
+    "custom_linear_solve",
+}
+_REDUCTIONS = ("psum", "pmax", "pmin")
 
 
 def are_shared() -> bool:
@@ -37,51 +49,155 @@ def map_learners(
 ) -> Callable[..., Any]:
     """Maps a learner's function over a device's arrays [k, ...], inside ``jax.shard_map``."""
 
-    def of_learner(*arguments: Any) -> Any:
-        # While the function is traced, this axis hides the mesh's of the same name.
-        trace = jax.make_jaxpr(function, axis_env=[(axis_name, num_learners)], return_shape=True)
-        jaxpr, shapes = trace(*arguments)
-        results = jaxprs.interpret(_translate(jaxpr, axis_name), jax.tree.leaves(arguments))
-        return jax.tree.structure(shapes).unflatten(results)
-
     def of_device(*arguments: Any) -> Any:
-        number = num_learners // jax.lax.axis_size(axis_name)
-        return jax.vmap(of_learner, axis_name=LOCAL_AXIS, axis_size=number)(*arguments)
+        translator = _Translator(axis_name, num_learners, jax.lax.axis_size(axis_name))
+        of_learner = functools.partial(translator.call, function)
+        per_device = num_learners // translator.num_devices
+        mapped = jax.vmap(of_learner, axis_name=LOCAL_AXIS, axis_size=per_device)
+        # Only after `jax.vmap` does a loop show whether its condition depends on the learner.
+        jaxpr, shapes = jax.make_jaxpr(mapped, return_shape=True)(*arguments)
+        return _evaluate(jaxprs.rewrite(jaxpr, translator.synchronize_loop), arguments, shapes)
 
     return of_device
 
 
-def _translate(jaxpr: Any, axis_name: str) -> Any:
-    """Replaces the collectives over an axis, in loops, branches and calls too."""
+@dataclasses.dataclass(frozen=True)
+class _Translator:
+    """Replaces collectives over the learners by collectives within and between devices."""
 
-    def of_option(value: Any) -> Any:
-        if type(value) is tuple:  # the branches of a `cond`
-            return tuple(map(of_option, value))
-        return of_jaxpr(value) if isinstance(value, Jaxpr | ClosedJaxpr) else value
+    axis_name: str
+    num_learners: int
+    num_devices: int
 
-    @functools.cache  # A function that is called twice is still compiled once.
-    def of_jaxpr(jaxpr: Any) -> Any:
-        inner, _ = jaxprs.open_jaxpr(jaxpr)
-        if inner is not jaxpr:
-            return jaxpr.replace(jaxpr=of_jaxpr(inner))
-        return jaxpr.replace(eqns=list(map(of_equation, jaxpr.eqns)))
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Calls a learner's function of arrays, with its collectives translated."""
+        jaxpr, shapes = self._trace(function, self.num_learners, *arguments)
+        return _evaluate(jaxprs.rewrite(jaxpr, self._translate), arguments, shapes)
 
-    def of_equation(equation: JaxprEqn) -> JaxprEqn:
-        options, name = equation.params, equation.primitive.name
-        axes = jax.tree.leaves(options.get("axis_name", options.get("axes")))
-        if axis_name not in axes:
-            return equation.replace(params={key: of_option(x) for key, x in options.items()})
-        if name not in _RULES or len(axes) > 1:
-            raise ValueError(
-                f"learners that share a device have no {name} over {axes}, at "
-                f'{jaxprs.locate(equation)}; take one learner for each device, or engine="vmap".'
-            )
+    def synchronize_loop(self, equation: JaxprEqn) -> JaxprEqn:
+        """Keeps a device from leaving a batched loop while others wait in its collectives."""
+        is_loop = equation.primitive.name == "while"
+        is_batched = is_loop and equation.params["cond_jaxpr"].out_avals[0].shape != ()
+        if is_batched and self._communicates(equation):
+            return self._replace(equation, _loop_in_lockstep)
+        return equation
+
+    def _trace(self, function: Callable[..., Any], axis_size: int, *arguments: Any) -> Any:
+        """Returns a jaxpr and its output shapes; its axis hides the mesh axis of the same name."""
+        axes = [(self.axis_name, axis_size), (LOCAL_AXIS, self.num_learners // self.num_devices)]
+        return jax.make_jaxpr(function, axis_env=axes, return_shape=True)(*arguments)
+
+    def _translate(self, equation: JaxprEqn) -> JaxprEqn:
+        """Translates one equation, whose nested jaxprs are translated already."""
+        name, options = equation.primitive.name, equation.params
+        axes = _list_axes(equation)
+        if self.axis_name in axes:
+            if name not in _RULES or (len(axes) > 1 and name not in _REDUCTIONS):
+                raise _unsupported(f"{name} over the axes {axes}", equation)
+            return self._replace(equation, _RULES[name])
+        if name in jaxprs.CUSTOM_DERIVATIVES:
+            return equation.replace(params=options | self._translate_derivative(options))
+        if name not in _TRANSPARENT and self._communicates(equation):
+            raise _unsupported(f"a collective inside {name}", equation)
+        if any(type(effect).__name__ == "OrderedDebugEffect" for effect in equation.effects):
+            raise _unsupported(f"an ordered {name}", equation)  # JAX allows it on one device only
+        if self._needs_other_mesh(options.get("sharding")):
+            raise _unsupported(f"{name} on another mesh", equation)
+        return equation
+
+    def _needs_other_mesh(self, sharding: Any) -> bool:
+        """Tells whether a sharding constraint asks for more than replication on our devices."""
+        mesh = getattr(sharding, "mesh", None)
+        if not isinstance(mesh, jax.sharding.Mesh):
+            return False
+        return mesh.size != self.num_devices or any(sharding.spec)
+
+    def _communicates(self, equation: JaxprEqn) -> bool:
+        """Tells whether an equation uses the learners' axis anywhere inside it."""
+        # An effect shows the axis even where a primitive keeps its program in no jaxpr.
+        if any(getattr(effect, "name", None) == self.axis_name for effect in equation.effects):
+            return True
+        bodies = jaxprs_in_params(equation.params)
+        return any(self.axis_name in _list_axes(x) for body in bodies for x in jaxprs.walk(body))
+
+    def _replace(self, equation: JaxprEqn, rule: Callable[..., Any]) -> JaxprEqn:
         # Under `jax.jit` a rule is a single equation, which can stand in for this one.
-        rule = jax.jit(functools.partial(_RULES[name], axis_name, options))
-        (call,) = jax.make_jaxpr(rule)(*(x.aval for x in equation.invars)).eqns
+        jitted = jax.jit(functools.partial(rule, self.axis_name, equation.params))
+        jaxpr, _ = self._trace(jitted, self.num_devices, *(x.aval for x in equation.invars))
+        (call,) = jaxpr.eqns
         return equation.replace(primitive=call.primitive, params=call.params, effects=call.effects)
 
-    return of_jaxpr(jaxpr)
+    def _translate_derivative(self, options: dict[str, Any]) -> dict[str, Any]:
+        """Wraps the rules of a custom derivative, which JAX traces only when it needs them.
+
+        That is after the translation if `jax.grad` is applied outside `parallelize`.
+        """
+        wrappers = {
+            "jvp_jaxpr_fun": self._trace_forward_rule,
+            "fwd_jaxpr_thunk": self._trace_forward_rule,
+            "bwd": self._call_backward_rule,
+        }
+        return {
+            key: linear_util.wrap_init(
+                functools.partial(wrappers[key], rule.call_wrapped), debug_info=rule.debug_info
+            )
+            for key, rule in options.items()
+            if key in wrappers
+        }
+
+    def _trace_forward_rule(self, trace_rule: Callable[..., Any], *flags: bool) -> tuple[Any, ...]:
+        """Translates the jaxpr that is the first result of `trace_rule`."""
+        results: list[Any] = []
+        self._trace(lambda: results.extend(trace_rule(*flags)), self.num_learners)
+        jaxpr, *others = results
+        return jaxprs.rewrite(jaxpr, self._translate), *others
+
+    def _call_backward_rule(self, rule: Callable[..., Any], *arguments: Any) -> Any:
+        """Like `call`, for a rule whose arguments and results may be symbolic zeros."""
+        results: list[Any] = []
+
+        def compute_arrays() -> list[jax.Array]:
+            results.append(rule(*arguments))
+            return [x for x in jax.tree.leaves(results) if isinstance(x, jax.Array)]
+
+        arrays = iter(self.call(compute_arrays))
+        return jax.tree.map(lambda x: next(arrays) if isinstance(x, jax.Array) else x, results[0])
+
+
+def _evaluate(jaxpr: Any, arguments: Any, output_shapes: Any) -> Any:
+    results = jaxprs.interpret(jaxpr, jax.tree.leaves(arguments))
+    return jax.tree.structure(output_shapes).unflatten(results)
+
+
+def _list_axes(equation: JaxprEqn) -> list[Any]:
+    """Lists the named and positional axes of a collective."""
+    return jax.tree.leaves(equation.params.get("axis_name", equation.params.get("axes")))
+
+
+def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
+    return NotImplementedError(f"{operation} is not supported, at {jaxprs.locate(equation)}")
+
+
+def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
+    """Runs a batched while loop until all learners have finished, as ``jax.vmap`` does."""
+    of_condition, of_body, start = jaxprs.split_while(options, list(operands))
+
+    def check(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
+        (is_running,) = jaxprs.interpret(options["cond_jaxpr"], of_condition + state)
+        is_any_running = jax.lax.pmax(jnp.any(is_running).astype(jnp.int32), axis) > 0
+        return is_any_running, is_running, state
+
+    def advance(carry: Any) -> Any:
+        _, is_running, state = carry
+
+        def select(new: jax.Array, old: jax.Array) -> jax.Array:
+            mask = jax.lax.broadcast_in_dim(is_running, old.shape, range(is_running.ndim))
+            return jax.lax.select(mask, new, old)
+
+        advanced = jaxprs.interpret(options["body_jaxpr"], of_body + state)
+        return check(list(map(select, advanced, state)))
+
+    return jax.lax.while_loop(lambda carry: carry[0], advance, check(start))[2]
 
 
 def _index(axis: str, options: Any = None) -> jax.Array:
@@ -137,7 +253,7 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
     if groups is None:
         return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
     if len(set(map(len, groups))) > 1:
-        raise ValueError(f"learners that share a device need groups of one size, got {groups}.")
+        raise NotImplementedError(f"groups of different sizes are not supported, got {groups}")
     size, by_distance = len(groups[0]), [x]
     for distance in range(1, size):
         pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
@@ -146,6 +262,9 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
 
 
 def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) -> jax.Array:
+    # An inner `jax.vmap` has turned its named axis into a positional one.
+    if other_axes := tuple(other for other in options.get("axes", ()) if other != axis):
+        x = collective(x, other_axes)
     if groups := options["axis_index_groups"]:
         return plain(_stack_group(axis, groups, x), axis=0).astype(x.dtype)
     return collective(collective(x, LOCAL_AXIS), axis)
@@ -168,7 +287,7 @@ def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
 
 def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
     if options["axis_index_groups"]:
-        raise ValueError('learners that share a device have no all_to_all in groups; take "vmap".')
+        raise NotImplementedError("all_to_all in groups is not supported")
     split, joined = options["split_axis"], options["concat_axis"]
     sizes = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
     parts = x.reshape(*x.shape[:split], *sizes, -1, *x.shape[split + 1 :])

@@ -5,6 +5,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
+import orbax.checkpoint as ocp
 import pytest
 from jax import lax
 
@@ -46,6 +47,141 @@ def test_each_collective_gives_what_it_gives_on_devices():
     expected = learners.parallelize(collectives, 6, engine="shard_map")(x)
     assert len(found[0].devices()) == 2
     chex.assert_trees_all_equal(*jax.device_get((found, expected)))
+
+
+ROWS = np.random.default_rng(0).normal(size=(4, 4, 4)).astype("f4")
+
+
+def share(function):
+    return learners.parallelize(function, 4, engine="auto", devices=jax.devices()[:2])
+
+
+def simulate(function):
+    return learners.parallelize(function, 4, engine="vmap")
+
+
+def assert_same(found, expected):
+    # Sums of up to 16 numbers near 1 in another order, through a few iterations.
+    chex.assert_trees_all_close(*jax.device_get((found, expected)), rtol=1e-5, atol=1e-5)
+
+
+def mean(x):
+    return lax.pmean(x, AXIS)
+
+
+def conjugate_gradients(rows):
+    return jax.scipy.sparse.linalg.cg(lambda v: mean(rows.T @ (rows @ v)) + v, jnp.ones(4))[0]
+
+
+def batch_norm_over_two_axes(rows):
+    def center(x):
+        return x - lax.pmean(x, ("batch", AXIS)) + lax.pmax(x, (AXIS, "batch"))
+
+    return jax.vmap(center, axis_name="batch")(rows)
+
+
+def loop_of_unequal_lengths(rows):
+    return lax.fori_loop(0, lax.axis_index(AXIS), lambda _, x: x + mean(x), rows)
+
+
+@pytest.mark.newest
+@pytest.mark.parametrize(
+    "function", [conjugate_gradients, batch_norm_over_two_axes, loop_of_unequal_lengths]
+)
+def test_nested_collectives_give_the_results_of_vmap(function):
+    found = share(function)(ROWS)
+    assert len(found.devices()) == 2
+    assert_same(found, simulate(function)(ROWS))
+
+
+@jax.custom_vjp
+def sum_gradients(x):
+    return x
+
+
+sum_gradients.defvjp(lambda x: (x, None), lambda _, gradient: (lax.psum(gradient, AXIS),))
+
+
+@jax.custom_jvp
+def average_tangents(x):
+    return x
+
+
+average_tangents.defjvp(lambda primals, tangents: (primals[0], mean(tangents[0])))
+
+
+@pytest.mark.newest
+@pytest.mark.parametrize("layer", [mean, jax.nn.relu, sum_gradients, average_tangents])
+def test_an_outer_gradient_gives_the_results_of_vmap(layer):
+    def loss(x):
+        return jnp.sum((x + layer(x)) ** 2)
+
+    def total(rows):  # 16 learners on all 8 devices, built under the transformation
+        return learners.parallelize(loss, 16, engine="auto")(rows).sum()
+
+    rows = ROWS.reshape(16, 4)
+    assert_same(jax.grad(total)(rows), learners.parallelize(jax.grad(loss), 16)(rows))
+
+
+@pytest.mark.newest
+def test_a_state_restored_to_one_device_gives_the_results_of_vmap(tmp_path):
+    with ocp.StandardCheckpointer() as checkpointer:
+        state = {"weights": jnp.asarray(ROWS)}
+        checkpointer.save(tmp_path / "state", state)
+        checkpointer.wait_until_finished()
+        state = checkpointer.restore(tmp_path / "state", state)
+    for step in share(mean), learners.parallelize(mean, 4, engine="auto"):
+        assert isinstance(step, jax.stages.Wrapped)
+        assert_same(step(state), simulate(mean)(state))
+        step.lower(state)
+    gradient = jax.grad(lambda x: share(mean)(x).sum())(state["weights"])
+    assert_same(gradient, np.ones_like(ROWS))
+
+
+def collective_in_custom_vmap(x):
+    function = jax.custom_batching.custom_vmap(mean)
+    function.def_vmap(lambda size, is_batched, x: (x.mean(0), False))
+    return function(x)
+
+
+def constraint_on_another_mesh(x):
+    mesh = jax.sharding.Mesh(np.array(jax.devices()[:4]), ("model",))
+    return mean(lax.with_sharding_constraint(x, jax.NamedSharding(mesh, jax.P("model"))))
+
+
+def ordered_print(x):
+    jax.debug.print("step", ordered=True)
+    return mean(x)
+
+
+def ordered_callback(x):
+    jax.debug.callback(lambda: None, ordered=True)
+    return mean(x)
+
+
+@pytest.mark.newest
+@pytest.mark.parametrize(
+    "function",
+    [collective_in_custom_vmap, constraint_on_another_mesh, ordered_print, ordered_callback],
+)
+def test_the_fallback_warns_once_and_gives_the_results_of_vmap(function):
+    expected, step = simulate(function)(ROWS), share(function)
+    with pytest.warns(UserWarning, match='falls back to "vmap"'):
+        step(ROWS)
+    assert_same(step(ROWS), expected)
+
+
+@pytest.mark.newest
+def test_arguments_with_explicit_shardings_give_the_results_of_vmap():
+    mesh = jax.make_mesh((2,), ("data",), (jax.sharding.AxisType.Explicit,))
+    rows = jax.device_put(ROWS, jax.NamedSharding(mesh, jax.P("data")))
+    with pytest.warns(UserWarning, match='falls back to "vmap"'):
+        assert_same(share(mean)(rows), simulate(mean)(rows))
+
+
+def test_an_error_in_the_function_is_raised_without_a_warning():
+    with pytest.raises(TypeError, match="cannot reshape"):
+        share(lambda x: x.reshape(3))(ROWS)
 
 
 def compile_step(name, engine):
