@@ -153,3 +153,12 @@ def test_the_front_page_prints_what_it_says(capsys):
     exec(compile(code, "README.md", "exec"), names)
     assert capsys.readouterr().out == said
     assert names["params"].diagonal().min() > 0.1  # on its way from zero to the identity
+
+
+@pytest.mark.slow
+def test_the_first_program_of_gossip_leaves_weights_to_go_on_from():
+    text, names = (ROOT / "docs/gossip.md").read_text(encoding="utf-8"), {}
+    exec(re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)[0], names)
+    assert names["params"].diagonal().min() > 0.1
+    continued = names["gossamer"].mean_model(names["params"], names["state"])
+    assert (continued == names["trained"]).all()
