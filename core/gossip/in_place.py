@@ -4,7 +4,6 @@ XLA gives the results of a branch buffers of their own, and copies all that only
 The arrays of a loop stay where they are. So what happens only in some steps is a loop here.
 """
 
-import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -26,37 +25,24 @@ def only_if(is_due: jax.Array, change: Callable[[Any], Any], arrays: Any) -> Any
         return jax.lax.while_loop(lambda carry: carry[0], turn, (is_due, arrays))[1]
 
 
-def by_slices(change: Callable[..., Any], arrays: tuple[jax.Array, ...], axis: int) -> Any:
-    """Returns ``change(*arrays)``, computed for one slice after another, which keeps its axis."""
+def by_slices(
+    change: Callable[[jax.Array], jax.Array], array: jax.Array, axis: int, length: int
+) -> jax.Array:
+    """Returns ``change(array)``, computed for `length` positions of an axis at a time."""
+    total = array.shape[axis]
+    if total <= length:
+        return change(array)
 
-    def turn(index: jax.Array, arrays: tuple[jax.Array, ...]) -> tuple[jax.Array, ...]:
-        slices = [jax.lax.dynamic_index_in_dim(array, index, axis) for array in arrays]
-        slices = map(_row_major, change(*_read_first(list(map(_row_major, slices)), index)))
-        return tuple(
-            jax.lax.dynamic_update_index_in_dim(array, new.astype(array.dtype), index, axis)
-            for array, new in zip(arrays, slices, strict=True)
-        )
+    def turn(number: jax.Array, array: jax.Array) -> jax.Array:
+        start = jnp.minimum(number * length, total - length)
+        old = _row_major(jax.lax.dynamic_slice_in_dim(array, start, length, axis))
+        new = _row_major(change(old))
+        if total % length:  # The last slice reaches back into positions that are done.
+            positions = start + jax.lax.broadcasted_iota(start.dtype, old.shape, axis)
+            new = jnp.where(positions >= number * length, new, old)
+        return jax.lax.dynamic_update_slice_in_dim(array, new, start, axis)
 
-    return jax.lax.fori_loop(0, arrays[0].shape[axis], turn, arrays)
-
-
-def _read_first(slices: Any, index: jax.Array) -> Any:
-    """Returns slices of arrays, which are read before any of these arrays is written.
-
-    Otherwise XLA reads a slice anew for each result, and to allow that copies the whole array.
-
-    Args:
-        slices: a tree of arrays.
-        index: [] integer, at least 0, that is not known when compiling.
-    """
-
-    # XLA for CPUs drops barriers before it fuses. It keeps a branch whose other side computes.
-    def by_branch(slices: Any) -> Any:
-        never = functools.partial(jax.tree.map, jnp.square)
-        return jax.lax.cond(unknown_truth(index), lambda slices: slices, never, slices)
-
-    by_barriers = functools.partial(jax.tree.map, jax.lax.optimization_barrier)
-    return jax.lax.platform_dependent(slices, cpu=by_branch, default=by_barriers)
+    return jax.lax.fori_loop(0, -(-total // length), turn, array)
 
 
 def unknown_truth(index: jax.Array) -> jax.Array:

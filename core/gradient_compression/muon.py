@@ -1,14 +1,13 @@
 """Muon for the hidden matrices of a model and AdamW for its other arrays, at one learning rate.
 
-Muon moves a matrix along its momentum with all singular values set near 1. The arithmetic is that
-of ``optax.contrib``; this file chooses the matrices, and gives Muon the arguments of AdamW.
+Muon moves a matrix along its momentum with all singular values set near 1. The method and state are
+those of ``optax.contrib``; this file chooses the matrices, and gives Muon the arguments of AdamW.
 
 References:
     K. Jordan et al., "Muon: An optimizer for hidden layers in neural networks", 2024.
     J. Liu et al., "Muon is Scalable for LLM Training", 2025, arXiv:2502.16982 (a step's length).
 """
 
-import functools
 import math
 import re
 from collections.abc import Callable
@@ -20,17 +19,15 @@ import optax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import trees
-from ..gossip import in_place, surroundings
+from ..gossip import surroundings
 from ..wire import notes
+from . import whole_matrices
 
 # From the name and the shape of an array to the axes of its matrix, or to None for AdamW.
 MatrixAxes = Callable[[str, tuple[int, ...]], MuonDimensionNumbers | None]
 
 _RMS = 0.2  # of a step at a learning rate of 1: about AdamW's, so that its learning rate serves
 _NARROWEST = 8  # with fewer rows or columns, an array is a few vectors, as a classifier's is
-# Elements of a layer from which stacked ones take turns. Its products then last far longer than it
-# takes to start them, and all layers at once would need several copies of the array.
-_LARGE_LAYER = 2**20
 # Tables, output layers, and vectors that only look like matrices, as those of stacked layers do.
 _NOT_HIDDEN = re.compile(
     r"embed|position|logits|norm(\Wweight)?(/value)?$"
@@ -76,8 +73,12 @@ def scale_by_muon_or_adam(
     scale: float,
     mu_dtype: Any,
     matrix_axes: MatrixAxes,
+    fast: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
-    """Gives matrices `scale` times Muon's direction, and other arrays `adam`'s."""
+    """Gives matrices `scale` times Muon's direction, and other arrays `adam`'s.
+
+    With `fast`, Muon uses the platform's `newton_schulz.FASTEST` arithmetic.
+    """
 
     def axes_of(path: Any, array: Any) -> Any:
         axes = matrix_axes(trees.join(path), jnp.shape(array))
@@ -97,7 +98,7 @@ def scale_by_muon_or_adam(
         return scale * _RMS * math.sqrt(longer) * direction
 
     muon = optax.chain(
-        _scale_by_muon(axes_of, momentum, mu_dtype),
+        _scale_by_muon(axes_of, momentum, mu_dtype, fast),
         optax.stateless(lambda directions, _: jax.tree.map_with_path(rescale, directions)),
     )
     both = optax.partition(
@@ -128,50 +129,35 @@ def _describe(tree: Any, axes_of: Callable[[Any, Any], Any]) -> list[notes.Fact]
 
 
 def _scale_by_muon(
-    axes_of: Callable[[Any, Any], MuonDimensionNumbers], momentum: float, mu_dtype: Any
+    axes_of: Callable[[Any, Any], MuonDimensionNumbers], momentum: float, mu_dtype: Any, fast: bool
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds ``optax.contrib.scale_by_muon``, which goes through large stacks layer by layer."""
-    build = functools.partial(optax.contrib.scale_by_muon, beta=momentum, mu_dtype=mu_dtype)
-
-    @functools.partial(jax.jit, static_argnames=("axes", "layer_axis"))  # traced once for a shape
-    def of_array(
-        gradient: jax.Array, state: Any, axes: MuonDimensionNumbers, layer_axis: int | None
-    ) -> tuple[jax.Array, jax.Array]:
-        def at_once(gradient: jax.Array, mu: jax.Array) -> Any:
-            muon = build(weight_dimension_numbers=axes)
-            direction, new_state = muon.update(gradient, state._replace(mu=mu))
-            return direction, new_state.mu  # pyright: ignore[reportAttributeAccessIssue]
-
-        if layer_axis is None:
-            return at_once(gradient, state.mu)
-        wide = gradient.astype(jnp.result_type(gradient, state.mu))  # as the direction is
-        return in_place.by_slices(at_once, (wide, state.mu), layer_axis)
+    """Builds ``optax.contrib.scale_by_muon``, with the orthogonalization of `whole_matrices`."""
 
     def update(
         updates: Any, state: Any, params: Any = None, *, known_specs: Any = None, **extra_args: Any
     ) -> tuple[Any, Any]:
         del params, extra_args
         gradients, structure = jax.tree.flatten_with_path(updates)
-        directions, momenta = [], []
-        for (path, gradient), mu in zip(gradients, jax.tree.leaves(state.mu), strict=True):
-            axes = MuonDimensionNumbers(*(tuple(jax.tree.leaves(x)) for x in axes_of(path, mu)))
-            layer_axis = None
-            if known_specs is not None and trees.join(path) in known_specs:
-                layer_axis = _find_layer_axis(mu.shape, axes, known_specs[trees.join(path)])
-            direction, mu = of_array(gradient, state._replace(mu=mu), axes, layer_axis)
-            directions.append(direction)
-            momenta.append(mu)
-        mu = jax.tree.structure(state.mu).unflatten(momenta)
         count = optax.safe_increment(state.count)
+        momenta, directions, matrix_axes, specs = [], [], [], []
+        for (path, gradient), mu in zip(gradients, jax.tree.leaves(state.mu), strict=True):
+            mu, direction = with_momentum(gradient, mu, count)
+            momenta.append(mu)
+            directions.append(direction)
+            matrix_axes.append(axes_of(path, gradient))
+            is_known = trees.join(path) in (known_specs or {})
+            specs.append((known_specs[trees.join(path)] or jax.P()) if is_known else None)
+        directions = whole_matrices.orthogonalize(directions, matrix_axes, specs, fast=fast)
+        mu = jax.tree.structure(state.mu).unflatten(momenta)
         return structure.unflatten(directions), state._replace(count=count, mu=mu)
 
-    return optax.GradientTransformationExtraArgs(build().init, update)
+    @jax.jit  # traced once for a shape
+    def with_momentum(gradient: jax.Array, mu: Any, count: jax.Array) -> tuple[Any, Any]:
+        """Returns the new momentum buffer, and Nesterov's direction with its bias corrected."""
+        mu = optax.tree.update_moment(gradient, mu, momentum, 1)
+        ahead = optax.tree.bias_correction(mu, momentum, optax.safe_increment(count))
+        current = optax.tree.bias_correction(gradient, momentum, count)
+        return optax.tree.cast(mu, mu_dtype), momentum * ahead + (1 - momentum) * current
 
-
-def _find_layer_axis(shape: tuple[int, ...], axes: Any, spec: jax.P | None) -> int | None:
-    """Finds the axis along which large matrices are stacked most, of those that are not sharded."""
-    taken = {axis % len(shape) for axis in jax.tree.leaves(axes)}
-    taken |= {axis for axis, name in enumerate(spec or ()) if name}
-    free = [axis for axis, length in enumerate(shape) if axis not in taken and length > 1]
-    axis = max(free, key=shape.__getitem__, default=None)
-    return None if axis is None or math.prod(shape) < shape[axis] * _LARGE_LAYER else axis
+    init = optax.contrib.scale_by_muon(mu_dtype=mu_dtype).init
+    return optax.GradientTransformationExtraArgs(init, update)

@@ -12,7 +12,7 @@ from flax import nnx
 
 import gossamer
 from gossamer.core import trees
-from gossamer.core.gradient_compression import muon
+from gossamer.core.gradient_compression import whole_matrices
 
 from ..mesh_nodes import programs
 
@@ -116,7 +116,7 @@ def test_without_a_model_annotations_and_names_decide():
 
 @pytest.mark.slow
 def test_on_nodes_each_layer_moves_as_a_matrix_of_its_own_and_the_report_says_so(monkeypatch):
-    monkeypatch.setattr(muon, "_LARGE_LAYER", 1)  # so that the layers take turns
+    monkeypatch.setattr(whole_matrices, "_ROUND_ELEMENTS", 1)  # so that the layers take turns
     draw, mesh = np.random.default_rng(0).normal, programs.make_mesh(2, 2)
     weights = {"layers": {"up": np.zeros((3, WIDE, WIDTH), "f4"), "gain": np.zeros((3, 8), "f4")}}
     rows = jax.tree.map(lambda x: draw(size=(2, *x.shape)).astype("f4"), weights)
