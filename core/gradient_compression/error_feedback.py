@@ -40,6 +40,7 @@ Rate = float | Any | Callable[[Any], Any]
 
 SMALL = 1000  # elements, below which an array stays dense by default
 _PACKED = 2**16  # elements, up to which each device of a learner may hold a whole array
+_LARGEST_PIECE = 2**31 - 1  # elements, whose positions int32 can hold
 _TOLERATED = 2  # times the bytes of its rate that an array may take, as indices add to them
 _NO_SAVING = 0.9  # share of the dense bytes above which compressing is not worth its errors
 
@@ -161,7 +162,7 @@ def error_feedback(
             sums = optax.tree.add(residual, gradients)
             reduce = compressor.reduce
             if not jax.tree.leaves(memory):
-                reduce = _on_own_parts(reduce, _compressed(leaf_specs, rates)[0])
+                reduce = _on_own_parts(_in_pieces(reduce), _compressed(leaf_specs, rates)[0])
             reduced = reduce(sums, kept_rates, memory, step, axis)
             if isinstance(beta, int | float) and beta == 1.0:
                 return reduced.mean, reduced.rest, reduced.memory
@@ -372,6 +373,30 @@ def _on_own_parts(reduce: Callable[..., Reduced], specs: list[jax.P]) -> Callabl
 
         mean, rest = shards.on_shards(on_parts, (specs, jax.P()), (specs, specs))(arrays, step)
         return Reduced(mean, rest, memory)
+
+    return call
+
+
+def _in_pieces(reduce: Callable[..., Reduced]) -> Callable[..., Reduced]:
+    """Lets a `Compressor.reduce` without memory treat a huge array as several vectors."""
+
+    def cut(array: jax.Array) -> list[jax.Array]:
+        num_pieces = -(-array.size // _LARGEST_PIECE)
+        return jnp.array_split(array.ravel(), num_pieces) if num_pieces > 1 else [array]
+
+    def call(arrays: list[jax.Array], rates: list[float], *others: Any) -> Reduced:
+        groups = list(map(cut, arrays))
+        pieces, structure = jax.tree.flatten(groups)
+        piece_rates = [rate for rate, group in zip(rates, groups, strict=True) for _ in group]
+        reduced = reduce(pieces, piece_rates, *others)
+
+        def join(results: list[jax.Array]) -> list[jax.Array]:
+            pairs = zip(structure.unflatten(results), arrays, strict=True)
+            return [
+                jnp.concatenate(x).reshape(array.shape) if x[1:] else x[0] for x, array in pairs
+            ]
+
+        return Reduced(join(reduced.mean), join(reduced.rest), reduced.memory)
 
     return call
 

@@ -415,3 +415,18 @@ def test_hyperparameters_may_change():
         np.testing.assert_allclose(state.residual["x"], expected.residual["x"], rtol=1e-6)
     with pytest.raises(TypeError, match="Another rate goes on from the same state"):
         run(optax.inject_hyperparams(sparsification.scalecom)(rate=4))
+
+
+@pytest.mark.slow
+def test_an_array_beyond_int32_is_compressed_as_its_pieces_are(monkeypatch):
+    gradients = np.random.default_rng(0).normal(size=(2, 30, 100)).astype("f4")
+
+    def compress(tree):
+        transform = sparsification.scalecom(10)
+        means, state = transform.update(tree, transform.init(tree))
+        return jnp.concatenate([x.ravel() for x in jax.tree.leaves((means, state.residual))])
+
+    run = jax.jit(jax.vmap(compress, axis_name="learner"))
+    expected = run(np.split(gradients, 3, axis=1))
+    monkeypatch.setattr("gossamer.core.gradient_compression.error_feedback._LARGEST_PIECE", 1000)
+    np.testing.assert_array_equal(run(gradients), expected)
