@@ -10,6 +10,7 @@ from .core.gossip import delay_by_one as delay_by_one
 from .core.gossip import dpsgd as dpsgd
 from .core.gossip import topology as topology
 from .core.gossip.local_sgd import local_steps as local_steps
+from .core.gradient_compression import diloco as diloco
 from .core.gradient_compression import find_matrices as find_matrices
 from .core.gradient_compression import low_rank_adamw as low_rank_adamw
 from .core.gradient_compression import muloco as muloco

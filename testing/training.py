@@ -93,7 +93,7 @@ def assert_same_first_step(
 ) -> None:
     """Fails unless the first step under local steps and gossip is that of the unchanged program.
 
-    With these methods, and so with `muloco`, each node has weights of its own, which a rate of 1
+    With these methods, and so with `diloco`, each node has weights of its own, which a rate of 1
     does not test. In the first step those are still equal. So the loss and all other results must
     be the unchanged program's, and under plain SGD the mean model must move by its gradient.
 

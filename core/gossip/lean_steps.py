@@ -38,6 +38,12 @@ class LeanState(NamedTuple):
     inertia: Any  # u
 
 
+class DilocoState(LeanState):
+    """State of `diloco`. By this type, `across_nodes` recognizes it inside any optax wrapper."""
+
+    __slots__ = ()
+
+
 class _Weight(NamedTuple):
     """The arrays of one weight, or of a piece of it, in an outer step."""
 
@@ -132,7 +138,7 @@ def lean_steps(
             is_due = step % num_steps == num_steps - 1
             weights = pieces.on_devices(if_due, specs, axis, weights, is_due)
 
-        return jax.tree.structure(updates).unflatten(x.move for x in weights), LeanState(
+        return jax.tree.structure(updates).unflatten(x.move for x in weights), state._replace(
             step=jnp.asarray(optax.safe_increment(state.step)),
             inner=inner_state,
             anchor=jax.tree.structure(state.anchor).unflatten(x.anchor for x in weights),

@@ -53,6 +53,7 @@ def local_steps(
 ) -> optax.GradientTransformationExtraArgs:
     """Builds DiLoCo: steps without a message, then an outer step with Nesterov momentum.
 
+    This building block accepts any inner optimizer; `diloco` is the tuned recipe.
     With a learning rate of 1 and no momentum the outer step averages the weights: local SGD.
 
     Args:
@@ -92,7 +93,7 @@ def local_steps(
     if lean and exchange is not None:
         raise ValueError(
             "`lean` local steps must average whole changes over all learners, got an `exchange`; "
-            "leave out one of the two. `muloco(lean=True)` sends four bits."
+            "leave out one of the two. `diloco` sends four bits."
         )
     if lean and axis_name is not None:
         check_positive(num_steps, "num_steps")

@@ -1,6 +1,6 @@
 """Compressed gradients with error feedback: sparse, of low rank, or signs alone.
 
-`muloco`, `low_rank_adamw`, `sparse_adamw` and `sparse_sgd` are whole optimizers. `scalecom`,
+`diloco`, `low_rank_adamw`, `sparse_adamw` and `sparse_sgd` are whole optimizers. `scalecom`,
 `low_rank.low_rank` and `error_feedback.error_feedback` come first in an optax chain; the last takes
 a compressor, such as `power_sgd`. `compressed_gossip.compressed_mix` sends weights, and comes last.
 """

@@ -1,6 +1,7 @@
 from . import compressed_gossip as compressed_gossip
 from . import error_feedback as error_feedback
 from . import sparsification as sparsification
+from .diloco_recipe import diloco as diloco
 from .local_muon import muloco as muloco
 from .low_rank import power_sgd as power_sgd
 from .matrices import find_matrices as find_matrices

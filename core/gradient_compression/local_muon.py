@@ -1,4 +1,4 @@
-"""The recipe for training from scratch over slow links: local steps of Muon, changes in four bits.
+"""A recipe for training from scratch over slow links: local steps of Muon, changes in four bits.
 
 It is MuLoCo (see `outer_steps`), with settings under which the learning rate and the weight decay
 of dense training can stay. docs/experiments/slow_links.md has the measurements behind them.
@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 import jax
 import optax
 
-from ..gossip import surroundings
 from ..gossip.lean_steps import lean_steps
 from . import four_bits, muon
+from .diloco_recipe import local_decay
 from .error_feedback import error_feedback, resolve_rates
 from .outer_steps import four_bit_outer_steps
 from .sparsification import clt_k
@@ -58,6 +58,8 @@ def muloco(
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
     """Replaces ``optax.adamw`` or Muon, to train from scratch with few bytes and few exchanges.
+
+    For new training runs use `diloco`, the same method with better defaults.
 
     Each learner takes steps of its own: by Muon for hidden matrices, and by AdamW for embeddings,
     output layers and vectors. Once in `rate` / 7.5 steps the learners average their changes, in
@@ -137,15 +139,8 @@ def muloco(
         dense_mean = error_feedback(clt_k(), 1, axis_name=axis_name)  # which compresses nothing
         return optax.chain(dense_mean, descent(_DENSE, weight_decay))
 
-    def local_decay(step: Any) -> Any:
-        # The outer momentum multiplies each change by 1 / (1 - momentum), and the mean of n noisy
-        # steps is sqrt(n) times shorter than each. The decay, which does not cancel in the mean,
-        # would outweigh them.
-        num_learners = jax.lax.axis_size(surroundings.resolve(axis_name))
-        decay = weight_decay(step) if callable(weight_decay) else weight_decay
-        return decay * (1 - outer_momentum) / math.sqrt(num_learners)
-
-    inner = descent(_BALANCED if balanced else _LOCAL, local_decay)
+    decay = local_decay(weight_decay, outer_momentum, axis_name)
+    inner = descent(_BALANCED if balanced else _LOCAL, decay)
     if lean:
         return lean_steps(
             inner,

@@ -6,14 +6,14 @@ a weight goes into a kernel, flax's annotations and the names of the arrays tell
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 import jax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import annotations, trees
-from . import matrix_uses, muon
+from . import matrix_uses, muon, stacked_layers
 
 _STACKING = re.compile(r"layers?|stage|exp|experts?")  # annotations of an axis
 # What holds stacked layers, unless the number of a single one follows.
@@ -33,8 +33,9 @@ class _Weight(NamedTuple):
 def find_matrices(
     params: Any, model: Callable[..., Any] | None = None, *examples: Any
 ) -> muon.MatrixAxes:
-    """Finds the hidden matrices of a model, also in stacked layers and experts, for `muloco`.
+    """Finds the hidden matrices of a model, also in stacked layers and experts, for `diloco`.
 
+    `diloco` needs this only for models whose names and shapes do not show their structure.
     Each layer and each expert becomes a matrix of its own. Tables, the output layer, vectors,
     filters of single channels and matrices with fewer than 8 rows or columns get AdamW.
 
@@ -47,7 +48,7 @@ def find_matrices(
         *examples: a batch, or its shapes.
 
     Returns:
-        The `matrix_axes` of `muloco`: a function from an array's name and shape to
+        The `matrix_axes` of `diloco` or `muloco`: a function from an array's name and shape to
         ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW.
 
     Example:
@@ -58,13 +59,9 @@ def find_matrices(
         >>> matrix_axes = gossamer.find_matrices(params, loss, jnp.ones((4, 16)))
         >>> matrix_axes("kernels", (12, 16, 16)), matrix_axes("gains", (12, 16))
         (MuonDimensionNumbers(reduction_axis=(1,), output_axis=(2,)), None)
-        >>> optimizer = gossamer.muloco(1e-3, matrix_axes=matrix_axes)
+        >>> optimizer = gossamer.diloco(1e-3, matrix_axes=matrix_axes)
     """
-    weights = [
-        _Weight(trees.join(path), array.shape, annotations.names_of(node))
-        for path, node in jax.tree.leaves_with_path(params, is_leaf=annotations.is_box)
-        for array in filter(_is_array, jax.tree.leaves(node))
-    ]
+    weights = _list_weights(params)
     uses = (
         {}
         if model is None
@@ -76,15 +73,43 @@ def find_matrices(
         is_table = "vocab" in weight.annotation or _TABLE.search(weight.name.lower())
         is_hidden = axes is not None and not is_table and not muon.is_narrow(weight.shape, axes)
         found[weight.name, weight.shape] = axes if is_hidden else None
+    return _as_function(found)
+
+
+def guess_matrices(params: Any) -> muon.MatrixAxes:
+    """Finds hidden matrices by names and shapes alone, so that boxes make no difference."""
+    weights = _list_weights(params)
+    shapes = {x.name: x.shape for x in weights if not _TABLE.search(x.name.lower())}
+    stacking = stacked_layers.find_stacking_axes(shapes)
+    found = {}
+    for weight in weights:
+        is_table = weight.name not in stacking
+        axes = None if is_table else _read_unstacked(weight, stacking[weight.name])
+        found[weight.name, weight.shape] = axes
+    return _as_function(found)
+
+
+def _list_weights(params: Any) -> list[_Weight]:
+    return [
+        _Weight(trees.join(path), array.shape, annotations.names_of(node))
+        for path, node in jax.tree.leaves_with_path(params, is_leaf=annotations.is_box)
+        for array in filter(_is_array, jax.tree.leaves(node))
+    ]
+
+
+def _as_function(found: dict[Any, MuonDimensionNumbers | None]) -> muon.MatrixAxes:
+    """Returns a lookup in a table whose keys are names and shapes."""
 
     def matrix_axes(name: str, shape: tuple[int, ...]) -> MuonDimensionNumbers | None:
         without_box = name.rpartition("/")[0]
         for key in (name, tuple(shape)), (without_box, tuple(shape)):
             if key in found:
                 return found[key]
+        if not shape:  # a Python number
+            return None
         raise ValueError(
             f"`find_matrices` must be given the tree of weights that the optimizer gets, but it "
-            f"has seen no {name} of shape {shape}, only such as {weights[0].name}."
+            f"has seen no {name} of shape {shape}, only such as {next(iter(found))[0]}."
         )
 
     return matrix_axes
@@ -106,10 +131,7 @@ def _trace(model: Callable[..., Any], params: Any, examples: tuple[Any, ...]) ->
 
 
 def _read_description(weight: _Weight, weights: list[_Weight]) -> MuonDimensionNumbers | None:
-    """Reads an array without its stacking axes as `muon.hidden_matrix_axes` does."""
-    is_depthwise = "conv" in weight.name.lower() and weight.shape[-2:-1] == (1,)
-    if is_depthwise or _VECTOR.search(weight.name.lower()):
-        return None
+    """Reads an array by its annotation, and by the name of its container."""
     stacking: set[int | None] = {
         axis
         for axis, name in enumerate(weight.annotation)
@@ -119,6 +141,16 @@ def _read_description(weight: _Weight, weights: list[_Weight]) -> MuonDimensionN
         shapes = [other.shape for other in weights if other.name.startswith(stack[1])]
         if not {"layer", "layers"} & set(weight.annotation):
             stacking.add(_find_common_axis(shapes))
+    return _read_unstacked(weight, stacking)
+
+
+def _read_unstacked(
+    weight: _Weight, stacking: Collection[int | None]
+) -> MuonDimensionNumbers | None:
+    """Reads an array without its stacking axes as `muon.hidden_matrix_axes` does."""
+    is_depthwise = "conv" in weight.name.lower() and weight.shape[-2:-1] == (1,)
+    if is_depthwise or _VECTOR.search(weight.name.lower()):
+        return None
     others = [axis for axis in range(len(weight.shape)) if axis not in stacking]
     axes = muon.hidden_matrix_axes(weight.name, tuple(weight.shape[axis] for axis in others))
     if axes is None:

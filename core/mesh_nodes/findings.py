@@ -56,7 +56,9 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collect
 
 def has_lag(step: DividedStep) -> bool:
     """Tells whether the program's weights stand still at times, which misleads early stopping."""
-    return step.nodes.number > 1 and any(model.call for model in step.models)
+    # `diloco` documents that they change at each synchronization, and has no option to set.
+    lags = (model.call and model.call.has_early_means for model in step.models)
+    return step.nodes.number > 1 and any(lags)
 
 
 def tell_of_lag() -> None:

@@ -35,7 +35,7 @@ def across_nodes(
     microbatches then send no gradients. Weights keep their shapes and shardings.
 
     Args:
-        optimizer: has a transform that exchanges between learners: `sparse_adamw`, `sparse_sgd`,
+        optimizer: has a transform that exchanges between learners: `diloco`, `sparse_adamw`,
             `low_rank_adamw`, `local_steps`, `dpsgd`, `delay_by_one` or another of gossamer's.
         mesh: the program's mesh, of automatic or of explicit axes.
         axis_name: the axis of the mesh whose links are slow. No weight may be sharded over it.
@@ -107,7 +107,7 @@ def across_nodes(
 
         arrays, structure = jax.tree.flatten(state.node_optimizer)
         operands = updates, arrays, params, {"extra_arrays": extra_arrays}
-        call = _as_call(exchange, operands, state, nodes, found.period, takes_mean, inertia)
+        call = _as_call(exchange, operands, state, nodes, found, takes_mean, inertia)
         results = update_p.bind(*jax.tree.leaves(operands), state.node_steps, call=call)
         updates, arrays = jax.tree.structure(operands[:2]).unflatten(results)
         num_steps = jnp.asarray(optax.safe_increment(state.node_steps))
@@ -141,7 +141,7 @@ def _as_call(
     operands: Any,
     state: NodesState,
     nodes: Nodes,
-    period: int,
+    found: Survey,
     takes_mean: bool,
     inertia: dict[paths.Path, paths.Path],
 ) -> UpdateCall:
@@ -175,7 +175,8 @@ def _as_call(
         ),
         results_vary=(*[weights_vary] * num_gradients, *state_varies),
         weights=range(num_gradients + num_state, num_gradients + num_state + num_weights),
-        period=period,
+        period=found.period,
+        has_early_means=not found.is_diloco,
         inertia=inertia,
     )
 

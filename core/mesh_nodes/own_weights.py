@@ -101,6 +101,7 @@ def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | N
     parted = _Parted(common, offsets, inertia)
     if period is not None:
         has_early_means = mean_every is not None and period > 1
+        has_early_means &= model.call is None or model.call.has_early_means
         bits = _BITS_OF_GOSSIP if exchange_period == 1 else _BITS_OF_LOCAL_STEPS
         is_early = has_early_means and _is_early_mean_due(old_step, step, period, bits)
         take_mean = functools.partial(_move_to_mean, model, own)

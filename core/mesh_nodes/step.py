@@ -65,6 +65,7 @@ def per_node(
         mean_every: for gossip, whose nodes never hold the same weights: after how many steps, at
             most, the program's weights become their mean. Early in a training that happens more
             often, with local steps too. None leaves all such means to your calls of `mean_model`.
+            It has no effect on `diloco`.
         local_metrics: whether each node estimates single numbers, such as the loss or a count of
             tokens, from its own examples. Local steps then send nothing between exchanges. Each
             process reads its own node's value, so log it, but let no decision depend on it.

@@ -7,6 +7,7 @@ import optax
 from jax.extend.core import JaxprEqn
 
 from .. import annotations, jaxprs, trees
+from ..gossip.lean_steps import DilocoState
 from ..wire import notes
 from .dependence import NO_LABELS, Labels, propagate
 from .mapping import Nodes
@@ -26,6 +27,7 @@ class Survey(NamedTuple):
     axis_name: str  # by which it knows the nodes
     period: int  # updates from one exchange to the next
     is_uncompressed: bool  # whether all its exchanges have a rate of 1
+    is_diloco: bool  # whether it is `diloco`, or contains it
     nonlinear_at: str | None  # where optax changes a node's own gradient, as by clipping it
     own: Ownership
 
@@ -85,6 +87,7 @@ def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes:
         axis_name=axis_name,
         period=round(1 / min(filter(None, shares), default=1.0)),
         is_uncompressed=bool(scopes) and all(notes.UNCOMPRESSED in scope for scope in scopes),
+        is_diloco=bool(trees.find(arguments[1], DilocoState)),
         nonlinear_at=next(of_optax, None),
         own=find_ownership(jaxpr, arguments[1], axis_name),
     )

@@ -31,6 +31,7 @@ class UpdateCall:
     results_vary: tuple[bool, ...]
     weights: range  # their positions among the operands
     period: int  # updates from one exchange to the next
+    has_early_means: bool  # whether the nodes' weights are also averaged before the first exchange
     inertia: dict[Path, Path]  # see `anchors.find_inertia`
 
     @property

@@ -83,7 +83,7 @@ def test_muloco_takes_only_sharded_copies_beyond_dense_muon(name):
 
 
 # The most memory, in that of dense AdamW.
-LEAN = {"lean_muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
+LEAN = {"diloco": 1.6, "lean_muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
 
 
 @pytest.mark.usefixtures("optimized_code")
@@ -115,9 +115,18 @@ def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["muloco", "lean_muloco"])
+@pytest.mark.parametrize("name", ["diloco", "muloco", "lean_muloco"])
 def test_a_state_is_made_for_more_weights_than_32_bits_count(name):
     shapes = {key: shape for key, (shape, _) in transformer(88, 8192).items()}
     weights = {key: jax.ShapeDtypeStruct(shape, jnp.float32) for key, shape in shapes.items()}
     state = jax.eval_shape(gossamer.across_nodes(TRANSFORMS[name](4), make_mesh(4)).init, weights)
     assert jax.tree.leaves(state.node_offsets["up"])[0].shape == (4, *shapes["up"])
+
+
+@pytest.mark.sampled(0, 2)
+@pytest.mark.parametrize("name", COMPRESSORS)
+def test_compressors_take_an_array_of_more_elements_than_32_bits_count(name):
+    optimizer, weights = TRANSFORMS[name](2), jax.ShapeDtypeStruct((32, 4096, 16384), jnp.float32)
+    trace = jax.make_jaxpr(optimizer.update, axis_env=[("learner", 2)])
+    traced = trace(weights, jax.eval_shape(optimizer.init, weights), weights)
+    assert traced.out_avals[0].shape == weights.shape

@@ -53,6 +53,7 @@ TRANSFORMS = {
     "local_steps": lambda n: gossamer.local_steps(ADAMW, 10),
     "local_gossip": lambda n: gossamer.local_steps(ADAMW, 10, topology.complete(n)),
     "local_sparse": lambda n: gossamer.local_steps(ADAMW, 10, gossamer.scalecom(100)),
+    "diloco": lambda n: gossamer.diloco(1e-3),
     "muloco": lambda n: gossamer.muloco(1e-3),
     "muloco_overlap": lambda n: gossamer.muloco(1e-3, overlap=True),
     "lean_local_steps": lambda n: gossamer.local_steps(ADAMW, 10, lean=True),

@@ -1,0 +1,205 @@
+"""DiLoCo with tuned defaults: the recommended optimizer for low-bandwidth links.
+
+The outer loop is `gossip.lean_steps`. This file chooses what runs inside it, so that the learning
+rate and weight decay of dense training can stay. docs/experiments/slow_links.md has the results.
+"""
+
+import math
+import numbers
+from typing import Any, Literal, NamedTuple
+
+import jax
+import optax
+
+from .. import trees
+from ..gossip import lean_steps, surroundings
+from . import four_bits, matrices, muon
+
+
+class _Recipe(NamedTuple):
+    """The settings that go with an inner optimizer."""
+
+    outer_momentum: float
+    matrix_scale: float  # of the learning rate, for hidden matrices
+    other_scale: float  # for embeddings, output layers and vectors
+
+
+_RECIPES = {"muon": _Recipe(0.6, 1.0, 3.0), "adamw": _Recipe(0.7, 0.5, 2.0)}
+# The outer momentum acts on top of a worker's own, which must therefore fade within a round.
+_MUON_MOMENTUM = 0.9
+_B1_EXPONENT = 6
+_AVERAGES = {4: four_bits.mean_of_vector, 32: lean_steps.exact_mean}  # by their bits
+
+
+def diloco(
+    learning_rate: optax.ScalarOrSchedule,
+    b1: float = 0.9,
+    b2: float = 0.999,
+    eps: float = 1e-8,
+    eps_root: float = 0.0,
+    mu_dtype: Any = None,
+    weight_decay: optax.ScalarOrSchedule = 1e-4,
+    mask: Any = None,
+    *,
+    nesterov: bool = True,
+    inner: Literal["muon", "adamw"] = "muon",
+    sync_every: int = 14,
+    bits: int = 4,
+    outer_momentum: float | None = None,
+    matrix_axes: muon.MatrixAxes | None = None,
+    axis_name: str = "learner",
+) -> optax.GradientTransformationExtraArgs:
+    """Replaces ``optax.adamw`` or Muon for data-parallel training over low-bandwidth links.
+
+    Each worker takes `sync_every` local steps. Then the workers average their weight changes in
+    4 bits, and apply the mean with Nesterov momentum. That sends 1/105 of the bytes of a float32
+    all-reduce in every step. With Muon as the inner optimizer, the method is known as MuLoCo.
+
+    Keep the learning rate and weight decay of dense training, and remove your ``pmean`` of the
+    gradients. In a chain, put it last, after clipping.
+
+    Args:
+        learning_rate: the learning rate or schedule of dense training.
+        b1: AdamW's momentum decay in dense training; local steps use its sixth power.
+        b2: the decay of AdamW's second moments.
+        eps: a constant added to the square root of the second moments.
+        eps_root: a constant added to the second moments.
+        mu_dtype: the dtype of the momentum buffers.
+        weight_decay: the weight decay of dense training; n workers apply 1 / sqrt(n) of it.
+        mask: the arrays that decay, as for ``optax.adamw``; by default all.
+        nesterov: whether AdamW uses Nesterov momentum, as in ``optax.contrib.muon``.
+        inner: the optimizer of hidden matrices. "muon" reaches a lower loss than "adamw".
+            Embeddings, output layers and vectors always use AdamW.
+        sync_every: the number of local steps between two synchronizations.
+        bits: the precision of the exchange: 4, with error feedback, or 32.
+        outer_momentum: the momentum of the outer step, in [0, 1); None uses the tuned value.
+        matrix_axes: a function from an array's name and shape to the
+            ``optax.contrib.MuonDimensionNumbers`` of its hidden matrices, or to None. By default
+            matrices, stacked layers and experts are recognized by their names and shapes;
+            `find_matrices` finds them by tracing the model.
+        axis_name: the name of the data-parallel axis.
+
+    Returns:
+        An optimizer whose ``update`` needs `params`. Under `across_nodes`, the parameters that a
+        step returns are those of the last synchronization; `mean_model` gives the current average.
+
+    Example:
+        Two nodes. With one device they are simulated, for which the mesh must come first.
+
+        >>> mesh = gossamer.make_mesh((2,), ("data",))
+        >>> tx = gossamer.across_nodes(gossamer.diloco(1e-2), mesh)
+        >>> loss = lambda params, batch: jnp.mean((batch @ params - batch) ** 2)
+        >>> def train_step(params, state, batch):
+        ...     updates, state = tx.update(jax.grad(loss)(params, batch), state, params)
+        ...     return optax.apply_updates(params, updates), state
+        >>> step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))
+        >>> start, batch = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (512, 32))
+        >>> params, state = start, tx.init(start)
+        >>> for _ in range(400):
+        ...     params, state = jax.block_until_ready(step(params, state, batch))
+        >>> print(f"loss {loss(start, batch):.2f} -> {loss(params, batch):.2f}")
+        loss 1.02 -> 0.00
+
+    References:
+        A. Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
+            2023, arXiv:2311.08105.
+        B. Thérien et al., "MuLoCo: Muon is a practical inner optimizer for DiLoCo", 2025,
+            arXiv:2505.23725.
+    """
+    _check_options(inner, sync_every, bits, outer_momentum, axis_name)
+    recipe = _RECIPES[inner]
+    momentum = recipe.outer_momentum if outer_momentum is None else outer_momentum
+
+    def adam(scale: float) -> optax.GradientTransformation:
+        options = b1**_B1_EXPONENT, b2, eps, eps_root, mu_dtype
+        return optax.chain(optax.scale_by_adam(*options, nesterov=nesterov), optax.scale(scale))
+
+    def build(params: Any) -> optax.GradientTransformationExtraArgs:
+        """Builds the optimizer for one tree; stacked layers are recognized by their siblings."""
+        axes = matrix_axes or matrices.guess_matrices(params)
+        if inner == "muon":
+            direction = muon.scale_by_muon_or_adam(
+                adam(recipe.other_scale),
+                momentum=_MUON_MOMENTUM,
+                scale=recipe.matrix_scale,
+                mu_dtype=mu_dtype,
+                matrix_axes=axes,
+                fast=True,
+            )
+        else:
+            direction = optax.chain(adam(1.0), _scale_by_kind(recipe, axes))
+        local = optax.chain(
+            direction,
+            optax.add_decayed_weights(local_decay(weight_decay, momentum, axis_name), mask),
+            optax.scale_by_learning_rate(learning_rate),
+        )
+        return lean_steps.lean_steps(
+            local,
+            sync_every,
+            _AVERAGES[bits],
+            learning_rate=1.0,
+            momentum=momentum,
+            axis_name=axis_name,
+        )
+
+    def init(params: Any) -> lean_steps.DilocoState:
+        state: Any = build(params).init(params)
+        return lean_steps.DilocoState(*state)
+
+    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
+        return build(updates).update(updates, state, params, **extra_args)
+
+    return optax.GradientTransformationExtraArgs(init, update)
+
+
+def local_decay(
+    weight_decay: optax.ScalarOrSchedule, outer_momentum: float, axis_name: str
+) -> optax.Schedule:
+    """Converts the weight decay of dense training into that of a worker's local steps."""
+
+    def schedule(step: Any) -> Any:
+        # The outer momentum multiplies each change by 1 / (1 - momentum), and the mean of n noisy
+        # steps is sqrt(n) times shorter than each. The decay, which does not cancel in the mean,
+        # would outweigh them.
+        num_workers = jax.lax.axis_size(surroundings.resolve(axis_name))
+        decay = weight_decay(step) if callable(weight_decay) else weight_decay
+        return decay * (1 - outer_momentum) / math.sqrt(num_workers)
+
+    return schedule
+
+
+def _scale_by_kind(recipe: _Recipe, matrix_axes: muon.MatrixAxes) -> optax.GradientTransformation:
+    """Scales the updates of hidden matrices and of other arrays as a recipe says."""
+
+    def scale(path: Any, update: jax.Array) -> jax.Array:
+        is_matrix = matrix_axes(trees.join(path), update.shape) is not None
+        return update * (recipe.matrix_scale if is_matrix else recipe.other_scale)
+
+    return optax.stateless(lambda updates, _: jax.tree.map_with_path(scale, updates))
+
+
+def _check_options(
+    inner: Any, sync_every: Any, bits: Any, outer_momentum: Any, axis_name: Any
+) -> None:
+    if not isinstance(inner, str) or inner not in _RECIPES:
+        raise ValueError(
+            f'`inner` must be "muon" or "adamw", got {inner!r:.60}; for any other optimizer, use '
+            "`gossamer.local_steps(optimizer, sync_every)`."
+        )
+    for name, value in ("sync_every", sync_every), ("bits", bits):
+        if not isinstance(value, numbers.Integral):
+            raise TypeError(
+                f"`{name}` must be a Python integer, got {value!r}. With optax.inject_hyperparams, "
+                'pass `static_args=("sync_every", "bits")`.'
+            )
+    if sync_every < 1:
+        raise ValueError(f"`sync_every` must be at least 1, got {sync_every}.")
+    if bits not in _AVERAGES:
+        raise ValueError(f"`bits` must be 4, or 32 for an uncompressed exchange, got {bits}.")
+    if isinstance(outer_momentum, int | float) and not 0 <= outer_momentum < 1:
+        raise ValueError(f"`outer_momentum` must be at least 0 and below 1, got {outer_momentum}.")
+    if axis_name is None:
+        raise ValueError(
+            "`axis_name` must name the data-parallel axis, got None; for a single worker, use "
+            "optax.contrib.muon or optax.adamw."
+        )
