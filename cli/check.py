@@ -25,7 +25,7 @@ file without personal data, which you may attach to a report of a fault.
 
 examples:
   gossamer check
-  gossamer check muloco quantize"""
+  gossamer check diloco quantize"""
 
 _HEADER = f"{'':21}{'':8}{'distance':>9}{'tolerance':>11}{'ms':>9}{'plain, ms':>11}  plain is"
 _SHOWN_CHARACTERS = 1000  # of an error; a compiler's may hold the whole program

@@ -35,6 +35,7 @@ Scheme = Literal[
     "power_sgd",
     "one_bit",
     "low_rank_adamw",
+    "diloco",
     "muloco",
 ]
 
@@ -148,15 +149,15 @@ class CompressionConfig:
     """
 
     scheme: Scheme = "none"
-    """Take `muloco` (local steps of Muon, changes in four bits) or `low_rank_adamw` to train from
-    scratch, and `sparse` (top-k sparsification) to fine-tune. They replace the optimizer,
-    and need no option but `rate`; so does `low_rank`, which is `sparse` by PowerSGD. The others are
+    """Use `diloco` (local Muon steps, 4-bit exchange) to train from scratch, and `sparse` (top-k
+    sparsification) to fine-tune. They replace the optimizer, and need no option but `rate`; so do
+    `muloco`, `low_rank_adamw`, and `low_rank`, which is `sparse` by PowerSGD. The others are
     as their papers have them: `scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element
     of `rate`, `power_sgd` sends matrices of low rank, `one_bit` signs. All need
     `--learners.algorithm ssgd`."""
     rate: float = 100.0
-    """Compression rate: gradient elements for each element sent; bytes for each byte with `muloco`
-    and `low_rank_adamw`."""
+    """Compression rate: gradient elements for each element sent; bytes for each byte with `diloco`,
+    `muloco` and `low_rank_adamw`."""
     beta: float = 1.0
     """Low-pass filter of the residual (error feedback), in (0, 1]; 0.1 for learning rates scaled up
     to large batches."""
@@ -178,7 +179,7 @@ class CompressionConfig:
     @property
     def adapts_optimizer(self) -> bool:
         """Whether the scheme has an optimizer of its own, which averages too."""
-        return self.scheme in ("sparse", "low_rank", "low_rank_adamw", "muloco")
+        return self.scheme in ("sparse", "low_rank", "low_rank_adamw", "muloco", "diloco")
 
     def check(self, learners: LearnersConfig) -> None:
         """Refuses learners that do not send what is to be compressed."""
@@ -212,13 +213,13 @@ class CompressionConfig:
             "learners.local_steps": learners.local_steps > 1,
             "learners.diagnose_every": learners.diagnose_every > 0,
         }
-        if self.scheme == "muloco":
+        if self.scheme in ("diloco", "muloco"):
             for name in ("local_steps", "outer_learning_rate", "outer_momentum"):
                 if getattr(learners, name) != getattr(LearnersConfig, name):
                     raise ValueError(
-                        f"`learners.{name}` does not go with `compression.scheme` muloco, which "
-                        "takes an outer step of its own once in `compression.rate` / 7.5 steps; "
-                        "leave it out."
+                        f"`learners.{name}` does not go with `compression.scheme` {self.scheme}, "
+                        "which takes an outer step of its own once in `compression.rate` / 7.5 "
+                        "steps; leave it out."
                     )
         if given := [name for name in is_given if is_given[name]]:
             plain = "power_sgd" if self.scheme.startswith("low_rank") else "scalecom"

@@ -6,7 +6,7 @@ from functools import partial
 import optax
 
 from ..core.gossip import gossip, topology
-from ..core.gradient_compression import low_rank_adamw, muloco, scalecom, sparse_adamw
+from ..core.gradient_compression import diloco, low_rank_adamw, muloco, scalecom, sparse_adamw
 from . import exchanges, fields, four_bits, networks
 from .check import Check
 from .exchanges import LEARNING_RATE
@@ -41,9 +41,11 @@ def _gossip(num_learners: int) -> optax.GradientTransformation:
 
 OF_THE_README = {
     "muloco": _on_nodes(lambda _: muloco(LEARNING_RATE)),
+    "diloco": _on_nodes(lambda _: diloco(LEARNING_RATE)),
     "sparse_adamw": _on_nodes(lambda _: sparse_adamw(LEARNING_RATE, rate=100)),
     "dpsgd": _on_nodes(_gossip),
     "quantize": _quantized(networks.Perceptron(), (256,)),
+    "straight_through": Check(four_bits.train_straight_through, _TRAINING, "float32"),
     "quantize_pretrained": Check(four_bits.round_pretrained, _TRAINING, "float32"),
 }
 CHECKS = OF_THE_README | {

@@ -14,7 +14,7 @@ from ..testing.simulation import simulate_devices
 from .check import Check, Devices, Timed, Trial
 
 _MAX_DEVICES = 4  # two nodes of two have every kind of message
-_CALLS_IN_A_TURN = 14  # so that a turn has one exchange of `muloco`
+_CALLS_IN_A_TURN = 14  # so that a turn has one exchange of `diloco`
 _TIMING_SECONDS = 0.5  # after which no further turn begins
 
 

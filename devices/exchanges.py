@@ -20,7 +20,7 @@ Optimizer = Callable[[int], optax.GradientTransformation]  # for a number of lea
 
 LEARNING_RATE = 1e-3
 _ROWS = 256
-_STEPS = 32  # two rounds of `muloco`, and a few steps that show the second exchange
+_STEPS = 32  # two rounds of `diloco`, and a few steps that show the second exchange
 _SIMULATED_LEARNERS = 4
 
 

@@ -11,6 +11,7 @@ from ..core.quantization.any_network import quantize
 from ..core.quantization.pretrained.network import deployed
 from ..core.quantization.pretrained.post_training import quantize_pretrained
 from ..core.quantization.pretrained.training import pack_model
+from ..core.quantization.rounded_updates import straight_through
 from . import networks
 from .check import Devices, Trial, draw_normal
 
@@ -31,6 +32,17 @@ def train_and_pack(plain: Any, leading: tuple[int, ...], devices: Devices) -> Tr
     small = pack_model(model, state.params)
     results["packed loss"] = jnp.mean((jax.jit(small.apply)(small.params, batch) - batch) ** 2)
     in_float = networks.create_state(plain, variables, tx)
+    return Trial(results, lambda: step(state, batch), lambda: step(in_float, batch))
+
+
+def train_straight_through(devices: Devices) -> Trial:
+    """Trains an unchanged model whose optimizer quantizes its weights."""
+    model, batch = networks.Perceptron(), draw_normal(256, networks.FEATURES)
+    variables, batch = jax.device_put((networks.draw_variables(model, batch), batch), devices[0])
+    tx, step = optax.adamw(1e-3), jax.jit(networks.train_step)
+    state = networks.create_state(model, variables, straight_through(tx, model.apply, batch))
+    state, results = networks.train(step, state, batch, _STEPS)
+    in_float = networks.create_state(model, variables, tx)
     return Trial(results, lambda: step(state, batch), lambda: step(in_float, batch))
 
 

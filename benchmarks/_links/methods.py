@@ -33,6 +33,7 @@ METHODS = {
         "sparse_adamw, PowerSGD", compression=CompressionConfig("low_rank", 100), scored_with=1
     ),
     "low_rank_adamw": Method("low_rank_adamw", compression=CompressionConfig("low_rank_adamw")),
+    "diloco": Method("diloco", compression=CompressionConfig("diloco")),
     "muloco": Method("muloco", compression=CompressionConfig("muloco")),
     "scalecom": Method(
         "scalecom before AdamW", compression=CompressionConfig("scalecom", 100, dense_steps=0.0)

@@ -21,7 +21,8 @@ import optax
 
 from ..gossip import gossip, local_sgd
 from ..gradient_compression import compressed_gossip, error_feedback, low_rank, sign, sparsification
-from ..gradient_compression.local_muon import muloco
+from ..gradient_compression.diloco_recipe import diloco
+from ..gradient_compression.local_muon import count_local_steps, muloco
 from ..gradient_compression.optimizers import low_rank_adamw, sparse_adamw, sparse_sgd
 from ..learners_config import CompressionConfig, LearnersConfig
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise
@@ -123,13 +124,23 @@ def _optimizers(config: CompressionConfig, axis_name: str | None) -> Optimizers:
             "choose the optimizer adamw, or the scheme sparse."
         )
 
-    if adamw := {"muloco": muloco, "low_rank_adamw": low_rank_adamw}.get(config.scheme):
+    replacements = {"diloco": _diloco_at_rate, "muloco": muloco, "low_rank_adamw": low_rank_adamw}
+    if adamw := replacements.get(config.scheme):
         return Optimizers(functools.partial(adamw, **options), refuse_sgd)
     options["compressor"] = low_rank.power_sgd() if config.scheme == "low_rank" else None
     options["dense"] = False if config.every_array else None
     return Optimizers(
         functools.partial(sparse_adamw, **options), functools.partial(sparse_sgd, **options)
     )
+
+
+def _diloco_at_rate(
+    *arguments: Any, rate: float, axis_name: str | None, **options: Any
+) -> optax.GradientTransformation:
+    """`diloco` for a compression ratio; dense Muon for a ratio of 1, or for a single learner."""
+    if rate == 1 or axis_name is None:
+        return muloco(*arguments, rate=1, axis_name=axis_name, **options)
+    return diloco(*arguments, sync_every=count_local_steps(rate), axis_name=axis_name, **options)
 
 
 def distribute(

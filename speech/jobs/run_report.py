@@ -119,7 +119,7 @@ def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -
         exchange = _describe_exchange(dataclasses.replace(config, local_steps=1), compression)
         method = config.topology if config.algorithm == "dpsgd" else exchange
         return f"{method}, after {config.local_steps} local steps"
-    if compression.scheme in ("muloco", "low_rank_adamw"):
+    if compression.scheme in ("diloco", "muloco", "low_rank_adamw"):
         return f"{compression.scheme}, one byte of {compression.rate:g}"
     if compression.scheme != "none":
         return f"{compression.scheme}, one element of {compression.rate:g}"

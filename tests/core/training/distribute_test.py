@@ -125,7 +125,7 @@ def test_two_schemes_give_a_rule_their_optimizers(scheme, key):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scheme", ["muloco", "low_rank_adamw"])
+@pytest.mark.parametrize("scheme", ["diloco", "muloco", "low_rank_adamw"])
 def test_a_scheme_is_the_optimizer_of_its_name(scheme):
     learners, config = LearnersConfig(number=2, algorithm="ssgd"), CompressionConfig(scheme, 20)
 
@@ -138,7 +138,8 @@ def test_a_scheme_is_the_optimizer_of_its_name(scheme):
         return str(trace(weights, jax.eval_shape(optimizer.init, weights), weights))
 
     found = build(lambda rate, optimizers: optimizers.adamw(rate(), b2=0.9))
-    assert program(found) == program(getattr(gossamer, scheme)(0.1, b2=0.9, rate=20))
+    rate = {"sync_every": 3} if scheme == "diloco" else {"rate": 20}
+    assert program(found) == program(getattr(gossamer, scheme)(0.1, b2=0.9, **rate))
     with pytest.raises(ValueError, match="replaces AdamW, but this run trains by SGD"):
         build(lambda rate, optimizers: optimizers.sgd(rate()))
 
