@@ -9,7 +9,6 @@ Medians of turns in one process, as time, as nanoseconds for each element, and o
 
 import argparse
 import functools
-import os
 import statistics
 
 import jax
@@ -19,6 +18,7 @@ import numpy as np
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.gradient_compression import selection
+from gossamer.core.guards.resources import count_cores
 
 CHUNK = 128
 
@@ -61,7 +61,7 @@ def build(x: jax.Array, count: int):
 def build_torch(x: np.ndarray, count: int):
     torch = peers.require("torch")
 
-    torch.set_num_threads(os.cpu_count() or 1)
+    torch.set_num_threads(count_cores())
     tensor = torch.from_numpy(x)
     return {
         "torch.topk": lambda: torch.topk(tensor.abs(), count).indices.numpy(),

@@ -20,7 +20,6 @@ option ``disable_jit``.
 
 import argparse
 import functools
-import os
 import statistics
 import time
 from collections import Counter
@@ -34,6 +33,7 @@ from jax.extend.core import Jaxpr, jaxprs_in_params
 
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core.guards.resources import count_cores
 from gossamer.core.quantization.audit import audit, table
 from gossamer.core.quantization.granularity import MATRIX, gates
 from gossamer.core.quantization.policy import Policy, fake_quantize
@@ -103,7 +103,7 @@ def main():
     factors = jax.random.normal(keys[1], (BATCH, FRAMES, 2 * SIZE))  # of the outputs in the loss
     params: Any = Stack().init(keys[2], inputs)["params"]
     print(
-        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {os.cpu_count()} cores\n"
+        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {count_cores()} cores\n"
         f"Forward and gradient, {LAYERS} layers, B={BATCH} T={FRAMES} {FEATURES} -> 2 x {SIZE}"
     )
     compare_steps(params, inputs, factors, options.turns)

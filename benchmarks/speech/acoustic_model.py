@@ -11,7 +11,6 @@ dropout and DropConnect are left out on all sides.  The 4 bits are those of the 
 import argparse
 import dataclasses
 import functools
-import os
 import statistics
 import time
 from collections.abc import Callable
@@ -24,6 +23,7 @@ import optax
 
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core.guards.resources import count_cores
 from gossamer.core.quantization.sites import quantize_variables
 from gossamer.core.training import host_memory
 from gossamer.speech.config.hybrid import PRESETS, AcousticModelConfig
@@ -65,7 +65,7 @@ def main():
     times = alternate(contenders, options.rounds)
     number = sum(leaf.size for leaf in jax.tree.leaves(params))
     print(
-        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {os.cpu_count()} cores; "
+        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {count_cores()} cores; "
         f"{options.preset}, {number / 1e6:.1f} M parameters, batch {options.batch} x "
         f"{options.frames} frames"
     )
@@ -134,7 +134,7 @@ def build_torch(
     torch = peers.find("torch")
     if torch is None:
         return None
-    torch.set_num_threads(os.cpu_count() or 1)
+    torch.set_num_threads(count_cores())
     lstm = torch.nn.LSTM(
         FEATURES, config.size, num_layers=config.layers, batch_first=True, bidirectional=True
     )

@@ -11,7 +11,6 @@ turn among the rest.  The rates are of the medians; under load, the least times 
 """
 
 import argparse
-import os
 import statistics
 import time
 from collections.abc import Callable
@@ -25,6 +24,7 @@ import numpy as np
 
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core.guards.resources import count_cores
 from gossamer.core.training import host_memory
 from gossamer.speech.networks.lstm import LSTM
 
@@ -61,7 +61,7 @@ def main():
     medians = {name: statistics.median(seconds) for name, seconds in times.items()}
     rate = 2 * PRODUCT_SIZE**3 / medians.pop("product")
     print(
-        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {os.cpu_count()} cores\n"
+        f"jax {jax.__version__} on {jax.devices()[0].device_kind}, {count_cores()} cores\n"
         f"Forward and gradient, B={BATCH} T={FRAMES} {FEATURES} -> 2 x {SIZE}, float32; "
         f"{FLOPS / 1e9:.1f} GFLOP, floor {1e3 * FLOPS / rate:.0f} ms at {rate / 1e9:.0f} GFLOP/s "
         f"(least {1e3 * FLOPS / 2 / PRODUCT_SIZE**3 * min(times['product']):.0f} ms)"
@@ -122,7 +122,7 @@ def build_torch(parameters, inputs, weights) -> tuple[str, Callable] | None:
     torch = peers.find("torch")
     if torch is None:
         return None
-    torch.set_num_threads(os.cpu_count() or 1)
+    torch.set_num_threads(count_cores())
     layer = torch.nn.LSTM(FEATURES, SIZE, batch_first=True, bidirectional=True)
     ours = jax.tree.map(np.asarray, parameters["params"])
     for direction, suffix in enumerate(("", "_reverse")):

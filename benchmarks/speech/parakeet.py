@@ -16,7 +16,6 @@ are not timed.
 import argparse
 import dataclasses
 import functools
-import os
 import re
 import tempfile
 import warnings
@@ -26,6 +25,7 @@ from typing import Any
 import gossamer
 from gossamer.benchmarks._harness import parakeet_peers, plain_errors, transcripts
 from gossamer.benchmarks._harness.transcripts import RATE, Transcribe
+from gossamer.core.guards.resources import count_cores
 from gossamer.speech.corpora.list_formats import open_list
 
 SHALLOW = {"language_weight": 0.35, "length_reward": 1.4}  # chosen on development recordings
@@ -60,7 +60,7 @@ def read_domain(path: Path) -> str:
 
 
 def open_system(options: argparse.Namespace, system: str) -> Transcribe:
-    cores = len(os.sched_getaffinity(0))
+    cores = count_cores()
     peers = {
         "transformers": lambda: parakeet_peers.open_transformers(cores),
         "onnx": lambda: parakeet_peers.open_onnx(options.onnx, cores),

@@ -8,11 +8,11 @@ programs search greedily, use all cores, and have run once before, so their mode
 """
 
 import argparse
-import os
 
 from whisper_start import OURS, compare
 
 from gossamer.benchmarks._harness import parakeet_peers, plain_errors, transcripts
+from gossamer.core.guards.resources import count_cores
 
 THEIRS = """
 import sys, onnx_asr, onnxruntime
@@ -36,7 +36,7 @@ def main() -> None:
     parser.add_argument("--onnx", required=True, help="folder of the export, made if it is empty")
     parser.add_argument("--turns", type=int, default=2)
     options = parser.parse_args()
-    cores = len(os.sched_getaffinity(0))
+    cores = count_cores()
     parakeet_peers.open_onnx(options.onnx, cores)  # exports the model
     commands = {
         "gossamer": [OURS, "transcribe", "--model", "parakeet"],

@@ -37,7 +37,7 @@ def main():
     parser.add_argument("--repeats", type=int, default=20, help="turns of ours and torchaudio")
     parser.add_argument("--warprnnt-repeats", type=int, default=1, help="turns of warprnnt-numba")
     parser.add_argument("--joint-repeats", type=int, default=7, help="turns of part two")
-    parser.add_argument("--threads", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--threads", type=int, default=count_cores())
     parser.add_argument("--worker", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     # One set of cores bounds every thread pool, those of the workers included.

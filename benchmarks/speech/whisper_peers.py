@@ -15,13 +15,13 @@ are compared after Whisper's normalizer.  Loading and compiling are not timed.
 import argparse
 import functools
 import math
-import os
 
 import numpy as np
 
 import gossamer
 from gossamer.benchmarks._harness import peers, plain_errors, transcripts
 from gossamer.benchmarks._harness.transcripts import RATE, Transcribe
+from gossamer.core.guards.resources import count_cores
 
 OURS = "4", "8", "32", "4-full", "32-full"
 PEERS = "faster-whisper", "faster-whisper-batched", "whisper.cpp", "whisper.cpp-short"
@@ -50,7 +50,7 @@ def main() -> None:
 
 
 def open_system(options: argparse.Namespace, system: str) -> Transcribe:
-    cores = len(os.sched_getaffinity(0))
+    cores = count_cores()
     if system.startswith("faster-whisper"):
         return open_faster_whisper(options.ct2, cores, is_batched=system.endswith("batched"))
     if system.startswith("whisper.cpp"):

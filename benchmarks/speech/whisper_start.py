@@ -9,7 +9,6 @@ programs search greedily, are told the language, use all cores, and have run onc
 
 import argparse
 import functools
-import os
 import statistics
 import subprocess
 import sys
@@ -22,6 +21,7 @@ import soundfile
 from gossamer.benchmarks._harness import peers, plain_errors, transcripts
 from gossamer.benchmarks._harness.transcripts import RATE
 from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core.guards.resources import count_cores
 
 OURS = "import sys; from gossamer.cli.main import main; sys.exit(main())"
 THEIRS = """
@@ -43,7 +43,7 @@ def main() -> None:
     peers.require("faster_whisper", "faster-whisper")
     commands = {
         "gossamer": [OURS, "transcribe", "--model", options.model, "--language=en"],
-        "faster-whisper": [THEIRS.format(cores=len(os.sched_getaffinity(0))), options.ct2],
+        "faster-whisper": [THEIRS.format(cores=count_cores()), options.ct2],
     }
     compare(commands, options, 120)
 

@@ -11,6 +11,7 @@ import jax
 import numpy as np
 
 from ...guards import outside
+from ...guards.resources import count_cores
 from ..pretrained import _divergence
 from ._sources import Source
 from ._texts import Batch
@@ -72,8 +73,8 @@ def in_onnx_runtime(path: Path, source: Source) -> Run:
     settings.log_severity_level = 4  # Errors are raised, too.
     # Its threads would else spin on after a run, and take the cores from whatever is timed next.
     settings.add_session_config_entry("session.force_spinning_stop", "1")
-    if hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) != os.cpu_count():
-        settings.intra_op_num_threads = len(os.sched_getaffinity(0))  # as many as JAX has
+    if count_cores() != os.cpu_count():
+        settings.intra_op_num_threads = count_cores()  # as many as our kernels use
 
     def attempt(function: Callable[..., Any], *arguments: Any) -> Any:
         try:
