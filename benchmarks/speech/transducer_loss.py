@@ -25,6 +25,8 @@ from pathlib import Path
 
 import numpy as np
 
+from gossamer.core.guards.resources import count_cores
+
 TOLERANCE = 2e-3  # a log-probability of -850 in float32 is good to 3e-5; over 240 steps, to 5e-4
 
 
