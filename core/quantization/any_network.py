@@ -26,6 +26,7 @@ from ._tracing.arguments import is_array
 from ._tracing.call import run_call
 from ._tracing.editions import Edition, find_edition
 from ._tracing.plan import Parameter, Plan, needs_clips
+from ._tracing.release_check import ReleaseCheck
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
@@ -152,8 +153,9 @@ def quantize(
         sites: maps a weight's path to its activation site; by default the last part of the path
             becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
             each get their own: "a.b/input" for "a.b.weight".
-        release: "0.5.0" or "0.6.0" rounds the weights and inputs that this release rounded, as its
-            checkpoints may need. By default the current rules decide.
+        release: the release whose quantization rules apply: "0.5.0", "0.6.0" or "0.7.0". Pass the
+            release that trained your checkpoint. The default uses the rules of "0.7.0", and warns
+            once if an earlier release quantized this model differently.
 
     Returns:
         For a module, a copy that is an instance of its class, with the same parameters and methods.
@@ -184,6 +186,7 @@ def quantize(
         raise ValueError(f"`{next(iter(given))}` is for the default policy; give it or `policy`.")
     edition = find_edition(release)
     plan = Plan(policy, sites, edition=edition)
+    plan.release_check = ReleaseCheck(policy) if release is None else None
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
     if isinstance(function, QuantizedNetwork):
@@ -194,6 +197,7 @@ def quantize(
             f"got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
+    quantized.plan.release_check = plan.release_check
     network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
     # `inspect.signature` follows this, by which `jax.jit` finds the places of `static_argnames`.
     object.__setattr__(network, "__wrapped__", function)
@@ -290,12 +294,14 @@ class QuantizedFunction:
             plan.check(traced.types)
         for name, parameter in traced.types.items():
             plan.note_small(name, parameter)
-        if traced.decisions and not plan.has_decisions and self.edition > Edition.V0_5:
+        if traced.decisions and not plan.has_decisions and self.edition.warns_of_weights:
             traced.warn_of_closure()
-        plan.record(traced.decisions)
+        plan.compare_joined_shards(traced.decisions)
+        plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
+        traced.compare_releases()
         return traced
 
     def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:

@@ -126,7 +126,9 @@ class Rounding:
     def __init__(self, function: Callable[..., Any], inputs: Sequence[Any], policy: Policy):
         self.function, self._inputs = function, inputs
         # The lambda keeps a module that can be called from being taken for the model itself.
-        self._quantized = find_function(quantize(lambda *arguments: function(*arguments), policy))
+        # Earlier releases lack this transform, so there is no difference to warn of.
+        network = quantize(lambda *arguments: function(*arguments), policy, release="0.7.0")
+        self._quantized = find_function(network)
         self._like: Any = None  # the shapes and dtypes of those parameters, in their tree
         self._recipes: list[Any] = []  # for each array; None where it stays in float
 
@@ -174,6 +176,8 @@ class Rounding:
         return jax.tree.map(restore, self._like, params)
 
     def _find_recipes(self, params: Any) -> list[Any]:
+        if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):  # beside real ones they stay float
+            trees.refuse_complex(params, "`straight_through`")
         try:
             clips = self._quantized.init(params, *self._inputs)
         except NameError as error:
@@ -226,7 +230,9 @@ class _Transform(NamedTuple):
     rounding: Rounding
 
     def init(self, params: Any) -> StraightThroughState:
-        weights = self.rounding.attach(jax.tree.map(jnp.asarray, params))
+        if trees.is_placeholder(params):
+            return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
+        weights = self.rounding.attach(jax.tree.map(jnp.asarray, trees.materialize(params)))
         # Copies, since a step may donate both the parameters and the state.
         floats = jax.tree.map(_copy_as_floats, weights, is_leaf=is_trainable)
         return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))

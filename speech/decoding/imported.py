@@ -62,7 +62,8 @@ def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy)
     for name, function in zip(
         inputs, (transducer.encode, transducer.predict, transducer.join), strict=True
     ):
-        network = quantize(function, _for_part(policy, params[name], transducer.params))
+        of_part = _for_part(policy, params[name], transducer.params)
+        network = quantize(function, of_part, release="0.7.0")
         clips = jax.jit(network.init)(params[name], *inputs[name])
         params[name] = network.deploy(params[name], clips, *inputs[name])
         functions.append(functools.partial(_apply, network.apply, clips))

@@ -17,7 +17,7 @@ from .arguments import is_array
 from .effects import Effects
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
-from .reader import Reader, make_planner
+from .reader import ChangedInputs, Reader, make_planner
 from .stored import Stored
 from .survey import Survey
 from .traced import as_stored
@@ -32,14 +32,15 @@ class Call:
         self.effects = effects
         self.before_operation: Callable[[], None] = lambda: None
         """Is called between the operations of an eager call, which it may end by an exception."""
+        self._parameters = {key: x for key, x in weights.items() if isinstance(x, Parameter)}
+        decisions = {
+            key: x.plan.find_for_call(x.name, x.value.shape) for key, x in self._parameters.items()
+        }
         self._weights = {
-            key: x
-            for key, x in weights.items()
-            if not (isinstance(x, Parameter) and isinstance(x.decision, str))
+            key: x for key, x in weights.items() if not isinstance(decisions.get(key), str)
         }
-        self._undecided: dict[str, Parameter] = {
-            key: x for key, x in weights.items() if isinstance(x, Parameter) and not x.decision
-        }
+        self._undecided = {key: x for key, x in self._parameters.items() if not decisions[key]}
+        self._changed_inputs: ChangedInputs = set()
         self._survey = Survey(editions={key: x.plan.edition for key, x in self._undecided.items()})
         self._first_choices: dict[str, Decision] = {}  # by which undecided weights have run
         self._surveyed: dict[Any, Any] = {}  # jitted functions, by id and weights
@@ -66,7 +67,8 @@ class Call:
             closed = jax.make_jaxpr(capture)(*(view.like for view in views))
         self._observe(closed, views)
         operands = [x.floats if self.leaves_in_float(x.name) else self._round(x) for x in views]
-        values = compiled.make_reader(self._stored, make_planner()).evaluate(closed, operands)
+        reader = compiled.make_reader(self._stored, self._changed_inputs, make_planner())
+        values = reader.evaluate(closed, operands)
         self._values = dict(zip(map(id, self.effects.tracers), values, strict=True))
 
     def decide(self, *, has_inputs: bool = True) -> bool:
@@ -80,10 +82,21 @@ class Call:
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
             plan.examine({x.name: x.value for x in own.values()})
+            plan.compare_decisions(
+                {key: (x.name, x.value.shape) for key, x in own.items()}, self._survey
+            )
         return all(
             first == choices[key] or (isinstance(first, str) and isinstance(choices[key], str))
             for key, first in self._first_choices.items()
         )
+
+    def compare_releases(self) -> None:
+        """Warns if earlier releases would have run this call differently, given its decisions."""
+        for plan in {id(x.plan): x.plan for x in self._parameters.values()}.values():
+            own = {key: x for key, x in self._parameters.items() if x.plan is plan}
+            plan.compare_joined_shards((x.name, x.value.shape) for x in own.values())
+            changed = self._changed_inputs
+            plan.compare_inputs((edition, own[key].name) for edition, key in changed if key in own)
 
     def finish(self) -> Any:
         """Returns the outputs, and completes the side effects."""
@@ -117,7 +130,8 @@ class Call:
     def evaluate(self, closed: Any, operands: Sequence[Any]) -> list[Any]:
         """See `Evaluator.evaluate`."""
         tables = self._observe(closed, operands)
-        results = compiled.evaluate(closed, map_views(self._round, operands), self._stored)
+        rounded = map_views(self._round, operands)
+        results = compiled.evaluate(closed, rounded, self._stored, self._changed_inputs)
         for place, table in tables.items():
             self._survey.add_rows(results[place], table)
         return results
@@ -226,6 +240,8 @@ def run_call(
             call.run(functools.partial(run, call), is_eager=is_eager)
             review(call)
             is_consistent = bool(errors) or call.decide(has_inputs=has_inputs)
+            if is_consistent and not errors:
+                call.compare_releases()
         except eager.NeedsTracing:
             call.effects.undo()
             is_eager = False

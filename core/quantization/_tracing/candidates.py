@@ -9,7 +9,6 @@ import jax.numpy as jnp
 
 from ...trees import named_leaves
 from . import constants, convolutions, weights
-from .editions import Edition
 from .layouts import Layout
 from .products import Use
 from .reader import Program
@@ -96,7 +95,9 @@ def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None)
         return UNUSED
     products = [use for use in uses if use.axes]
     is_multiplied = bool(products)
-    if survey.find_edition(name) > Edition.V0_5 and (sign := _find_sign(name, survey, constant)):
+    if survey.find_edition(name).recognizes_buffers and (
+        sign := _find_sign(name, survey, constant)
+    ):
         return sign
     layout = weights.layout_of(shape, uses)
     if not is_multiplied:

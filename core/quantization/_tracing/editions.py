@@ -1,8 +1,8 @@
-"""The rules that decide which weights and inputs are rounded, where releases differ.
+"""The rules that decide which weights and inputs are quantized, where releases differ.
 
-A model that was trained with some weights in float, or with others rounded, loses accuracy if that
-changes. So its checkpoints and its packed file keep their edition, and any change to what is
-rounded needs a new one here.
+A model that was trained with some weights in float, or with others quantized, loses accuracy if
+that changes. So its checkpoints and its packed file keep their edition, and the default rules are
+frozen: a new rule is opt-in, and a new edition is only for correcting a wrong result.
 """
 
 import enum
@@ -12,28 +12,87 @@ class Edition(enum.IntEnum):
     """An edition of the rules, named by the release that brought it; files store its number."""
 
     V0_5 = 1
-    """Any sliced or indexed array is a table, and masks are weights like others. A weight counts as
-    not multiplied where it is concatenated, enters `shard_map`, or is carried or returned by a loop
-    or branch. A weight that `init` does not use stays in float. Levels of `trainable` are fixed."""
     V0_6 = 2
-    """A weight counts as not multiplied behind `all_gather` and within `custom_vmap`, and a frozen
-    filter bank is a weight like others. A product leaves its inputs in float if its weight has
-    passed a custom derivative in training; and, for a rotated weight, if it takes several of its
-    matrices as one, or one shard of its outputs."""
     V0_7 = 3
-    """As docs/quantization.md describes them."""
+
+    @property
+    def release(self) -> str:
+        """The value of the argument `release` that selects this edition."""
+        return f"{self.name.removeprefix('V').replace('_', '.')}.0"
+
+    @property
+    def recognizes_buffers(self) -> bool:
+        """Masks, sines, and tables that are only sliced, compared or frozen stay in float."""
+        return self >= Edition.V0_6
+
+    @property
+    def follows_indirect_uses(self) -> bool:
+        """A weight is followed through concatenation, `shard_map`, loop carries and branches."""
+        return self >= Edition.V0_6
+
+    @property
+    def widens_levels(self) -> bool:
+        """The quantization levels of `trainable` grow with their weights."""
+        return self >= Edition.V0_6
+
+    @property
+    def warns_of_weights(self) -> bool:
+        """Warnings name weights that stay in float, or whose structure quantization destroys."""
+        return self >= Edition.V0_6
+
+    @property
+    def follows_custom_derivatives(self) -> bool:
+        """In training, a weight that a custom derivative returns still gets quantized inputs."""
+        return self != Edition.V0_6
+
+    @property
+    def follows_all_gather(self) -> bool:
+        """A weight that is gathered from its shards is quantized."""
+        return self >= Edition.V0_7
+
+    @property
+    def follows_custom_vmap(self) -> bool:
+        """A weight that is multiplied inside `custom_vmap` is quantized."""
+        return self >= Edition.V0_7
+
+    @property
+    def recognizes_filters(self) -> bool:
+        """A frozen matrix with many zeros stays in float."""
+        return self >= Edition.V0_7
+
+    @property
+    def splits_products(self) -> bool:
+        """A product over several matrices, or one shard of the outputs, gets quantized inputs."""
+        return self >= Edition.V0_7
+
+    @property
+    def keeps_first_decision(self) -> bool:
+        """A function's first call decides for all later ones; otherwise each decides for itself."""
+        return self >= Edition.V0_7
+
+    @property
+    def joins_shards(self) -> bool:
+        """A call with a whole weight quantizes it as an earlier call quantized its shards."""
+        return self >= Edition.V0_7
 
 
 CURRENT_EDITION = Edition.V0_7
 PRETRAINED_EDITION = Edition.V0_6  # of `quantize_pretrained`, whose codes caches keep
-_BY_RELEASE = {None: CURRENT_EDITION, "0.5.0": Edition.V0_5, "0.6.0": Edition.V0_6}
+_BY_RELEASE = {None: CURRENT_EDITION} | {edition.release: edition for edition in Edition}
+
+# The editions that lack a rule, for `release_check`.
+WITHOUT_INDIRECT_USES = frozenset(x for x in Edition if not x.follows_indirect_uses)
+WITHOUT_CUSTOM_DERIVATIVES = frozenset(x for x in Edition if not x.follows_custom_derivatives)
+WITHOUT_ALL_GATHER = frozenset(x for x in Edition if not x.follows_all_gather)
+WITHOUT_CUSTOM_VMAP = frozenset(x for x in Edition if not x.follows_custom_vmap)
+WITHOUT_SPLIT_PRODUCTS = frozenset(x for x in Edition if not x.splits_products)
 
 
 def find_edition(release: str | None) -> Edition:
     """Returns the edition that the argument `release` of a public function selects."""
     if release not in _BY_RELEASE:
         raise ValueError(
-            f'`release` must be "0.5.0" or "0.6.0", got {release!r}; leave it out for the current '
-            "rules."
+            f'an earlier `release` must be "0.5.0" or "0.6.0", got {release!r}; for the current '
+            'rules, pass "0.7.0" or leave it out.'
         )
     return _BY_RELEASE[release]

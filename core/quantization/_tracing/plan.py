@@ -8,7 +8,7 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 import functools
 import types
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -23,6 +23,7 @@ from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .objects import Opaque
+from .release_check import AS_ITS_SHARDS, OTHER_INPUTS, Difference, ReleaseCheck
 from .survey import Survey
 from .tensor_parallelism import Shard
 from .trainable import Grid, Recipe, Trainable
@@ -32,6 +33,7 @@ Decision = Recipe | Grid | str  # a string is the reason for staying in float
 Decisions = dict[tuple[str, Shape], Decision]
 
 CLIP_PREFIXES = "weight_", "input_"
+_SMALL_SHARDS = f"in shards of {candidates.SMALL}"
 _REMEDY = "call this model or its `init` once before you pack it, if only under `jax.eval_shape`."
 
 
@@ -59,6 +61,7 @@ class Plan(Opaque):
 
     # These are defaults of the class, since plans that release 0.6.0 has pickled lack them.
     edition = Edition.V0_6
+    release_check: ReleaseCheck | None = None  # only if `quantize` was called without `release`
     is_fallback = False  # it is another plan's `of_0_5`, for which the user has not asked
     agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
@@ -146,6 +149,12 @@ class Plan(Opaque):
         shard = self._shards.get(name)
         return shard.join(shape) if shard and shard.is_part_of(shape) else None
 
+    def find_for_call(self, name: str, shape: Shape) -> Decision | None:
+        """Returns the decision that a call must follow; packing also follows that for shards."""
+        if self.edition.joins_shards:
+            return self.find(name, shape)
+        return self._decisions.get((name, shape))
+
     @property
     def has_decisions(self) -> bool:
         """Whether any call has used a weight."""
@@ -180,31 +189,83 @@ class Plan(Opaque):
         kinds = {key: self.constants[name]} if name in self.constants else {}
         return recipes.choose(key, shape, quantizer, site, survey, kinds)
 
-    def record(self, decisions: Decisions) -> None:
-        """Keeps the decisions for weights that had none."""
+    def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
+        """Keeps the decisions for weights that had none; with `replaces`, all new recipes too."""
         if not self.is_fallback:
             recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
-        recipes.warn_of_filters({name: decision for (name, _), decision in new.items()})
         for (name, shape), decision in new.items():
             if not isinstance(decision, Grid):
                 self._note_shard(name, shape, decision)
         self._decisions = decisions | self._decisions
+        if replaces:
+            self._decisions |= {key: x for key, x in decisions.items() if isinstance(x, Recipe)}
         if self.kind is not None:  # a function's plan is for its own `QuantizedNetwork` alone
             self._publish()
-        # A model of 0.5.0 has been trained with what stays in float.
-        if not self._has_warned and self.edition > Edition.V0_5:
+        if not self._has_warned and self.edition.warns_of_weights:
             by_name = {name: x for (name, _), x in self._decisions.items()}
             by_name |= dict.fromkeys(self._complex, candidates.COMPLEX)
             shapes = {**self._shapes, **self._complex}
             self._has_warned = recipes.warn_of_floats(self.policy, shapes, by_name)
+
+    def compare_decisions(
+        self,
+        weights: Mapping[str, tuple[str, Shape]],
+        survey: Survey,
+        *,
+        is_whole_model: bool = False,
+    ) -> None:
+        """Warns if earlier releases would have decided otherwise than this plan has.
+
+        Args:
+            weights: the name and shape of each weight in the plan, by its key in the survey.
+            survey: the uses of the weights in one call.
+            is_whole_model: whether that call fails if none of these weights is quantized.
+        """
+        if self.release_check is None:
+            return
+
+        def decide(edition: Edition) -> dict[str, Decision]:
+            seen = survey.as_seen_by(edition)
+            # In release 0.5.0, a module's `init` decided for the weights that it did not use too.
+            of_init = self.of_0_5._decisions if edition == self.of_0_5.edition else {}
+            return {
+                name: of_init.get((name, shape)) or self.propose(name, shape, seen, key)
+                for key, (name, shape) in weights.items()
+            }
+
+        current = {name: self.find(name, shape) for name, shape in weights.values()}
+        earlier = {edition: decide(edition) for edition in self.release_check.editions}
+        self.release_check.compare(current, earlier, is_whole_model=is_whole_model)
+
+    def compare_inputs(self, changed: Iterable[tuple[Edition, str]]) -> None:
+        """Warns of the weights whose inputs an earlier edition would have treated differently."""
+        if self.release_check is not None:
+            self.release_check.report(Difference(*pair, OTHER_INPUTS) for pair in changed)
+
+    def compare_joined_shards(self, weights: Iterable[tuple[str, Shape]]) -> None:
+        """Warns of whole weights that are quantized differently because their shards came first."""
+        if self.release_check is None or not self._shards:
+            return
+        names = []
+        for name, shape in weights:
+            if (name, shape) in self._decisions or (whole := self.find(name, shape)) is None:
+                continue
+            of_shard = self._shards[name].decision
+            if isinstance(whole, Recipe) and isinstance(of_shard, Recipe):
+                differs = whole.layout.axes != of_shard.layout.axes
+            else:
+                differs = whole == _SMALL_SHARDS
+            names += [name] if differs else []
+        earlier = [edition for edition in Edition if not edition.joins_shards]
+        self.release_check.report(Difference(x, n, AS_ITS_SHARDS) for x in earlier for n in names)
 
     def examine(self, params: Mapping[str, Any], *, again: bool = False) -> None:
         """Warns of weights that the rotation spoils, if their values are at hand.
 
         Reading them takes time, so each is examined once, unless `again`; and named only once.
         """
-        if self.edition == Edition.V0_5:  # such a model has been trained with its rounding
+        if not self.edition.warns_of_weights:
             return
         done = self._spoiled if again else self._examined
         weights = {
@@ -221,7 +282,7 @@ class Plan(Opaque):
         is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
         is_noted = name in self._shards and self._shards[name].shape == parameter.shape
         if is_too_small and not is_noted and find_matrices({name: parameter}):
-            self._note_shard(name, parameter.shape, f"in shards of {candidates.SMALL}")
+            self._note_shard(name, parameter.shape, _SMALL_SHARDS)
 
     def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
         """Lets the decision of a mapped call hold for the whole weight, unless that has its own."""

@@ -38,6 +38,7 @@ class Use(NamedTuple):
     is_looked_up: bool = False
     is_convolved: bool = False
     contraction: tuple[Any, tuple[int, ...]] | None = None  # of a dot: its operand and summed axes
+    lost_by: frozenset[Edition] = frozenset()  # see `WeightView`
 
 
 class Product(NamedTuple):
@@ -89,6 +90,12 @@ def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] |
     return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
 
 
+def takes_shard_of_outputs(stored: Stored, use: Use) -> bool:
+    """Tells whether the columns that a product uses depend on the position of its device."""
+    is_shard = any(pick.mesh_axes for pick in use.view.picks)
+    return is_shard and _place_shard_of_outputs(stored.layout, use) is not None
+
+
 def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:
     """Like `places`, for a product whose columns depend on the position of its device."""
     located = stored_layout.locate(use.view)
@@ -109,7 +116,7 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     x: Tensor = use.rows()
     if submatrix := places(stored.layout, use):
         return multiply(stored, x, submatrix, rounding, use.name, dtype)
-    if stored.edition > Edition.V0_6 and (shard := _place_shard_of_outputs(stored.layout, use)):
+    if stored.edition.splits_products and (shard := _place_shard_of_outputs(stored.layout, use)):
         # Packed columns cannot be chosen by a traced index, so a device multiplies them all.
         matrices, rows, columns = shard
         every_column = matrices, rows, np.arange(stored.codes.shape[-1])

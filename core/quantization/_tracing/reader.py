@@ -32,8 +32,19 @@ from ...jaxprs import (
     split_while,
 )
 from ...trees import named_leaves
+from ..granularity import CHANNEL
 from ..quantizer import Params
-from . import all_gathers, attention, products, recurrence, sharding, shards, views
+from . import (
+    all_gathers,
+    attention,
+    convolutions,
+    editions,
+    products,
+    recurrence,
+    sharding,
+    shards,
+    views,
+)
 from .attention import AttentionStep, Planner
 from .editions import CURRENT_EDITION, PRETRAINED_EDITION, Edition
 from .forwarding import find_forwarded
@@ -52,6 +63,8 @@ from .survey import Survey
 from .views import View
 
 Notes = dict[str, Any]
+# The stored weights whose inputs an earlier edition would not have quantized alike, by edition.
+ChangedInputs = set[tuple[Edition, str]]
 
 # A checkpoint is built anew around its body, and `_keep_derivative` sees to custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
@@ -98,6 +111,7 @@ class Program:
         merge: Callable[[Any, Any], Any] | None = None,
         survey: Survey | None = None,
         native_attention: bool = False,
+        changed_inputs: ChangedInputs | None = None,
     ) -> tuple[Any, Notes]:
         """Returns the outputs and the final notes.
 
@@ -112,6 +126,7 @@ class Program:
                 of its values on all devices.
             survey: records the signs that a watched parameter is no weight.
             native_attention: whether attention runs in the native kernel on a CPU.
+            changed_inputs: collects the weights whose inputs earlier editions treat differently.
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
@@ -126,7 +141,9 @@ class Program:
             return watch(use, notes) if use.name in watched else notes
 
         planner = make_planner() if native_attention else None
-        reader = Reader(stored, rounding, observe, notes or {}, planner, merge, survey)
+        reader = Reader(
+            stored, rounding, observe, notes or {}, planner, merge, survey, changed_inputs
+        )
         outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
         return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
 
@@ -175,6 +192,7 @@ class Reader:
     planner: Planner | None = None  # finds attention, unless that is left alone
     merge: Callable[[Any, Any], Any] | None = None
     survey: Survey | None = None
+    changed_inputs: ChangedInputs | None = None
 
     def arrays_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """The outputs of a program, as arrays."""
@@ -210,8 +228,11 @@ class Reader:
         name, options = equation.primitive.name, equation.params
         if name in _OPAQUE_IN_0_5:
             operands = [x if self._follows(x) else self.as_array(x) for x in operands]
-        if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
-            return bind(equation, [*map(self.as_array, operands)])
+            operands = self._label(operands, editions.WITHOUT_INDIRECT_USES)
+        if name == CUSTOM_VMAP:
+            if not self._enters_custom_vmap(equation, operands):
+                return bind(equation, [*map(self.as_array, operands)])
+            operands = self._label(operands, editions.WITHOUT_CUSTOM_VMAP)
         has_weights = any(map(is_tracked, operands))
         if name in _INLINED and self.survey is not None:
             has_weights |= any(map(self.survey.find_table, operands))
@@ -234,6 +255,8 @@ class Reader:
         if name in control_flow:
             forwarded = {result: operands[n] for result, n in find_forwarded(equation).items()}
             unchanged = {n: x for n, x in forwarded.items() if is_tracked(x) and self._follows(x)}
+            labeled = self._label([*unchanged.values()], editions.WITHOUT_INDIRECT_USES)
+            unchanged = dict(zip(unchanged, labeled, strict=True))
             run = control_flow[name]
             is_loop = name in ("scan", "while")
             results = run(options, operands, unchanged) if is_loop else run(options, operands)
@@ -250,7 +273,34 @@ class Reader:
 
     def _follows(self, value: Any) -> bool:
         """Whether a weight stays one in `READ_OTHERWISE_IN_0_5`, as its edition has it."""
-        return not isinstance(value, WeightView) or self._edition(value) > Edition.V0_5
+        return not isinstance(value, WeightView) or self._edition(value).follows_indirect_uses
+
+    def _label(self, values: Sequence[Any], lost_by: frozenset[Edition]) -> list[Any]:
+        """Notes that some earlier editions follow the weights among `values` no further."""
+
+        def label(weight: WeightView) -> WeightView:
+            if self.survey is not None:
+                use = Use(weight.name, weight.view)
+                self.survey.last_uses += [(edition, use) for edition in lost_by - weight.lost_by]
+            return dataclasses.replace(weight, lost_by=weight.lost_by | lost_by)
+
+        return map_views(label, values)
+
+    def _compare_inputs(self, weight: WeightView, use: Use, cut_axis: int | None = None) -> None:
+        """Notes the editions that would not quantize the inputs of a product as this one does."""
+        stored = self.stored[weight.name]
+        has_float_inputs = stored.activation is None or stored.convolution == convolutions.FLOAT
+        if self.changed_inputs is None or has_float_inputs:
+            return
+        assert stored.activation is not None and use.axes is not None  # noqa: PT018
+        # Instead of splitting a product, earlier editions quantize its whole rows; or, if the
+        # weight is rotated, leave them in float.
+        if stored.smoothing is None:
+            split_matters = cut_axis in use.axes.inputs and stored.activation.blocks == CHANNEL
+        else:
+            split_matters = cut_axis is not None or products.takes_shard_of_outputs(stored, use)
+        changed = weight.lost_by.union(editions.WITHOUT_SPLIT_PRODUCTS if split_matters else ())
+        self.changed_inputs.update((edition, weight.name) for edition in changed)
 
     def _edition(self, weight: WeightView) -> Edition:
         """The rules by which a weight is followed."""
@@ -260,7 +310,7 @@ class Reader:
 
     def _enters_custom_vmap(self, equation: JaxprEqn, operands: list[Any]) -> bool:
         """Whether to inline such a call. That loses its rule, which a callback, say, may need."""
-        is_followed = any(self._edition(x) > Edition.V0_6 for x in list_views(operands))
+        is_followed = any(self._edition(x).follows_custom_vmap for x in list_views(operands))
         return is_followed and _has_product(called_jaxpr(equation))
 
     def _warn_of_second_rounding(self, call: JaxprEqn, operands: list[Any]) -> None:
@@ -295,7 +345,9 @@ class Reader:
 
         def attach(value: Any, source: Any) -> Any:
             is_stored = isinstance(value, WeightView) and value.floats is None
-            if is_stored and self._edition(value) > Edition.V0_6:  # its product is yet to come
+            if is_stored and self._edition(value).follows_custom_derivatives:
+                # Its product is yet to come.
+                (value,) = self._label([value], editions.WITHOUT_CUSTOM_DERIVATIVES)
                 return dataclasses.replace(value, is_frozen=True, gradient_source=source)
             return _with_derivative_of(reader.as_array(value), source)
 
@@ -312,7 +364,8 @@ class Reader:
 
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
         """Applies an operation to a weight; if that only rearranges it, the results are views."""
-        if equation.primitive.name == "all_gather" and self._edition(weight) > Edition.V0_6:
+        if equation.primitive.name == "all_gather" and self._edition(weight).follows_all_gather:
+            (weight,) = self._label([weight], editions.WITHOUT_ALL_GATHER)
             like: Any = equation.outvars[0].aval
             results = [all_gathers.follow(weight.view, equation.params, like.shape)]
         elif weight.floats is None and views.gathers_any_number_of_rows(equation):
@@ -327,7 +380,7 @@ class Reader:
         )
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
-            WeightView(weight.name, view, result.aval, x, is_frozen, source)
+            WeightView(weight.name, view, result.aval, x, is_frozen, source, weight.lost_by)
             for view, x, source, result in zip(
                 results, floats, sources, equation.outvars, strict=True
             )
@@ -393,15 +446,17 @@ class Reader:
             return bind(equation, [*map(self.as_array, plain)])[0]
         if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
             axis, starts = cuts
+            self._compare_inputs(weight, product.use, axis)
 
             def multiply(x: jax.Array, whole: jax.Array) -> jax.Array:
                 parts = jnp.split(whole, starts, axis)
                 return multiply_parts(equation.params, place, axis, x, *parts)
 
             return self._call(multiply, plain[1 - place], weight)
-        self.notes = self.watch(product.use, self.notes)
+        self.notes = self.watch(product.use._replace(lost_by=weight.lost_by), self.notes)
         if weight.floats is not None:
             return bind(equation, [*plain[:place], weight.floats, *plain[place + 1 :]])[0]
+        self._compare_inputs(weight, product.use)
         quantizer, clips = self.rounding(product.use, self.stored[weight.name])
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
@@ -435,7 +490,7 @@ class Reader:
 
     def _find_cuts(self, weight: WeightView, product: Product) -> tuple[int, list[int]] | None:
         """See `Layout.find_cuts`; a weight that was trained in shards has a matrix for each."""
-        if weight.floats is not None or self._edition(weight) <= Edition.V0_6:
+        if weight.floats is not None or not self._edition(weight).splits_products:
             return None
         layout, axes = self.stored[weight.name].layout, product.use.axes
         return (
@@ -448,7 +503,8 @@ class Reader:
             return jnp.concatenate([*map(self.as_array, value.parts)], value.axis)
         if not isinstance(value, WeightView):
             return value
-        self.notes = self.watch(Use(value.name, value.view, is_looked_up=is_looked_up), self.notes)
+        use = Use(value.name, value.view, is_looked_up=is_looked_up, lost_by=value.lost_by)
+        self.notes = self.watch(use, self.notes)
         if value.floats is not None:
             return value.floats
         dequantize = functools.partial(read, name=value.name)

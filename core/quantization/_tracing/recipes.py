@@ -4,7 +4,7 @@ import collections
 import dataclasses
 import math
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from .._stepped import SingleStep, Stepped
@@ -15,7 +15,6 @@ from ..quantizer import Quantizer
 from . import candidates, convolutions, weights
 from .activations import Site
 from .constants import ONE_HOT, SPARSE
-from .editions import Edition
 from .layouts import Layout
 from .products import Use
 from .survey import Survey
@@ -40,7 +39,7 @@ def judge(
 ) -> candidates.Candidate | str:
     """Judges a parameter for `low_bits`; `constants` are those of `find_constants`."""
     judged = candidates.judge(name, shape, survey, constants.get(name))
-    if isinstance(judged, str) or survey.find_edition(name) == Edition.V0_5:
+    if isinstance(judged, str) or not survey.find_edition(name).recognizes_buffers:
         return judged
     # Under `jax.jit` no values show that a table is a buffer, but this does.
     if not judged.is_multiplied and name in survey.frozen:
@@ -67,7 +66,7 @@ def choose(
             return Recipe(quantizer, judged.layout, True, "", *of_inputs)
         # The rotation would fill its zeros with errors of either sign, and no training mends them.
         is_filter = name in survey.frozen and constants.get(name) in (SPARSE, ONE_HOT)
-        if is_filter and survey.find_edition(name) > Edition.V0_6:
+        if is_filter and survey.find_edition(name).recognizes_filters:
             return candidates.FILTER
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
@@ -89,10 +88,15 @@ def choose(
     return Recipe(adapted, layout, packs, "", *of_inputs)
 
 
+def list_required(policy: Policy, names: Iterable[str]) -> list[str]:
+    """Lists the weights among `names` that a policy does not allow to stay in float."""
+    return sorted(name for name in names if not _chooses(policy.weight(name)))
+
+
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
     """Refuses to leave in float what a rule names; `low_bits` and `q4_0` choose themselves."""
     in_float = (name for name, decision in decisions.items() if isinstance(decision, str))
-    if missed := sorted(x for x in in_float if not _chooses(policy.weight(x))):
+    if missed := list_required(policy, in_float):
         raise ValueError(
             f"`function` must multiply what `policy` quantizes, but did not multiply "
             f"{', '.join(missed)}; leave it out of the rules."
@@ -131,16 +135,6 @@ def warn_of_floats(
         stacklevel=2,
     )
     return True
-
-
-def warn_of_filters(decisions: Mapping[str, Any]) -> None:
-    """Tells of the filters among some weights, since a checkpoint may have had them rounded."""
-    if names := [name for name, decision in decisions.items() if decision == candidates.FILTER]:
-        warnings.warn(
-            f"This stays in float, being {candidates.FILTER}: {abridge(names)}. Name it in `keep`; "
-            'or, for a checkpoint that was trained with it rounded, write `release="0.6.0"`.',
-            stacklevel=2,
-        )
 
 
 def abridge(names: list[str]) -> str:

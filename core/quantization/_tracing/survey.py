@@ -34,12 +34,25 @@ class Survey:
     primitives: set[str] = dataclasses.field(default_factory=set)  # that have taken any of them
     gathers: list[Gather] = dataclasses.field(default_factory=list)
     editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
+    # Where earlier editions stop following a weight, which for them is a use of its values.
+    last_uses: list[tuple[Edition, Use]] = dataclasses.field(default_factory=list)
     # By the id of the rows, which are kept so that no other array gets it.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
 
     def find_edition(self, name: str) -> Edition:
         """Returns the rules by which a parameter is followed and judged."""
         return self.editions.get(name, PRETRAINED_EDITION)
+
+    def as_seen_by(self, edition: Edition) -> "Survey":
+        """Returns the survey that an earlier edition would have made of the same program."""
+        uses = {
+            name: [use for use in of_weight if edition not in use.lost_by]
+            for name, of_weight in self.uses.items()
+        }
+        for other, use in self.last_uses:
+            if other == edition:
+                uses.setdefault(use.name, []).append(use)
+        return dataclasses.replace(self, uses=uses, editions=dict.fromkeys(self.editions, edition))
 
     def add_use(self, use: Use, notes: Any) -> Any:
         """Records a use; this is a reader's `watch`."""

@@ -20,7 +20,7 @@ from .editions import Edition
 from .effects import Effects
 from .plan import Decisions, Plan, find_matrices
 from .products import Use
-from .reader import READ_OTHERWISE_IN_0_5, Program, is_stored
+from .reader import READ_OTHERWISE_IN_0_5, ChangedInputs, Program, is_stored
 from .stored import Stored, attach_clips, input_clips
 from .survey import Survey
 from .trainable import Recipe, is_trainable
@@ -109,7 +109,7 @@ class Traced:
         # The weights that the policy names, but for those that are quantized already.
         wanted = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
         wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
-        if gathers_shards and plan.edition > Edition.V0_6:
+        if gathers_shards and plan.edition.follows_all_gather:
             self._find_shards([*wanted])
         specs = self._program.specs
         self.types = {
@@ -122,8 +122,12 @@ class Traced:
         self._watched = [*stored, *suited]
 
         # Only weights that are rounded have sites, so the others must be known first.
-        optional = (name for name in suited if wanted[name].chooses_weights)
-        reasons = {name: reason for name in optional if (reason := self._find_reason(name))}
+        optional = [name for name in suited if wanted[name].chooses_weights]
+        self._follows_plan = plan.edition.keeps_first_decision
+        reasons = self._find_reasons(optional)
+        if len(reasons) == len(suited) and not stored and not self._follows_plan:
+            self._follows_plan = True  # for a call that multiplies no weight, such as a penalty
+            reasons = self._find_reasons(optional)
         if wanted and len(reasons) == len(suited) and not stored:
             told = [f" {name} is {reason}." for name, reason in reasons.items()]
             raise ValueError(recipes.NOTHING_TO_ROUND + "".join(told[:1]))
@@ -151,6 +155,18 @@ class Traced:
         """Warns if the function closes over many weights, besides those that are its parameters."""
         num_weights = sum(map(math.prod, find_matrices(self._leaves).values()))
         closures.warn_of_matrices(self._program, num_weights)
+
+    def compare_releases(self) -> None:
+        """Warns if earlier releases, which decided anew for each call, would decide otherwise."""
+        plan, check = self._plan, self._plan.release_check
+        if check is None or not self.decisions:
+            return
+        if check.is_new(self._program.jaxpr, len(self._leaves), plan.constants):
+            used = {
+                name: (name, shape) for name, shape in self.decisions if name in self.survey.uses
+            }
+            has_only_floats = len(self.types) == len(self._leaves)
+            plan.compare_decisions(used, self.survey, is_whole_model=has_only_floats)
 
     def calibrate(self) -> Clips:
         """Returns the clips of weights and of activations."""
@@ -184,8 +200,16 @@ class Traced:
             known = {site.name: input_clips(weight)}
             return site.quantizer, activations.clips_of(site, known, weight.layout, use)
 
+        changed: ChangedInputs = set()
         outputs, _ = self._program.run(
-            [*leaves.values()], self._inputs, rounding=rounding, native_attention=native_attention
+            [*leaves.values()],
+            self._inputs,
+            rounding=rounding,
+            native_attention=native_attention,
+            changed_inputs=changed,
+        )
+        self._plan.compare_inputs(
+            (edition, name) for edition, name in changed if name in self.recipes
         )
         pairs = zip(self._effects.tracers, outputs, strict=True)
         return self._effects.commit({id(tracer): lambda x=x: x for tracer, x in pairs})
@@ -202,26 +226,30 @@ class Traced:
 
     def survey_as_in_0_5(self) -> Survey:
         """Returns `survey` as release 0.5.0 made it, by a second pass where that may differ."""
-        if self._edition > Edition.V0_5 and self.survey.primitives & READ_OTHERWISE_IN_0_5:
+        if self._edition.follows_indirect_uses and self.survey.primitives & READ_OTHERWISE_IN_0_5:
             return self._survey_by(Edition.V0_5)
         return dataclasses.replace(self.survey, editions=dict.fromkeys(self._watched, Edition.V0_5))
 
     def _choose(self, name: str, site: Site) -> Recipe | str:
         """Returns the plan's decision for a weight, or else what its uses here call for."""
         shape, quantizer = self.types[name].shape, self._plan.policy.weight(name)
+        assert quantizer is not None
         decision = self._plan.find(name, shape)
-        if isinstance(decision, Recipe):
-            # Which weights share a site, and so its name, depends on the call.
-            return dataclasses.replace(decision, site=site.name)
+        if not isinstance(decision, Recipe | str) or not self._follows_plan:
+            own = recipes.choose(name, shape, quantizer, site, self.survey, self._plan.constants)
+            # A weight that the policy requires need not be multiplied in every call.
+            is_missed = isinstance(own, str) and not quantizer.chooses_weights
+            if not (is_missed and isinstance(decision, Recipe)):
+                return own
         if isinstance(decision, str):
             return decision
-        assert quantizer is not None
-        return recipes.choose(name, shape, quantizer, site, self.survey, self._plan.constants)
+        # Which weights share a site, and so its name, depends on the call.
+        return dataclasses.replace(decision, site=site.name)
 
-    def _find_reason(self, name: str) -> str | None:
-        """Returns why a policy that chooses its weights leaves one in float, if it does."""
-        choice = self._choose(name, Site(name, None, name))
-        return choice if isinstance(choice, str) else None
+    def _find_reasons(self, names: Sequence[str]) -> dict[str, str]:
+        """Returns why a policy that chooses its weights leaves some of these in float."""
+        choices = {name: self._choose(name, Site(name, None, name)) for name in names}
+        return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
     def _find_shards(self, names: Sequence[str]) -> None:
         """Tells the program which of some parameters are shards; see `all_gathers`."""

@@ -229,7 +229,7 @@ def _round_to_grid(
     evened = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
     # Without smoothing, a policy has chosen the clips.
-    if start.smoothing is not None and start.edition > Edition.V0_5:
+    if start.smoothing is not None and start.edition.widens_levels:
         scale = _follow_growth(scale, jax.lax.stop_gradient(evened), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
     codes = round_clip(evened, spacings, low, high, True, False)

@@ -35,11 +35,13 @@ def calibrate(
         call.decide()
         return {}
     used = [(name, x.shape) for name, x in covered.items() if name in traced.survey.uses]
+    new = {name: (name, shape) for name, shape in used if plan.find(name, shape) is None}
     plan.record(
         {(name, shape): plan.propose(name, shape, traced.survey, name) for name, shape in used}
     )
     plan.examine(covered)
     agreement.compare(plan, traced, {name: x.shape for name, x in covered.items()})
+    plan.compare_decisions(new, traced.survey, is_whole_model=len(new) == len(used))
     clips = traced.calibrate()
     return {
         name: name_clips(clips.get(name, {}), clips.get(recipe.site, {}))

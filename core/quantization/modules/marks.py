@@ -164,6 +164,7 @@ def make_init(library: Library) -> Callable[..., Any]:
         params = library.take_arrays(module, only_trained=True)
         plan = Plan(earlier.policy, earlier.sites, edition=earlier.edition)
         plan.constants, plan.kind = earlier.constants, earlier.kind
+        plan.release_check = earlier.release_check
 
         def call(arrays: Mapping[str, Any], /, *inputs: Any, **keywords: Any) -> Any:
             copy = library.copy_in_float(module, arrays)

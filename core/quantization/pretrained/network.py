@@ -87,7 +87,7 @@ class PretrainedNetwork:
     def module(self) -> Any:
         """A new module of the model's class: with these weights, or, in linen, to apply to them."""
         if (of_linen := find_linen(self.function)) is not None:
-            return quantize(of_linen)
+            return quantize(of_linen, release="0.7.0")  # packed weights carry their own rules
         if not isinstance(self.function, ModuleFunction):
             raise TypeError("this network is no module; call its `apply`.")
         return self.function.bind(self.params)

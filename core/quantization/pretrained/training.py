@@ -10,7 +10,7 @@ import jax.numpy as jnp
 from ...trees import join
 from .. import rounded_updates
 from .._tracing import plan, weights
-from .._tracing.editions import find_edition
+from .._tracing.editions import CURRENT_EDITION, find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import is_trainable, of_stored, register_with_flax
@@ -32,7 +32,8 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
     Args:
         params: the parameters of a `PretrainedNetwork`, a part of them, or its `module`.
         release: "0.5.0" rounds as this release did, whose levels did not grow with their weights;
-            for its checkpoints. By default the weights keep the rules that they were packed with.
+            for its checkpoints. By default, and with "0.7.0", the weights keep the rules that they
+            were packed with.
 
     Returns:
         A tree or module like `params`, with float arrays in place of each packed weight.
@@ -59,7 +60,7 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
     def unpack(path: Any, leaf: Any) -> Any:
         if not is_stored(leaf):
             return leaf
-        stored = leaf if release is None else dataclasses.replace(leaf, edition=edition)
+        stored = leaf if edition == CURRENT_EDITION else dataclasses.replace(leaf, edition=edition)
         return of_stored(stored, join(path))
 
     return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)

@@ -93,12 +93,12 @@ def build(network, rounding):
     """`rounding` is one of `ROUNDINGS`, "packed" or "float"."""
     module, batch = NETWORKS[network]
     if rounding in ("packed", "trainable"):
-        quantized = gossamer.quantize(module, activation_bits=8)
+        quantized = gossamer.quantize(module, activation_bits=8, release="0.7.0")
         small = gossamer.pack_model(quantized, jax.jit(quantized.init)(jax.random.key(0), batch))
         params = small.params if rounding == "packed" else gossamer.trainable(small.params)
         return Model(small.apply, jax.device_get(params), batch)
     if rounding != "float":
-        module = gossamer.quantize(module, **OPTIONS[rounding])
+        module = gossamer.quantize(module, release="0.7.0", **OPTIONS[rounding])
     params = jax.jit(module.init)(jax.random.key(0), batch)
     return Model(module.apply, jax.device_get(params), batch)
 

@@ -1,0 +1,122 @@
+"""Warns once if an earlier release would have quantized a model differently.
+
+A checkpoint does not record the release that trained it, and loses accuracy under other rules.
+The check needs no pass for each release. The reader labels every use of a weight with the editions
+that would not have followed it that far, so one survey gives the decisions of all editions.
+"""
+
+import collections
+import dataclasses
+import warnings
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from jax.extend.core import Var
+
+from ... import jaxprs
+from .._q4_0 import Q4Zero
+from .._stepped import SingleStep
+from ..policy import Policy
+from . import recipes
+from .editions import CURRENT_EDITION, Edition
+from .trainable import Recipe
+
+# The first edition that had a quantizer; the others are older than all editions.
+_INTRODUCED_IN: dict[type, Edition] = {SingleStep: Edition.V0_6, Q4Zero: Edition.V0_7}
+# The parameters of equations that determine the roles of a weight's axes.
+_AXIS_OPTIONS = "permutation", "dimension_numbers", "dimensions", "dimension", "axis"
+
+OTHER_AXES = "Now quantized along other axes"
+OTHER_INPUTS = "Now multiplied with quantized inputs"
+AS_ITS_SHARDS = "Now treated as its shards were in the first call"
+
+
+class Difference(NamedTuple):
+    """A weight that an earlier edition treats differently."""
+
+    edition: Edition
+    name: str
+    description: str  # of the current behavior
+
+
+class ReleaseCheck:
+    """The state of the comparison for one model, which its copies share."""
+
+    def __init__(self, policy: Policy):
+        self._policy = policy
+        first = max(
+            (_INTRODUCED_IN.get(type(x), min(Edition)) for _, x in policy.weights),
+            default=CURRENT_EDITION,
+        )
+        self.editions = [edition for edition in Edition if first <= edition < CURRENT_EDITION]
+        """The earlier editions that can run the model; empty after the warning."""
+        self._programs: set[int] = set()
+
+    def is_new(self, jaxpr: Any, num_parameters: int, constants: Collection[str]) -> bool:
+        """Tells whether a function's call needs a comparison, and remembers its program.
+
+        This is far cheaper than a survey, which repeated calls and new batch sizes thereby skip.
+        """
+        if not self.editions:
+            return False
+        parameters = jaxprs.open_jaxpr(jaxpr)[0].invars[:num_parameters]
+        numbers = {variable: number for number, variable in enumerate(parameters)}
+        steps: list[Any] = [*constants, *(variable.aval.shape for variable in parameters)]
+        for equation in jaxprs.walk(jaxpr):
+            variables = (x for x in (*equation.invars, *equation.outvars) if isinstance(x, Var))
+            steps += [equation.primitive.name, *map(equation.params.get, _AXIS_OPTIONS)]
+            steps += [numbers.setdefault(variable, len(numbers)) for variable in variables]
+        fingerprint = hash(tuple(steps))
+        is_known = fingerprint in self._programs
+        self._programs.add(fingerprint)
+        return not is_known
+
+    def compare(
+        self,
+        current: Mapping[str, Any],
+        earlier: Mapping[Edition, Mapping[str, Any]],
+        *,
+        is_whole_model: bool,
+    ) -> None:
+        """Compares the decisions for some weights, by name, with those of earlier editions."""
+        differences = []
+        for edition, decisions in earlier.items():
+            floats = [name for name, decision in decisions.items() if isinstance(decision, str)]
+            has_only_floats = is_whole_model and 0 < len(floats) == len(decisions)
+            if has_only_floats or recipes.list_required(self._policy, floats):
+                self.editions.remove(edition)  # it raised an error, so it trained no checkpoint
+            for name, decision in decisions.items():
+                if description := _describe(current[name], decision):
+                    differences.append(Difference(edition, name, description))
+        self.report(differences)
+
+    def report(self, differences: Iterable[Difference]) -> None:
+        """Warns of the first differences that are found."""
+        found = sorted(x for x in differences if x.edition in self.editions)
+        if not found:
+            return
+        names = collections.defaultdict(set)
+        for difference in found:
+            names[difference.description].add(difference.name)
+        details = " ".join(f"{text}: {recipes.abridge(sorted(x))}." for text, x in names.items())
+        releases = " and ".join(dict.fromkeys(x.edition.release for x in found))
+        # All of them, since later calls may show further differences.
+        choices = " or ".join(f'release="{edition.release}"' for edition in self.editions)
+        self.editions = []
+        warnings.warn(
+            f"This model was quantized differently by gossamer {releases}. {details} For a "
+            f"checkpoint of an earlier release, pass that release to `quantize`: {choices}. "
+            f'Otherwise pass release="{CURRENT_EDITION.release}", which keeps the current results '
+            "and silences this warning.",
+            stacklevel=2,
+        )
+
+
+def _describe(current: Recipe | str, earlier: Recipe | str) -> str | None:
+    """Describes how a decision differs from an earlier edition's; None if they are equivalent."""
+    if isinstance(current, str):
+        return None if isinstance(earlier, str) else f"Now in float, because it is {current}"
+    if isinstance(earlier, str):
+        return "Now quantized instead of left in float"
+    comparable = dataclasses.replace(earlier, edition=current.edition, site=current.site)
+    return None if comparable == current else OTHER_AXES
