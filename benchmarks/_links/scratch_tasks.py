@@ -142,7 +142,7 @@ def _transformer(name: str, batch: int) -> Task:
 TASKS = {
     "tiny": _transformer("tiny", 16),
     "small": _transformer("small", 24),
-    "large": _transformer("large", 112),
+    "large": _transformer("large", 28),
     "mixer": Task(_read_images, _draw_mixer, _mixer_loss, 64),
     "lstm": Task(_read_letters, _draw_lstm, _lstm_loss, 32),
 }

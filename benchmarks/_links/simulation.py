@@ -1,4 +1,4 @@
-"""Trainings from scratch on four nodes, which one device simulates exactly."""
+"""Trainings from scratch on several nodes, which one device simulates exactly."""
 
 import functools
 from pathlib import Path
@@ -27,9 +27,11 @@ class Run(NamedTuple):
     values: Hyperparameters
     steps: int = STEPS
     seed: int = 0
+    nodes: int = NODES  # which share the same batch
 
     def __str__(self) -> str:
-        return f"{self.task}, {self.method}, {self.values}, {self.steps} steps, seed {self.seed}"
+        name = f"{self.task}, {self.method}, {self.values}, {self.steps} steps, seed {self.seed}"
+        return name if self.nodes == NODES else f"{name}, {self.nodes} nodes"
 
 
 def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any, list[float]]:
@@ -39,14 +41,14 @@ def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any
     """
     task, method = TASKS[run.task], METHODS[run.method]
     values = jax.tree.map(float, run.values)  # so that all runs share their compiled programs
-    state, losses = _start(method, values, task.draw_weights(run.seed)), []
+    state, losses = _start(method, values, task.draw_weights(run.seed), run.nodes), []
     if checkpoint and checkpoint.exists():
         with np.load(checkpoint) as stored:
             curve, *arrays = stored.values()
         state, losses = jax.tree.structure(state).unflatten(arrays), curve.tolist()
 
     order = _draw_order(len(splits["train"]), (run.steps + STAGE) * task.batch, run.seed)
-    order = order.reshape(run.steps + STAGE, NODES, -1)
+    order = order.reshape(run.steps + STAGE, run.nodes, -1)
     for first in range(len(losses) * STAGE, run.steps, STAGE):
         batches = splits["train"][order[first : first + STAGE]]
         state = _advance(task, method, values, state, batches, first, run.steps)
@@ -71,11 +73,11 @@ def _draw_order(num_rows: int, length: int, seed: int) -> np.ndarray:
     return np.concatenate(epochs)[:length]
 
 
-@functools.partial(jax.jit, static_argnames="method")
-def _start(method: Method, values: Hyperparameters, weights: Any) -> Any:
+@functools.partial(jax.jit, static_argnames=("method", "num_nodes"))
+def _start(method: Method, values: Hyperparameters, weights: Any, num_nodes: int) -> Any:
     """Returns weights and state with a leading axis of nodes; dense nodes share a single copy."""
     state = weights, method.build(values, STEPS).init(weights)
-    return jax.tree.map(lambda x: jnp.stack([x] * (1 if method.is_dense else NODES)), state)
+    return jax.tree.map(lambda x: jnp.stack([x] * (1 if method.is_dense else num_nodes)), state)
 
 
 @functools.partial(jax.jit, static_argnames=("task", "method"))
@@ -84,12 +86,13 @@ def _advance(
     method: Method,
     values: Hyperparameters,
     state: Any,
-    batches: jax.Array,  # [STAGE, NODES, rows of a node, length of a row]
+    batches: jax.Array,  # [STAGE, nodes, rows of a node, length of a row]
     first: int,
     num_steps: int,
 ) -> Any:
     """Takes the steps of the stage that begins with step `first`."""
     update = jax.vmap(method.build(values, num_steps).update, axis_name=AXIS)
+    num_nodes = batches.shape[1]
 
     def step(index: jax.Array, state: Any) -> Any:
         weights, optimizer_state = state
@@ -99,9 +102,9 @@ def _advance(
             return jax.grad(task.loss)(own, batches[index, node])
 
         # One node after another, whose activations then stay in the processor's cache.
-        gradients = jax.lax.map(gradient, jnp.arange(NODES))
+        gradients = jax.lax.map(gradient, jnp.arange(num_nodes))
         if method.is_dense:
-            gradients = jax.tree.map(lambda x: sum(jnp.split(x, NODES)) / NODES, gradients)
+            gradients = jax.tree.map(lambda x: sum(jnp.split(x, num_nodes)) / num_nodes, gradients)
         updates, optimizer_state = update(gradients, optimizer_state, weights)
         return optax.apply_updates(weights, updates), optimizer_state
 

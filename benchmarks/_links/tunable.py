@@ -9,7 +9,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core.gossip.local_sgd import local_steps
+from ...core.gradient_compression.diloco_recipe import diloco
 from ...core.gradient_compression.local_muon import count_local_steps, muloco
 
 AXIS = "node"
@@ -91,9 +91,9 @@ def _label_hidden(hidden: Any, other: Any) -> Callable[[Any], Any]:
     return functools.partial(jax.tree.map_with_path, label)
 
 
-def _adamw(schedule: optax.Schedule, decay: float, gain: float, b1: float = 0.9) -> Any:
+def _adamw(schedule: optax.Schedule, decay: float, gain: float) -> Any:
     return optax.chain(
-        optax.scale_by_adam(b1, nesterov=True, **_ADAM),
+        optax.scale_by_adam(nesterov=True, **_ADAM),
         optax.masked(optax.scale(gain), _label_hidden(False, True)),
         optax.add_decayed_weights(decay),
         optax.scale_by_learning_rate(schedule),
@@ -112,12 +112,13 @@ def _muon(schedule: optax.Schedule, decay: float, gain: float) -> Any:
     )
 
 
-def _diloco(schedule: optax.Schedule, decay: float, gain: float) -> Any:
-    # So that `muloco` has no head start, DiLoCo gets what makes its defaults good: as short rounds,
-    # longer steps for embeddings, little inner momentum, and a decay that allows for the outer one.
-    inner = _adamw(schedule, decay / gain, gain=4.0, b1=0.5)
-    momentum = 1 - 1 / gain
-    return local_steps(inner, ROUND, learning_rate=1, momentum=momentum, lean=True, axis_name=AXIS)
+def _diloco(schedule: optax.Schedule, decay: float, gain: float, **options: Any) -> Any:
+    del gain  # It runs with its defaults.
+    return diloco(schedule, weight_decay=decay, axis_name=AXIS, **options)
+
+
+def _diloco_with_momentum(schedule: optax.Schedule, decay: float, gain: float) -> Any:
+    return _diloco(schedule, decay, gain, outer_momentum=1 - 1 / gain)
 
 
 def _muloco(schedule: optax.Schedule, decay: float, gain: float, **options: Any) -> Any:
@@ -132,8 +133,14 @@ def _variant(title: str, **options: Any) -> Method:
 METHODS = {
     "dense_adamw": Method("dense AdamW", _adamw, Hyperparameters(0.008, 0.1, 3), is_dense=True),
     "dense_muon": Method("dense Muon", _muon, Hyperparameters(0.008, 0.1, 3), is_dense=True),
-    "diloco": Method("DiLoCo", _diloco, Hyperparameters(0.004, 0.1, 5)),
-    "muloco": _variant("muloco", lean=True, balanced=True),  # the README's
+    "diloco": Method("diloco", _diloco, Hyperparameters(0.008, 0.1, 1)),
+    "diloco_adamw": Method(
+        'diloco, inner="adamw"',
+        functools.partial(_diloco, inner="adamw"),
+        Hyperparameters(0.008, 0.1, 1),
+    ),
+    "diloco_momentum": Method("diloco", _diloco_with_momentum, Hyperparameters(0.008, 0.1, 2.5)),
+    "muloco": _variant("muloco", lean=True, balanced=True),
     "muloco_lean": _variant("muloco, only lean", lean=True),
     "muloco_defaults": _variant("muloco, defaults"),
 }

@@ -8,12 +8,15 @@ import jax.numpy as jnp
 import optax
 
 from ...core.gossip import topology
-from ...core.gossip.gossip import dpsgd
+from ...core.gossip.gossip import delay_by_one, dpsgd
 from ...core.gossip.local_sgd import local_steps
-from ...core.gradient_compression import low_rank_adamw, sparse_adamw
+from ...core.gradient_compression import diloco, low_rank_adamw, sparse_adamw, sparse_sgd
 from ...core.gradient_compression.local_muon import muloco
+from ...core.gradient_compression.low_rank import low_rank
 from ...core.gradient_compression.matrices import find_matrices
+from ...core.gradient_compression.sparsification import scalecom
 from ...core.mesh_nodes import across_nodes, per_node
+from ...core.quantization import straight_through
 
 Shapes = dict[str, tuple[tuple[int, ...], tuple[str | None, ...]]]  # with their shardings
 
@@ -56,6 +59,8 @@ def list_optimizers(shapes: Shapes) -> dict[str, Any]:
     return {
         "dense_adamw": None,
         "dense_muon": muloco(1e-3, rate=1, matrix_axes=matrix_axes),
+        "diloco": diloco(1e-3),
+        "diloco_adamw": diloco(1e-3, inner="adamw"),
         "muloco": muloco(1e-3, lean=True, matrix_axes=matrix_axes),
         "local_steps": local_steps(adamw, 14, lean=True),
         "gossip_awc": dpsgd(adamw, ring),
@@ -64,6 +69,11 @@ def list_optimizers(shapes: Shapes) -> dict[str, Any]:
         "local_steps_defaults": local_steps(adamw, 14),
         "low_rank_adamw": low_rank_adamw(1e-3),
         "sparse_adamw": sparse_adamw(1e-3),
+        "sparse_sgd": sparse_sgd(1e-3),
+        "scalecom": optax.chain(scalecom(100), optax.sgd(1e-3)),
+        "power_sgd": optax.chain(low_rank(32), optax.sgd(1e-3)),
+        "delay_by_one": delay_by_one(adamw, 2),
+        "straight_through": straight_through(diloco(1e-3), _loss, tokens),
     }
 
 

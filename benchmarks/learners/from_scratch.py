@@ -1,12 +1,13 @@
-"""A Transformer of 2.1 million weights, on ten million tokens and four nodes, by four methods.
+"""A Transformer of 2.1 million weights, on 2.5 million tokens and four nodes, by four methods.
 
     python benchmarks/learners/from_scratch.py books.txt
     sudo "$(command -v python)" benchmarks/learners/from_scratch.py books.txt --figure links.png
 
-The text has a sentence in each line, and some eight million words. Each method is tuned by the same
-search on the small model, and the large one takes half of that learning rate. Times are computed
-from a node's measured steps, and from exchanges between network namespaces. What the file of
-results has is not measured again, and a training goes on from its checkpoint.
+The text has a sentence in each line, and some eight million words. Dense methods are tuned on the
+small model, and the large one takes half of that learning rate. `diloco` takes the values of dense
+AdamW, without a search. Times are computed from a node's measured steps, and from exchanges between
+network namespaces. What the file of results has is not measured again, and a training goes on from
+its checkpoint.
 """
 
 import argparse
@@ -30,15 +31,17 @@ from gossamer.core.training import host_memory
 EXCHANGES = {
     "dense_adamw": ("float32", 1),
     "dense_muon": ("float32", 1),
-    "diloco": ("float32", ROUND),
-    "muloco": ("four bits", ROUND),
+    "diloco": ("four bits", ROUND),
+    "diloco_adamw": ("four bits", ROUND),
 }
 
 
 def choose_run(study: Study, method: str) -> Run:
-    """Tunes a method on the small model, and returns its run of the large one."""
+    """Returns a method's run of the large model, with the values of a search on the small one."""
+    if not METHODS[method].is_dense:
+        return Run("large", method, choose_run(study, "dense_adamw").values._replace(gain=1))
     small = study.tune(Run("small", method, METHODS[method].start))
-    # Three times the width asks for a lower rate, and five times the batch allows some of it back.
+    # Three times the width asks for a lower rate.
     values = small.values._replace(learning_rate=small.values.learning_rate / 2)
     return Run("large", method, values)
 
@@ -67,7 +70,7 @@ def draw(study: Study, methods: list[str], link: Link, path: Path) -> None:
         for axes, x in (left, tokens / 1e6), (right, compute_minutes(study, method, link)):
             axes.plot(x, curve, style, markevery=[-1], markersize=4, label=METHODS[method].title)
             axes.spines[["top", "right"]].set_visible(False)
-    left.set(xlabel="million tokens", ylabel="held-out loss", xlim=(0, None))
+    left.set(xlabel="million tokens", ylabel="validation loss", xlim=(0, None))
     right.set(xlabel=f"minutes at {link} (computed)", xlim=(0, None))
     points = [line.get_xydata() for line in left.lines]
     losses = np.array(points)[:, 2:, 1]  # The first two stages would hide how the ends differ.
@@ -77,10 +80,16 @@ def draw(study: Study, methods: list[str], link: Link, path: Path) -> None:
     figure.savefig(path, dpi=90)
 
 
+def _by_current_name(method: str) -> str:
+    return "diloco" if method == "muloco" else method  # With Muon inside, `diloco` is MuLoCo.
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="A Transformer from scratch over slow links.")
     parser.add_argument("text", type=Path, help="a plain text, or one packed by xz")
-    parser.add_argument("--methods", nargs="+", choices=EXCHANGES, default=list(EXCHANGES))
+    parser.add_argument(
+        "--methods", nargs="+", type=_by_current_name, choices=EXCHANGES, default=list(EXCHANGES)
+    )
     parser.add_argument("--figure", type=Path, help="also time the methods, and draw into this")
     parser.add_argument("--megabits", type=float, default=100)
     parser.add_argument("--round-trip", type=float, default=50, help="in ms")

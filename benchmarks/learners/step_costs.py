@@ -10,6 +10,7 @@ small that activations do not count: the time is what a step costs whatever its 
 """
 
 import argparse
+import time
 
 import jax
 import numpy as np
@@ -27,17 +28,28 @@ from gossamer.core.wire import hlo, volume
 NVLINK_BYTES_PER_SECOND = 450e9  # of an H100 in one direction, nominally
 
 
+def describe_kernels(text: str) -> str:
+    """Describes the kernels of an average step on H100s."""
+    try:
+        kernels = roofline.count_kernels(text)
+    except ValueError:  # as for the factorizations of cuSOLVER
+        return "kernels that cannot be counted"
+    seconds = sum(x.seconds for x in kernels)
+    in_matmuls = sum(x.seconds for x in kernels if x.product_seconds > x.memory_seconds)
+    number = sum(x.times for x in kernels)
+    return f"{number:,.0f} kernels, {1e3 * seconds:.1f} ms ({1e3 * in_matmuls:.1f} in matmuls)"
+
+
 def describe_time(text: str, devices_per_node: int) -> str:
     """Describes the kernels and the messages of an average step on H100s."""
-    kernels, program = roofline.count_kernels(text), hlo.read(text)
+    program = hlo.read(text)
     devices = np.arange(program.num_devices)
     everywhere = volume.list_messages(program, devices)
     slow = volume.list_messages(program, devices // devices_per_node)
     fast_bytes = volume.total_bytes(everywhere) - volume.total_bytes(slow) / devices_per_node
     num_slow = sum(x.times for x in slow)
     return (
-        f"{sum(x.times for x in kernels):,.0f} kernels, "
-        f"{1e3 * sum(x.seconds for x in kernels):.1f} ms; "
+        f"{describe_kernels(text)}; "
         f"inside a node {sum(x.times for x in everywhere) - num_slow:,.0f} messages, "
         f"{1e3 * fast_bytes / NVLINK_BYTES_PER_SECOND:.1f} ms; "
         f"between nodes {num_slow:.2f} messages, {volume.total_bytes(slow) / 1e6:,.0f} MB"
@@ -64,8 +76,10 @@ def main() -> None:
     mesh = jax.sharding.Mesh(np.reshape(devices, (2, -1)), ("learner", "fsdp"))
     shapes = transformer(options.layers, options.width)
     for name in options.methods:
+        start = time.process_time()  # of all threads, so other work on the machine hardly counts
         compiled = compile_step(list_optimizers(shapes)[name], mesh, shapes)
-        line = f"{name}: {count_bytes(compiled) / 1e9:.2f} GB"
+        seconds = time.process_time() - start
+        line = f"{name}: compiled in {seconds:.0f} s; {count_bytes(compiled) / 1e9:.2f} GB"
         if options.h100:
             line += f"; {describe_time(compiled.as_text(), options.devices_per_node)}"
         print(line, flush=True)
