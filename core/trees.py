@@ -87,3 +87,28 @@ def find(tree: Any, kind: type[Node]) -> list[Node]:
     """The nodes of a type in a tree, such as the states of one transform in an optax chain."""
     nodes = jax.tree.leaves(tree, is_leaf=lambda node: isinstance(node, kind))
     return [node for node in nodes if isinstance(node, kind)]
+
+
+def materialize(tree: Any) -> Any:
+    """Replaces each `jax.ShapeDtypeStruct` by zeros, since optax lets `init` take mere shapes."""
+
+    def as_array(leaf: Any) -> Any:
+        if isinstance(leaf, jax.ShapeDtypeStruct):
+            return jnp.zeros(leaf.shape, leaf.dtype, device=leaf.sharding)
+        return leaf
+
+    return jax.tree.map(as_array, tree)
+
+
+def is_placeholder(params: Any) -> bool:
+    """Tells whether ``optax.tree.map_params`` calls `init`, to see where the parameters go."""
+    return type(params).__module__.startswith("optax.tree_utils")
+
+
+def refuse_complex(tree: Any, method: str) -> None:
+    """Raises a TypeError if a method for real numbers is given complex arrays."""
+    if any(jnp.issubdtype(x.dtype, jnp.complexfloating) for x in jax.tree.leaves(tree)):
+        raise TypeError(
+            f"{method} needs real weights, got complex ones; store their real and imaginary parts "
+            "as two arrays, and join them in the model with jax.lax.complex."
+        )
