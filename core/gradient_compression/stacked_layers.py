@@ -15,6 +15,7 @@ Shape = tuple[int, ...]
 
 _CONTAINER = re.compile(r"(\w+_)?(layers|blocks|stacked|experts)|scan\w*", re.IGNORECASE)
 _NUMBERED = re.compile(r"(layers?|blocks?|experts?)?_?\d+", re.IGNORECASE)
+_MIN_WIDTH = 128  # hardly any model has as many layers
 _WINDOWS = [(size, size) for size in (1, 3, 5, 7)]  # the usual ones of convolutions
 
 
@@ -59,9 +60,17 @@ def _find_common_axis(shapes: dict[str, Shape]) -> tuple[int, int] | None:
     # MaxText stacks along the second axis, others along the first.
     lengths = [set(each) for each in zip(*shapes.values(), strict=False)][:2]
     common = [(axis, min(each)) for axis, each in enumerate(lengths) if len(each) == 1]
+    # A freeze mask may leave only arrays of [width, layers, ...], which agree on both axes.
+    if len(common) == 2 and all(map(_starts_with_width, shapes.values())):
+        return common[1]
     longest = max(max(shape) for shape in shapes.values() if len(shape) > 2)
     # The longest axis of a real model is a width.
     return common[0] if common and common[0][1] < longest else None
+
+
+def _starts_with_width(shape: Shape) -> bool:
+    """Tells whether the first axis is too long to be one of layers or experts."""
+    return shape[0] > shape[1] and shape[0] >= max(_MIN_WIDTH, sorted(shape)[-2])
 
 
 def _find_leading_axis(shapes: dict[str, Shape], is_whole_model: bool) -> tuple[int, int] | None:

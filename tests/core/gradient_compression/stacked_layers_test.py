@@ -17,6 +17,7 @@ MODELS = {
         "decoder/moe_layers/moe/wi": (-8, -2, 128, 256),
         "decoder/moe_layers/moe/wo": (-8, -2, 256, 128),
     },
+    "masked maxtext": {"layers/wi_0": (128, -2, 256), "layers/wi_1": (128, -2, 256)},
     "lora": {"layers/q/a": (-32, 512, 16), "layers/q/b": (-32, 16, 512)},
     "experts": {"b_0/moe/up": (-8, 64, 96), "b_0/moe/down": (-8, 96, 64), "b_0/q": (64, 4, 16)},
     "attention": {
