@@ -38,7 +38,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from . import mixing, pieces, savings, shards, surroundings, unmapped
+from .. import trees
+from . import frozen, mixing, pieces, savings, shards, surroundings, unmapped
 from .topology import Topology, complete
 
 Order = Literal["awc", "atc"]  # Whether learners average before or after their update; see `mix`.
@@ -133,16 +134,20 @@ def mix_by(
         unmapped.check(axis, state, own_weights=params)
         savings.note_gradients(updates, axis)
         updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
-        operands = updates, params, state.step
+        mixed = exchange(frozen.hide(updates), frozen.hide(params), state.step, known_specs, axis)
+        return frozen.put_back(mixed, updates), next_state
+
+    def exchange(updates: Any, params: Any, step: jax.Array, known_specs: Any, axis: str) -> Any:
+        operands = updates, params, step
         num_pieces = _count_pieces(params, axis) if elementwise else 1
         if num_pieces == 1:
-            return add_pull(*operands), next_state
+            return add_pull(*operands)
         specs = shards.find_specs(params, known_specs or {}, axis)
         in_pieces = functools.partial(_in_pieces, add_pull, num_pieces, specs, axis)
         if order == "atc":
-            return in_pieces(*operands), next_state
+            return in_pieces(*operands)
         # Accelerators send the old weights while they compute the gradient, but not from a loop.
-        return jax.lax.platform_dependent(*operands, cpu=in_pieces, default=add_pull), next_state
+        return jax.lax.platform_dependent(*operands, cpu=in_pieces, default=add_pull)
 
     def add_pull(updates, params, step, packed=False):
         weights = params if order == "awc" else optax.apply_updates(params, updates)
@@ -281,7 +286,9 @@ def all_reduce(
         surroundings.check(axis)
         savings.note_gradients(updates, axis)
         savings.note_cause("`all_reduce` sends whole gradients", updates, axis, warns=False)
-        return mixing.divided_mean(mixing.leave_out_bad(updates), axis, dtype), state
+        updates = mixing.leave_out_bad(updates)
+        means = mixing.divided_mean(frozen.hide(updates), axis, dtype)
+        return frozen.put_back(means, updates), state
 
     return optax.GradientTransformation(lambda params: MeanState(), update)
 
@@ -377,7 +384,7 @@ def _remember() -> optax.GradientTransformation:
     """Keeps the parameters of a step for the gradient of the next one."""
 
     def init(params):
-        return DelayState(previous=jax.tree.map(jnp.copy, params))
+        return DelayState(previous=jax.tree.map(jnp.copy, trees.materialize(params)))
 
     def update(updates, state, params=None):
         del state

@@ -22,8 +22,19 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import trees
 from ..wire import notes
-from . import first_weights, in_place, mixing, pieces, savings, shards, surroundings, unmapped
+from . import (
+    first_weights,
+    frozen,
+    in_place,
+    mixing,
+    pieces,
+    savings,
+    shards,
+    surroundings,
+    unmapped,
+)
 
 # From a learner's vector and the axis to the mean over the learners, and its own share in that.
 Average = Callable[[jax.Array, str], tuple[jax.Array, jax.Array]]
@@ -82,7 +93,7 @@ def lean_steps(
     inner = optax.with_extra_args_support(inner)
 
     def init(params: Any) -> LeanState:
-        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), params)
+        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), trees.materialize(params))
         step = jnp.zeros([], jnp.int32)
         return LeanState(step, inner.init(params), anchor, optax.tree.zeros_like(anchor))
 
@@ -127,16 +138,19 @@ def lean_steps(
         gradients = mixing.leave_out_bad(updates)
         extra_args["known_specs"] = known_specs
         updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
-        trees = params, jax.tree.map(_widen, updates), anchor, state.inertia
-        weights = list(map(_Weight, *map(jax.tree.leaves, trees)))
+        arrays = params, jax.tree.map(_widen, updates), anchor, state.inertia
+        weights = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 
-        specs = shards.find_specs(params, known_specs or {}, axis)
-        if overlap:
+        is_frozen = frozen.find(params)
+        trained = frozen.select(is_frozen, weights)
+        specs = frozen.select(is_frozen, shards.find_specs(params, known_specs or {}, axis))
+        if trained and overlap:
             of_piece = functools.partial(pieces.on_piece, outer_step, num_steps)
-            weights = pieces.on_devices(of_piece, specs, axis, weights, step % num_steps)
-        else:
+            trained = pieces.on_devices(of_piece, specs, axis, trained, step % num_steps)
+        elif trained:
             is_due = step % num_steps == num_steps - 1
-            weights = pieces.on_devices(if_due, specs, axis, weights, is_due)
+            trained = pieces.on_devices(if_due, specs, axis, trained, is_due)
+        weights = frozen.merge(is_frozen, trained, weights)
 
         return jax.tree.structure(updates).unflatten(x.move for x in weights), state._replace(
             step=jnp.asarray(optax.safe_increment(state.step)),

@@ -27,8 +27,9 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import trees
 from ..wire import notes
-from . import first_weights, gossip, lean_steps, mixing, savings, surroundings, unmapped
+from . import first_weights, frozen, gossip, lean_steps, mixing, savings, surroundings, unmapped
 from .mixing_matrix import Topology, check_positive
 
 
@@ -174,7 +175,7 @@ def outer_step(
     inner, outer = optax.with_extra_args_support(inner), optax.with_extra_args_support(outer)
 
     def init(params):
-        anchor = jax.tree.map(jnp.copy, _widen(params))
+        anchor = jax.tree.map(jnp.copy, _widen(trees.materialize(params)))
         zero = jnp.zeros([], jnp.int32)
         return OuterState(zero, inner.init(params), outer.init(anchor), anchor)
 
@@ -200,10 +201,11 @@ def outer_step(
         @notes.once_in(num_steps)
         def synchronize():
             local = optax.apply_updates(_widen(params), updates)
-            way_back = optax.tree.sub(state.anchor, local)
+            way_back = frozen.where(jnp.zeros_like, optax.tree.sub(state.anchor, local))
             moves, outer_state = outer.update(way_back, state.outer, state.anchor, **extra_args)
             anchor = optax.apply_updates(state.anchor, moves)
             jump = optax.tree.sub(_widen(optax.tree.cast_like(anchor, params)), _widen(params))
+            jump = frozen.put_back(frozen.hide(jump), updates)
             return optax.tree.cast_like(jump, updates), outer_state, anchor
 
         def go_on():

@@ -26,7 +26,7 @@ import numpy as np
 from .. import shared_devices
 from ..programs import collective_order
 from ..wire.volume import all_reduce_bytes
-from . import collectives, savings, shards, surroundings
+from . import collectives, frozen, savings, shards, surroundings
 from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
 from .surroundings import have_devices
@@ -181,6 +181,9 @@ def leave_out_bad(updates: Any) -> Any:
     What learners exchange passes through it, so that one learner's bad batch harms nobody: its
     gradient counts as zero in that step, and its weights still take part in the averages.
     """
+    # Frozen arrays decide nothing, so that their gradients need not even be computed.
+    whole = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
+    updates = frozen.hide(updates)
     # x - x is zero, or else NaN. A sum needs no array of flags, and compiles to fewer kernels.
     finite = jnp.array([jnp.isfinite(jnp.sum(x - x)) for x in jax.tree.leaves(updates)], bool)
 
@@ -192,7 +195,8 @@ def leave_out_bad(updates: Any) -> Any:
 
     is_good = jax.lax.platform_dependent(finite, cpu=in_turn, default=jnp.all)
     # A zero that XLA does not know: for GPUs it would store a constant one, as large as `updates`.
-    return jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
+    updates = jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
+    return frozen.put_back(updates, whole)
 
 
 def map_packed(
@@ -247,8 +251,9 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
     # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
     def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
+        is_nonzero = (vector != 0).any()  # `vector.any()` would ignore imaginary parts
         vector, offsets = jax.lax.cond(
-            vector.any(), lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
+            is_nonzero, lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
         )
         cut = functools.partial(jax.lax.dynamic_slice_in_dim, vector, axis=vector.ndim - 1)
         return list(map(cut, offsets, sizes))

@@ -26,7 +26,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import integers
+from .. import integers, trees
 from ..gossip import collectives, first_weights, mixing, savings, shards, surroundings, unmapped
 from ..gossip.messages import Message, find_messages
 from ..gossip.mixing_matrix import Topology
@@ -86,6 +86,7 @@ def few_bits(bits: int = 8) -> Code:
     most = 2 ** (bits - 1) - 1
 
     def encode(x):
+        trees.refuse_complex(x, "`few_bits`")
         unit = jnp.max(jnp.abs(x), initial=0.0) / most
         codes = jnp.round(x / jnp.where(unit > 0, unit, 1)).reshape(-1)
         return integers.pack(codes, bits, axis=0), unit
@@ -155,6 +156,8 @@ def compressed_mix(
     rate = min(rate, 2 / (2 + lag))
 
     def init(params):
+        params = trees.materialize(params)
+
         def start():
             wide = jax.tree.map(lambda x: jnp.copy(_widen(x)), params)  # none is donated twice
             return CompressedState(wide, optax.tree.full_like(wide, _UNUSED))

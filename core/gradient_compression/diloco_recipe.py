@@ -12,7 +12,7 @@ import jax
 import optax
 
 from .. import trees
-from ..gossip import lean_steps, surroundings
+from ..gossip import frozen, lean_steps, surroundings
 from . import four_bits, matrices, muon
 
 
@@ -134,7 +134,7 @@ def diloco(
             optax.scale_by_learning_rate(learning_rate),
         )
         return lean_steps.lean_steps(
-            local,
+            frozen.with_zero_gradients(local),
             sync_every,
             _AVERAGES[bits],
             learning_rate=1.0,

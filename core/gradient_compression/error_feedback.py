@@ -32,7 +32,7 @@ import optax
 from jax.core import Tracer
 
 from .. import trees
-from ..gossip import mixing, savings, shards, surroundings, unmapped
+from ..gossip import frozen, mixing, savings, shards, surroundings, unmapped
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes
 
@@ -126,10 +126,15 @@ def error_feedback(
             for x, r in zip(leaves, rates, strict=True)
         ]
         memory = compressor.init(*_compressed(leaves, rates))
+        if trees.is_placeholder(params) and isinstance(memory, list):
+            memory = 0  # a leaf, which matches a list of any length
         return ErrorFeedbackState(jnp.zeros([], jnp.int32), tree.unflatten(residual), memory)
 
     def update(updates, state, params=None, *, compress=True, known_specs=None, **extra_args):
         del extra_args
+        if any(frozen.find(updates)):
+            options = {"compress": compress, "known_specs": known_specs}
+            return _without_frozen(functools.partial(update, **options), updates, state, params)
         next_step = jnp.asarray(optax.safe_increment(state.step))
         if axis_name is None:
             surroundings.warn_if_averaged(updates)
@@ -193,6 +198,21 @@ def error_feedback(
 
     is_dense = isinstance(rate, int | float) and rate == 1
     return optax.GradientTransformationExtraArgs(init, uncompressed_update if is_dense else update)
+
+
+def _without_frozen(
+    update: Callable[..., Any], updates: Any, state: ErrorFeedbackState, params: Any
+) -> tuple[Any, ErrorFeedbackState]:
+    """Runs an update for the arrays that train. Frozen ones pass through, with their state."""
+    is_frozen = frozen.find(state.residual)
+    has_memory_per_array = isinstance(state.memory, list)
+    memory = frozen.select(is_frozen, state.memory) if has_memory_per_array else state.memory
+    of_trained = ErrorFeedbackState(state.step, frozen.hide(state.residual), memory)
+    means, (step, residual, memory) = update(frozen.hide(updates), of_trained, params)
+    if has_memory_per_array:
+        memory = frozen.merge(is_frozen, memory, state.memory)
+    residual = frozen.put_back(residual, state.residual)
+    return frozen.put_back(means, updates), ErrorFeedbackState(step, residual, memory)
 
 
 def as_stored(template: Any, stored: Any) -> Any:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import jax
 import optax
 
+from ..gossip import frozen
 from ..gossip.lean_steps import lean_steps
 from . import four_bits, muon
 from .diloco_recipe import local_decay
@@ -140,7 +141,7 @@ def muloco(
         return optax.chain(dense_mean, descent(_DENSE, weight_decay))
 
     decay = local_decay(weight_decay, outer_momentum, axis_name)
-    inner = descent(_BALANCED if balanced else _LOCAL, decay)
+    inner = frozen.with_zero_gradients(descent(_BALANCED if balanced else _LOCAL, decay))
     if lean:
         return lean_steps(
             inner,

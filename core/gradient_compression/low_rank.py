@@ -20,6 +20,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import trees
 from ..accelerators import precise
 from ..gossip import mixing, shards
 from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
@@ -130,6 +131,7 @@ def power_sgd(seed: int = 0) -> Compressor:
     def reduce(arrays, rates, memory, step, axis_name):
         del rates, step
         matrices = [None if q is None else x for x, q in zip(arrays, memory, strict=True)]
+        trees.refuse_complex(matrices, "PowerSGD")
         # None is no leaf: these trees hold compressed matrices only.
         p = mixing.packed_mean(jax.tree.map(_left_factor, matrices, memory), axis_name)
         p = _orthonormalize_by_shape(p)

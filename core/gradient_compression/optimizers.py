@@ -24,7 +24,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import annotations
+from .. import annotations, trees
+from ..gossip import frozen
 from . import subspaces
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
 from .sparsification import clt_k
@@ -294,7 +295,8 @@ def _compressed_mean(
             f"`compressor` must be a compressor, got {type(compressor).__name__}; write "
             "`compressor=gossamer.power_sgd()` for low rank, or leave it out for ScaleCom."
         )
-    return error_feedback(compressor, rate, axis_name=axis_name, dense=is_dense, specs=specs)
+    mean = error_feedback(compressor, rate, axis_name=axis_name, dense=is_dense, specs=specs)
+    return frozen.with_zero_gradients(mean)
 
 
 def _partition(
@@ -316,6 +318,8 @@ def _scale_by_factored_rms(
     """Turns compressed gradients A into the directions D above, with elements up to `largest`."""
 
     def init(params: Any) -> FactoredState:
+        trees.refuse_complex(params, "compressed AdamW")
+
         def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
             return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))
 

@@ -24,7 +24,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import first_weights, mixing, pieces, savings, shards, surroundings, unmapped
+from .. import trees
+from ..gossip import first_weights, frozen, mixing, pieces, savings, shards, surroundings, unmapped
 from ..wire import notes
 from . import four_bits
 
@@ -68,7 +69,7 @@ def four_bit_outer_steps(
     inner = optax.with_extra_args_support(inner)
 
     def init(params: Any) -> FourBitOuterState:
-        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), params)
+        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), trees.materialize(params))
         velocity, residual = optax.tree.zeros_like(anchor), optax.tree.zeros_like(anchor)
         step = jnp.zeros([], jnp.int32)
         return FourBitOuterState(step, inner.init(params), anchor, velocity, residual)
@@ -84,8 +85,8 @@ def four_bit_outer_steps(
         savings.note_gradients(updates, axis)
         step = mixing.share_step(state.step, axis)
         anchor = first_weights.adopt(state.anchor, params, step == 0, axis)
-        trees = params, anchor, state.velocity, state.residual
-        before = list(map(_Weight, *map(jax.tree.leaves, trees)))
+        arrays = params, anchor, state.velocity, state.residual
+        before = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 
         gradients = mixing.leave_out_bad(updates)
         extra_args["known_specs"] = known_specs
@@ -93,10 +94,17 @@ def four_bit_outer_steps(
         moves = list(map(_widen, jax.tree.leaves(updates)))
 
         outer_step = functools.partial(_outer_step, momentum=momentum, axis_name=axis)
-        specs = shards.find_specs(params, known_specs or {}, axis)
+        is_frozen = frozen.find(params)
+        specs = frozen.select(is_frozen, shards.find_specs(params, known_specs or {}, axis))
+
+        def exchange(function: Any, weights: list[_Weight], *scalars: jax.Array) -> list[_Weight]:
+            if trained := frozen.select(is_frozen, weights):
+                trained = pieces.on_devices(function, specs, axis, trained, *scalars)
+            return frozen.merge(is_frozen, trained, weights)
+
         if overlap:
             of_piece = functools.partial(pieces.on_piece, outer_step, num_steps)
-            after = pieces.on_devices(of_piece, specs, axis, before, step % num_steps)
+            after = exchange(of_piece, before, step % num_steps)
             moves = optax.tree.add(moves, _jumps(before, after))
         else:
 
@@ -104,7 +112,7 @@ def four_bit_outer_steps(
             def synchronize() -> tuple[Any, list[_Weight]]:
                 pairs = zip(before, moves, strict=True)
                 moved = [x._replace(own=(x.own + move).astype(x.own.dtype)) for x, move in pairs]
-                after = pieces.on_devices(outer_step, specs, axis, moved)
+                after = exchange(outer_step, moved)
                 return _jumps(before, after), after
 
             is_due = step % num_steps == num_steps - 1

@@ -15,6 +15,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
+from .. import trees
 from ..accelerators import precise
 from ..gossip import collectives, mixing
 from .error_feedback import Compressor, Reduced
@@ -33,6 +34,7 @@ def sign_compressor() -> Compressor:
 
     def reduce(arrays, rates, memory, step, axis_name):
         del rates, step
+        trees.refuse_complex(arrays, "`sign_compressor`")
         magnitudes = [jnp.mean(jnp.abs(x)) for x in arrays]
         bits = [jnp.packbits(x.reshape(-1) >= 0) for x in arrays]
         rest = [

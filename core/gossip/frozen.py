@@ -1,0 +1,77 @@
+"""Keeps frozen arrays out of an exchange, wherever their mask stands in the optimizer.
+
+A mask around a transform hides them from it anyway. For a mask before, after or inside it,
+`across_nodes` names them here while it traces the update.
+"""
+
+import contextlib
+import contextvars
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from .. import annotations, trees
+
+_NAMES = contextvars.ContextVar[frozenset[str]]("frozen_arrays", default=frozenset())
+
+
+@contextlib.contextmanager
+def declare(names: frozenset[str]) -> Iterator[None]:
+    """Tells the transforms that are traced meanwhile which arrays of `list_names` are frozen."""
+    token = _NAMES.set(names)
+    try:
+        yield
+    finally:
+        _NAMES.reset(token)
+
+
+def list_names(tree: Any) -> list[str]:
+    """Names the leaves of a tree, alike with and without the boxes of flax."""
+    nodes = trees.named_leaves(tree, annotations.is_box)
+    return [name for name, node in nodes for _ in jax.tree.leaves(node)]
+
+
+def find(tree: Any) -> list[bool]:
+    """Tells for each leaf of a tree like the parameters whether it is frozen."""
+    return [name in _NAMES.get() for name in list_names(tree)]
+
+
+def where(if_frozen: Callable[[Any], Any], tree: Any) -> Any:
+    """Applies a function to the frozen leaves of a tree."""
+    leaves, structure = jax.tree.flatten(tree)
+    pairs = zip(find(tree), leaves, strict=True)
+    return structure.unflatten(if_frozen(leaf) if flag else leaf for flag, leaf in pairs)
+
+
+def hide(tree: Any) -> Any:
+    """Masks the frozen leaves of a tree, as ``optax.masked`` does."""
+    return where(lambda _: optax.MaskedNode(), tree)
+
+
+def put_back(trained: Any, whole: Any) -> Any:
+    """Undoes `hide`, with the frozen leaves of `whole`."""
+    leaves, structure = jax.tree.flatten(whole)
+    return structure.unflatten(merge(find(whole), jax.tree.leaves(trained), leaves))
+
+
+def select(is_frozen: list[bool], items: list[Any]) -> list[Any]:
+    """Returns the items that are not frozen."""
+    return [item for flag, item in zip(is_frozen, items, strict=True) if not flag]
+
+
+def merge(is_frozen: list[bool], trained: list[Any], items: list[Any]) -> list[Any]:
+    """Undoes `select`, with the frozen ones of `items`."""
+    new = iter(trained)
+    return [item if flag else next(new) for flag, item in zip(is_frozen, items, strict=True)]
+
+
+def with_zero_gradients(optimizer: Any) -> optax.GradientTransformationExtraArgs:
+    """Wraps an optimizer whose arrays do not affect each other; frozen ones then cost nothing."""
+
+    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
+        return optimizer.update(where(jnp.zeros_like, updates), state, params, **extra_args)
+
+    return optax.GradientTransformationExtraArgs(optimizer.init, update)
