@@ -23,6 +23,7 @@ from .core.learners import average as average
 from .core.learners import parallelize as parallelize
 from .core.learners import replicate as replicate
 from .core.mesh_nodes import across_nodes as across_nodes
+from .core.mesh_nodes import count_skipped as count_skipped
 from .core.mesh_nodes import from_checkpoint as from_checkpoint
 from .core.mesh_nodes import from_dense as from_dense
 from .core.mesh_nodes import make_mesh as make_mesh

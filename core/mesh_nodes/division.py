@@ -7,9 +7,9 @@ import jax
 import jax.numpy as jnp
 
 from .. import annotations
-from . import own_sums, own_weights, paths, state, weight_trees
+from . import followers, own_sums, own_weights, paths, reassignment, state, weight_trees
 from .local_batch.results import plan_local_step
-from .mapping import Nodes, on_each_node
+from .mapping import Nodes, keep_own
 from .partitioning import conversions
 from .partitioning.distributions import (
     PARTIAL,
@@ -37,6 +37,7 @@ class DividedStep(NamedTuple):
     local_metrics: list[Path]  # those of them that each node returns for itself
     stacked: set[Path]  # the outputs that are returned as [nodes, ...]
     is_local: bool  # whether each node runs the step on its own examples
+    followers: list[Path]  # the outputs that are computed from the common weights
 
 
 class Arguments(NamedTuple):
@@ -65,18 +66,34 @@ def divide(
     """Plans a step. With its trace for one `part` of the batch, each node evaluates that."""
     new_sums = own_sums.find_results(traced, given.accumulators, given.accumulator_names)
     no_weights = {*given.batch, *given.accumulators, *new_sums}
-    models = weight_trees.find_models(_without_shapes(traced, no_weights))
+    models = weight_trees.find_models(_without_shapes(traced, no_weights), given.batch)
+    extended = [x and followers.with_conditions(x, models) for x in (traced, part)]
+    if extended[0] and (not extended[1] or len(extended[0].outputs) == len(extended[1].outputs)):
+        traced, part = extended[0], extended[1]
     inputs = distribute(traced, given, nodes)
-    inputs |= {weight.path: VARYING for model in models for weight in model.weights}
+    inputs |= {
+        x.path: VARYING for each in models for x in each.weights if x.name not in each.shared
+    }
     stacked = {*filter(state.is_per_node, traced.outputs), *new_sums}
-    staying = stacked | {weight.path for model in models for weight in model.new_weights}
+    staying = stacked | {
+        x.path for each in models for x in each.new_weights if x.name not in each.shared
+    }
     if part is None:
         planned = plan_step(traced.jaxpr, list(inputs.values()), nodes, local_metrics)
     else:
         planned = plan_local_step(part, traced, list(inputs.values()), nodes, local_metrics)
 
+    results = {
+        path: held for path, (held,) in zip(traced.outputs, planned.plan.results, strict=True)
+    }
+    common = _list_common(models, inputs, results)
+    following = followers.choose(traced, models, *common, nodes)
+    for path in *following, *filter(followers.is_condition, results):
+        if results[path] != REPLICATED:
+            staying.add(path)
+
     routes, joined = [], {}
-    for path, (held,) in zip(traced.outputs, planned.plan.results, strict=True):
+    for path, held in results.items():
         stays = path in staying
         routes.append((held, REPLICATED) if stays and held.kind == Kind.SHARDED else (held,))
         if not stays:
@@ -87,8 +104,21 @@ def divide(
     numbers = [x for x in joined if traced.outputs[x].size == 1 and not state.is_in_state(x)]
     local = [path for path in numbers if local_metrics and joined[path] in (PARTIAL, VARYING)]
     return DividedStep(
-        traced, nodes, planned, models, inputs, joined, local, stacked, part is not None
+        traced, nodes, planned, models, inputs, joined, local, stacked, part is not None, following
     )
+
+
+def _list_common(
+    models: list[weight_trees.Model],
+    inputs: dict[Path, Distribution],
+    outputs: dict[Path, Distribution],
+) -> tuple[set[Path], set[Path]]:
+    """Lists the arguments and the outputs that all nodes have without a message."""
+    old, new = ({x for x, held in each.items() if held == REPLICATED} for each in (inputs, outputs))
+    for model in models:
+        old.update(weight.path for weight in model.weights)
+        new.update(x.path for x in model.new_weights if x.name not in model.shared)
+    return old, new
 
 
 def _without_shapes(traced: TracedStep, hidden: Collection[Path]) -> TracedStep:
@@ -106,14 +136,24 @@ def run(
     """Returns the outputs of a step; the last two arguments are those of `per_node`."""
 
     def on_automatic_axes(arguments: Arrays) -> Arrays:
+        for model in step.models:
+            arguments = arguments | reassignment.absorb(model.root, model.weights, arguments)
         own = own_weights.of_each_node(step.models, arguments)
         shared, of_nodes = _map(step, arguments | own)
         differing = {path: array for path, array in of_nodes.items() if path in step.joined}
         local = {path: differing.pop(path) for path in step.local_metrics}
         outputs = shared | of_nodes | _join(differing, step, summed)
-        outputs |= _keep_own(local, step.nodes.on_automatic_axes())
+        outputs |= keep_own(local, step.nodes.on_automatic_axes())
         for model in step.models:
             outputs |= own_weights.settle(model, arguments, outputs, mean_every)
+        if step.followers:
+            old, new = _list_common(step.models, step.inputs, step.joined)
+            common = {x: arguments[x] for x in old}, {x: outputs[x] for x in new}
+            followed = followers.recompute(step.traced, step.models, *common, step.nodes)
+            outputs |= {path: followed[path] for path in step.followers}
+        for model in step.models:
+            if (path := (*(model.new_root or ()), state.FINGERPRINT)) in outputs:
+                outputs[path] = reassignment.fingerprint(model.new_weights, outputs)
         return outputs
 
     with jax.sharding.use_abstract_mesh(step.nodes.mesh.abstract_mesh):
@@ -194,15 +234,6 @@ def _join(of_nodes: Arrays, step: DividedStep, summed: Collection[str]) -> Array
         for (path, array), mean in zip(scalars.items(), means, strict=True):
             joined[path] = mean.astype(array.dtype)
     return joined
-
-
-def _keep_own(of_nodes: Arrays, nodes: Nodes) -> Arrays:
-    """Makes arrays [nodes, ...] pass for replicated ones, of which each node holds its own."""
-
-    def own_rows(arrays: Arrays) -> Arrays:
-        return {path: array[0] for path, array in arrays.items()}
-
-    return on_each_node(own_rows, nodes.mesh, nodes.axis_name, (True,), False)(of_nodes)
 
 
 def is_summed(path: Path, summed: Collection[str]) -> bool:

@@ -13,19 +13,20 @@ import jax.numpy as jnp
 import optax
 
 from .. import annotations, trees
-from ..gossip import in_place, mixing, savings, shards, surroundings
+from ..gossip import frozen, in_place, mixing, savings, shards, surroundings
 from . import paths
 from .mapping import Nodes, on_each_node
-from .paths import Path
+from .paths import Arrays, Path
 from .state import (
-    NodesState,
     Placement,
     Stacked,
+    State,
     find_placements,
     is_per_node,
     went_apart,
     without_mark,
 )
+from .survey import Survey
 
 SCOPE = "across_nodes"  # in the names of the optimizer's operations in a compiled step
 _LARGE_BYTES = 2**26  # of weights, below which a few more copies matter to no machine
@@ -48,7 +49,7 @@ class Exchange:
         nodes: the slow axis, of a mesh of automatic axes.
         state: as one node sees it.
         params: as one node sees them.
-        optimizer_axis: the name under which the optimizer exchanges; by default the mesh's.
+        found: the survey of the optimizer.
         placements: of the weights that `init` has seen, see `state.find_placements`.
     """
 
@@ -56,16 +57,17 @@ class Exchange:
         self,
         optimizer: optax.GradientTransformationExtraArgs,
         nodes: Nodes,
-        state: NodesState,
+        state: State,
         params: Any,
-        optimizer_axis: str | None = None,
+        found: Survey,
         placements: dict[Path, Placement] | None = None,
     ):
-        self._optimizer_axis = optimizer_axis or nodes.axis_name
+        self._optimizer_axis, self._sharing = found.axis_name, found.sharing
         self._optimizer, self._nodes = optimizer, nodes
         state_arrays, weights = paths.flatten(state.node_optimizer), paths.flatten(params)
         self._is_own = list(map(is_per_node, state_arrays))
-        self._weights_differ = state.node_offsets is not None
+        self._is_follower = [path in found.sharing.followers for path in state_arrays]
+        self._names = list(weights)
         # nnx swaps and strips the boxes of a state, so the optimizer is asked for its structure.
         self._structure = jax.tree.structure(jax.eval_shape(optimizer.init, params))
         layouts = _find_layouts(params, state, nodes, placements or {})
@@ -94,7 +96,7 @@ class Exchange:
         self._check(differs[1])
         gradients = operands[0]
         # Which results are [nodes, ...]: updates if the weights differ, and the nodes' own state.
-        is_own = jax.tree.map(lambda _: self._weights_differ, gradients), self._is_own
+        is_own = jax.tree.structure(gradients).unflatten(self._sharing.differs), self._is_own
 
         def on_node(*operands: Any) -> Any:
             # Under `shard_map` a node sees its part of [nodes, ...] as [1, ...].
@@ -110,18 +112,21 @@ class Exchange:
         mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
         return on_each_node(on_node, mesh, axis_name, differs, is_own)(*operands), is_own
 
-    def average(self, weights: list[jax.Array]) -> list[jax.Array]:
-        """Returns the mean of the nodes' weights [nodes, ...]; each element leaves a node once."""
+    def average(self, weights: Arrays) -> Arrays:
+        """Returns the mean of some weights [nodes, ...]; each element leaves a node once."""
+        layout_of = dict(zip(self._names, self._weight_layouts, strict=True))
+        layouts = [layout_of.get(name, _Layout()) for name in weights]
         mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
 
         def on_node(weights: list[jax.Array]) -> list[jax.Array]:
             wide = [x[0].astype(jnp.promote_types(x.dtype, jnp.float32)) for x in weights]
             with surroundings.axis_alias(self._optimizer_axis, axis_name):
-                means = mixing.divided_mean(_divide(wide, self._weight_layouts), axis_name)
-            return _put_back(optax.tree.cast_like(means, weights), self._weight_layouts)
+                means = mixing.divided_mean(_divide(wide, layouts), axis_name)
+            return _put_back(optax.tree.cast_like(means, weights), layouts)
 
         with jax.named_scope(SCOPE):
-            return on_each_node(on_node, mesh, axis_name, (True,), False)(weights)
+            means = on_each_node(on_node, mesh, axis_name, (True,), False)([*weights.values()])
+        return dict(zip(weights, means, strict=True))
 
     def _update_in_place(self, gradients: Any, arrays: list[jax.Array], *others: Any) -> Any:
         """Runs `_update`, on CPUs as a loop of one turn if the nodes' own state is large.
@@ -131,7 +136,8 @@ class Exchange:
         """
         is_on_cpus = self._nodes.mesh.devices.flat[0].platform == "cpu"
         is_large = savings.count_bytes(gradients) >= _LARGE_BYTES
-        if not (is_on_cpus and is_large and self._weights_differ):
+        # A loop would also make the step compute the gradients of frozen weights.
+        if not (is_on_cpus and is_large and all(self._sharing.differs)):
             return self._update(gradients, arrays, *others)
         always = in_place.unknown_truth(jax.lax.axis_index(self._nodes.axis_name))
         return in_place.only_if(always, lambda x: self._update(*x, *others), (gradients, arrays))
@@ -142,6 +148,10 @@ class Exchange:
         state = self._structure.unflatten(_divide(arrays, self._state_layouts))
         layouts = zip(trees.named_leaves(gradients), self._weight_layouts, strict=True)
         known_specs = {name: layout.divided for (name, _), layout in layouts}
+        accumulates = isinstance(state, optax.MultiStepsState)
+        if accumulates:  # optax clears its sum by a factor of 0, which would keep a NaN forever.
+            with frozen.declare(self._sharing.frozen):
+                gradients = mixing.leave_out_bad(gradients)
 
         def update() -> tuple[Any, Any]:
             updates, new_state = self._optimizer.update(
@@ -151,9 +161,10 @@ class Exchange:
             new_arrays = optax.tree.cast_like(jax.tree.leaves(new_state), arrays)
             return optax.tree.cast_like(updates, gradients), self._structure.unflatten(new_arrays)
 
-        accumulates = isinstance(state, optax.MultiStepsState)
         updates, new_state = _only_when_due(update, state) if accumulates else update()
-        new_arrays = jax.tree.leaves(new_state)
+        # `followers` updates those, from the common weights.
+        versions = zip(self._is_follower, arrays, jax.tree.leaves(new_state), strict=True)
+        new_arrays = [old if is_follower else new for is_follower, old, new in versions]
         return _put_back(updates, self._weight_layouts), _put_back(new_arrays, self._state_layouts)
 
     def _check(self, arrays: list[bool]) -> None:
@@ -204,7 +215,7 @@ def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> t
 
 
 def _find_layouts(
-    params: Any, state: NodesState, nodes: Nodes, placements: dict[Path, Placement]
+    params: Any, state: State, nodes: Nodes, placements: dict[Path, Placement]
 ) -> dict[Path, _Layout]:
     """Finds the layouts of the weights, but for small ones of which the nodes keep nothing."""
     axes = {axis: nodes.mesh.shape[axis] for axis in nodes.inner_axes if nodes.mesh.shape[axis] > 1}

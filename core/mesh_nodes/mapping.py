@@ -101,3 +101,12 @@ def on_each_node(
         axis_names={axis_name},
         check_vma=False,
     )
+
+
+def keep_own(stacked: Any, nodes: Nodes) -> Any:
+    """Makes arrays [nodes, ...] pass for replicated ones, of which each node holds its own."""
+
+    def own_rows(arrays: Any) -> Any:
+        return jax.tree.map(lambda array: array[0], arrays)
+
+    return on_each_node(own_rows, nodes.mesh, nodes.axis_name, (True,), False)(stacked)

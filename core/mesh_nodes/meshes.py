@@ -48,7 +48,7 @@ def make_mesh(
     if not jax.distributed.is_initialized():
         _ask_for_cpu_devices(size)
     devices = jax.devices()
-    machines = _number_machines(devices)
+    machines = number_machines(devices)
     if not machines.any():
         mesh = jax.make_mesh(shape, names, kinds, devices=_enough_devices(size))
         _warn_of_idle_hosts(mesh, devices)
@@ -82,14 +82,32 @@ def find_slow_axis(mesh: jax.sharding.Mesh) -> str:
     """Returns the axis that joins machines; on one machine that of the data, or else the first."""
     if DEFAULT_AXIS in mesh.axis_names:
         return DEFAULT_AXIS
-    machines = _number_machines(list(mesh.devices.flat)).reshape(mesh.devices.shape)
+    machines = number_machines(list(mesh.devices.flat)).reshape(mesh.devices.shape)
     joining = [name for i, name in enumerate(mesh.axis_names) if np.diff(machines, axis=i).any()]
     candidates = joining or mesh.axis_names
     of_data = [name for name in candidates if name in _DATA_AXES]
     return next((name for name in of_data if mesh.shape[name] > 1), (of_data or candidates)[0])
 
 
-def _number_machines(devices: Sequence[Any]) -> np.ndarray:
+def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
+    """Warns if a mesh over several machines has more nodes than machines."""
+    num_machines = int(number_machines(list(mesh.devices.flat)).max()) + 1
+    num_nodes = mesh.shape[axis_name]
+    if not 1 < num_machines < num_nodes:
+        return
+    inside = {**mesh.shape, axis_name: -(-num_nodes // num_machines)}
+    new_axis = "machine" if DEFAULT_AXIS in inside else DEFAULT_AXIS
+    warnings.warn(
+        f"the mesh axis {axis_name!r} makes {num_nodes} nodes of {num_machines} machines, which "
+        "sends more bytes between the machines and lets more replicas drift apart. For one node "
+        f"per machine, use gossamer.make_mesh({(num_machines, *inside.values())}, "
+        f"{(new_axis, *inside)}), pass {new_axis!r} to `across_nodes`, and shard the batch over "
+        f"{(new_axis, axis_name)}.",
+        stacklevel=3,
+    )
+
+
+def number_machines(devices: Sequence[Any]) -> np.ndarray:
     """Returns the machine of each device, counted from 0.
 
     JAX gives accelerators that fast links join one `slice_index`, whichever process drives them.

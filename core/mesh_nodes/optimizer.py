@@ -1,8 +1,10 @@
 """An optimizer of learners, as one for a program of ``jax.jit`` and shardings."""
 
+import functools
 import itertools
+import logging
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
@@ -11,15 +13,15 @@ import numpy as np
 import optax
 
 from .. import annotations, trees
-from ..gossip import savings, surroundings
+from ..gossip import frozen, savings, surroundings
 from ..wire import notes
-from . import anchors, paths, stray_arrays
+from . import anchors, paths, reassignment, sharing, skips, stray_arrays
 from .exchange import Exchange
 from .mapping import MAPPED, Nodes
-from .meshes import DEFAULT_AXIS
+from .meshes import DEFAULT_AXIS, warn_of_split_machines
 from .partitioning.update_call import UpdateCall, update_p
-from .state import NodesState, actual_spec, find_placements, is_per_node, stack
-from .survey import Survey, survey
+from .state import CompactState, NodesState, State, actual_spec, find_placements, is_per_node, stack
+from .survey import Survey, choose_layout, shapes_of, survey, trace_update
 
 _ALONE = "gossamer.alone"  # an axis of one learner
 
@@ -28,6 +30,8 @@ def across_nodes(
     optimizer: optax.GradientTransformation | optax.MultiSteps,
     mesh: jax.sharding.Mesh,
     axis_name: str = "learner",
+    *,
+    compact_state: bool | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Makes each node of a mesh a learner of an optimizer; the step needs `per_node`.
 
@@ -41,6 +45,10 @@ def across_nodes(
         axis_name: the axis of the mesh whose links are slow. No weight may be sharded over it.
             By default the one that the optimizer names, "learner", or the one that joins machines;
             on a single machine one called "data", "batch", "dp" or "replica", else the first.
+        compact_state: the layout of the state; pass True for a new training run. A compact state
+            stores nothing for frozen arrays, shares a moving average in the chain between the
+            nodes, counts skipped gradients, and lets training continue from `mean_model`'s
+            result. Checkpoints are not compatible across settings. None is True for `diloco` alone.
 
     Returns:
         An optimizer whose state has one residual, or whatever else differs, for each node. These
@@ -58,67 +66,105 @@ def across_nodes(
     surveys: dict[Any, Survey] = {}  # by the weights' names and shapes, since each takes a trace
     placements = {}  # of the weights as `init` has seen them, which a traced step cannot
     strays: dict[Any, set[int]] = {}  # by the weights' shapes: what `init` has put on the mesh
+    in_training = set()  # the shapes of those weights for which a step has been traced
+    tell_of_reset = functools.cache(_tell_of_reset)  # once
 
     def examine(params: Any) -> tuple[Survey, Nodes]:
         shapes = tuple(paths.flatten(params)), _shapes(params)
         if shapes not in surveys:
-            surveys[shapes] = survey(inner, params, given_nodes)
+            surveys[shapes] = survey(inner, params, given_nodes, compact_state)
         found = surveys[shapes]
         return found, Nodes(mesh, found.axis_name) if axis_name == DEFAULT_AXIS else given_nodes
 
-    def init(params: Any) -> NodesState:
+    def init(params: Any) -> Any:
+        params = trees.materialize(params)
         first_state = inner.init(params)  # before any trace: `straight_through` reads the values
+        if trees.is_placeholder(params):
+            is_compact = choose_layout(first_state, compact_state)
+            fields = first_state, jnp.zeros([], jnp.int32), params
+            return (
+                CompactState(*fields, fields[1], fields[1]) if is_compact else NodesState(*fields)
+            )
         found, nodes = examine(params)
         _check_weights(params, nodes.axis_name)
-        own = found.own
-        _check_accumulation(own.state)
+        warn_of_split_machines(mesh, nodes.axis_name)
+        if _shapes(params) in in_training and any(found.sharing.differs) and nodes.number > 1:
+            tell_of_reset()
         seen = find_placements(params, nodes.inner_axes)
         placements.update({name: x for name, x in seen.items() if x.spec is not None})
-        # With local steps or gossip, each node's weights are kept as offsets from the program's.
-        offsets = None
-        if own.weights:
-            zeros = jax.tree.map(_wide_zeros_like, params)
-            offsets = _stack_own(jax.tree.map(lambda _: True, params), zeros, nodes)
-        inner_state = anchors.leave_out(_stack_own(own.state, first_state, nodes), params)
-        state = NodesState(inner_state, jnp.zeros([], jnp.int32), offsets)
+        state = _lay_out(first_state, params, found, nodes)
         if positions := stray_arrays.find(state, params, mesh):
             strays[_shapes(params)] = positions
         return stray_arrays.replicate(state, positions, mesh)
 
-    def update(
-        updates: Any, state: Any, params: Any = None, **extra_args: Any
-    ) -> tuple[Any, NodesState]:
+    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> tuple[Any, Any]:
         _check_inside_per_node()
         params = _with_gradients(params, updates)
         weights = updates if params is None else params
         found, nodes = examine(weights)
+        in_training.add(_shapes(weights))
         # What sends every byte anyway can have the mean at once, and clip as dense training does.
-        takes_mean = found.is_uncompressed and not any(map(is_per_node, paths.flatten(state)))
-        of_node = _alone(inner, found.axis_name) if takes_mean else inner
+        stored = found.sharing.stored
+        takes_mean = found.is_uncompressed and not any(stored.state + stored.weights)
+        of_node = sharing.apply(found.sharing, inner)
+        trace = functools.partial(trace_update, of_node, shapes_of(weights), nodes)
+        if takes_mean:
+            of_node = _alone(of_node, found.axis_name)
         if inertia := anchors.find_inertia(state.node_optimizer):
             with_anchors = anchors.put_in(state.node_optimizer, state.node_offsets)
             state = state._replace(node_optimizer=with_anchors)
             extra_args["anchor_is_current"] = True
         of_node, extra_arrays = _bind_options(of_node, extra_args)
-        automatic = nodes.on_automatic_axes()
-        exchange = Exchange(of_node, automatic, state, weights, found.axis_name, placements)
+        exchange = Exchange(of_node, nodes.on_automatic_axes(), state, weights, found, placements)
         if nodes.number > 1:
             notes.note(*_describe(found, state, takes_mean))
 
         arrays, structure = jax.tree.flatten(state.node_optimizer)
-        operands = updates, arrays, params, {"extra_arrays": extra_arrays}
-        call = _as_call(exchange, operands, state, nodes, found, takes_mean, inertia)
+        counts = state.node_skips if found.is_compact else None
+        operands = updates, arrays, counts, params, {"extra_arrays": extra_arrays}
+        call = _as_call(exchange, operands, state, nodes, found, takes_mean, inertia, trace)
         results = update_p.bind(*jax.tree.leaves(operands), state.node_steps, call=call)
-        updates, arrays = jax.tree.structure(operands[:2]).unflatten(results)
+        updates, arrays, counts = jax.tree.structure(operands[:3]).unflatten(results)
         num_steps = jnp.asarray(optax.safe_increment(state.node_steps))
         offsets = jax.tree.map(jnp.copy, state.node_offsets)  # `per_node` sets them, if they change
         inner_state = structure.unflatten(arrays)
         if inertia:
             inner_state, offsets = anchors.take_out(inner_state, offsets)
-        state = NodesState(inner_state, num_steps, offsets)
+        if found.is_compact:
+            fingerprint = jax.tree.map(jnp.copy, state.node_fingerprint)  # likewise
+            state = CompactState(inner_state, num_steps, offsets, counts, fingerprint)
+        else:
+            state = NodesState(inner_state, num_steps, offsets)
         return updates, stray_arrays.replicate(state, strays.get(_shapes(weights), ()), mesh)
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> State:
+    """Turns the first state of one node into that of all."""
+    first_state, stored = sharing.drop_unused(found.sharing, first_state), found.sharing.stored
+    _check_accumulation(jax.tree.structure(first_state).unflatten(stored.state))
+    inner_state = anchors.leave_out(_stack_own(stored.state, first_state, nodes), params)
+    # With local steps or gossip, each node's weights are kept as offsets from the program's.
+    offsets = fingerprint = None
+    if any(stored.weights):
+        weights, structure = jax.tree.flatten(params)
+        pairs = zip(stored.weights, weights, strict=True)
+        zeros = structure.unflatten(_wide_zeros_like(x) if flag else None for flag, x in pairs)
+        offsets = _stack_own([True] * sum(stored.weights), zeros, nodes)
+        fingerprint = jnp.zeros(reassignment.SIZE, jnp.int32)
+    num_steps = jnp.zeros([], jnp.int32)
+    if found.is_compact:
+        return CompactState(inner_state, num_steps, offsets, skips.init(params, nodes), fingerprint)
+    return NodesState(inner_state, num_steps, offsets)
+
+
+def _tell_of_reset() -> None:
+    logging.getLogger("gossamer").warning(
+        "gossamer: a new optimizer state lacks what the nodes have learned since they last "
+        "synchronized. To reset the optimizer during training without losing that, first assign "
+        "`params = gossamer.mean_model(params, opt_state)`."
+    )
 
 
 def _with_gradients(params: Any, gradients: Any) -> Any:
@@ -139,14 +185,16 @@ def _shapes(params: Any) -> tuple[tuple[int, ...], ...]:
 def _as_call(
     exchange: Exchange,
     operands: Any,
-    state: NodesState,
+    state: State,
     nodes: Nodes,
     found: Survey,
     takes_mean: bool,
     inertia: dict[paths.Path, paths.Path],
+    trace: Callable[[], Any],
 ) -> UpdateCall:
-    """Describes an update for `per_node`; `operands` are those of `Exchange.batching_rule`."""
+    """Describes an update for `per_node`; `operands` are those of `UpdateCall`, as five trees."""
     structure = jax.tree.structure(operands)
+    is_frozen = [name in found.sharing.frozen for name in frozen.list_names(operands[0])]
 
     def run(arrays: Sequence[jax.Array]) -> list[jax.Array]:
         # Traced for the types of the results alone: `node` is batched, which leads to the rule.
@@ -156,28 +204,35 @@ def _as_call(
 
         on_nodes.def_vmap(exchange.batching_rule)
         node = jax.lax.axis_index(MAPPED)
-        return jax.tree.leaves(on_nodes(node, *structure.unflatten(arrays[:-1])))
+        gradients, own_state, counts, *others = structure.unflatten(arrays[:-1])
+        trained = [None if flag else x for flag, x in zip(is_frozen, arrays, strict=False)]
+        counts = jax.tree.map(lambda x: skips.advance(x, trained), counts)
+        return jax.tree.leaves((on_nodes(node, gradients, own_state, *others), counts))
 
-    num_gradients, num_state, num_weights, num_extra = (len(jax.tree.leaves(x)) for x in operands)
-    state_varies = list(map(is_per_node, paths.flatten(state.node_optimizer)))
+    num_gradients, _, num_counts, num_weights, num_extra = map(len, map(jax.tree.leaves, operands))
+    state_varies = [*map(is_per_node, paths.flatten(state.node_optimizer)), *[True] * num_counts]
+    num_state = len(state_varies)
+    needed = zip(found.sharing.needs_gradient, jax.tree.leaves(operands[0]), strict=True)
     weights_vary = state.node_offsets is not None
     return UpdateCall(
         nodes=nodes,
         run=run,
         average=exchange.average,
-        num_gradients=num_gradients,
-        gradient_bytes=savings.count_bytes(operands[0]),
+        trace=functools.cache(trace),
+        names=tuple(paths.flatten(operands[0])),
+        gradient_bytes=tuple(savings.count_bytes(x) if flag else 0 for flag, x in needed),
         operands_vary=(
             *[not takes_mean] * num_gradients,
             *state_varies,
             *[weights_vary] * num_weights,
             *[False] * (num_extra + 1),
         ),
-        results_vary=(*[weights_vary] * num_gradients, *state_varies),
+        results_vary=(*found.sharing.differs, *state_varies),
         weights=range(num_gradients + num_state, num_gradients + num_state + num_weights),
         period=found.period,
         has_early_means=not found.is_diloco,
         inertia=inertia,
+        followers=found.sharing.followers,
     )
 
 
@@ -217,7 +272,7 @@ def _bind_options(
     return bound, list(itertools.compress(leaves, is_array))
 
 
-def _describe(found: Survey, state: NodesState, takes_mean: bool) -> list[notes.Fact]:
+def _describe(found: Survey, state: State, takes_mean: bool) -> list[notes.Fact]:
     """Returns what the report should tell of an optimizer."""
     if takes_mean:
         return [notes.Cause("a rate of 1 is dense training; take a higher one")]
@@ -234,7 +289,7 @@ def _describe(found: Survey, state: NodesState, takes_mean: bool) -> list[notes.
 
 
 def _stack_own(is_own: Any, tree: Any, nodes: Nodes) -> Any:
-    """Gives each node a copy of those arrays of a tree that are flagged in `is_own`."""
+    """Gives each node a copy of those leaves of a tree that are flagged in `is_own`."""
 
     def stack_if(is_own: Any, node: Any) -> Any:
         if not jax.tree.leaves(node):
@@ -285,5 +340,5 @@ def _check_accumulation(is_own: Any) -> None:
             warnings.warn(
                 "`optax.MultiSteps` sends gradients for every microbatch unless it is the "
                 "outermost part of the optimizer; put the other transforms inside it.",
-                stacklevel=3,
+                stacklevel=4,
             )

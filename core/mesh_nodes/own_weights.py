@@ -11,22 +11,24 @@ A short training would end before either, so early on the mean is taken at growi
 Lean local steps take these weights as their anchor, see `anchors`.
 """
 
+import collections
 import functools
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import in_place
-from ..wire import notes
+from ..gossip import in_place, savings
+from ..wire import notes, volume
 from . import paths
-from .mapping import on_each_node
+from .mapping import keep_own
 from .partitioning.conversions import mean_of_nodes
 from .paths import Arrays, Path
-from .state import STEPS, find_roots, is_per_node
-from .weight_trees import Model, find_weights
+from .state import STEPS, is_per_node
+from .weight_trees import Model
 
+USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes
 # Early means are taken at the steps with so many significant bits, so that the program's weights
 # lack less than 1 / (2^(bits - 1) + 1) of the steps. Each sends as much as a step of gossip, which
 # can afford a ninth. Local steps send far less, and get a third: steps 1, 2, 3, 4, 6, 8, 12, ...
@@ -45,10 +47,17 @@ def of_each_node(models: list[Model], arguments: Arrays) -> Arrays:
     """Returns the weights [nodes, ...] of all nodes, and what else replaces arguments, by paths."""
     replaced = {}
     for model in models:
+        inertia = _find_inertia(model)
+        # Shared weights have offsets only in a checkpoint that was trained with them as own ones.
+        shared = {x.name: arguments[x.offset] for x in model.weights if x.name in model.shared}
+        shared = _own_copies(model, shared) if shared else {}
         for name, path, offset in model.weights:
+            if name in shared:
+                replaced[path] = (arguments[path] + shared[name]).astype(arguments[path].dtype)
+                continue
             common = arguments[path][None]
             replaced[path] = (common + arguments[offset]).astype(common.dtype)
-            if name in _find_inertia(model):  # the weight is an anchor too, see `anchors`
+            if name in inertia:  # the weight is an anchor too, see `anchors`
                 replaced[offset] = jnp.broadcast_to(common, replaced[path].shape).astype(
                     arguments[offset].dtype
                 )
@@ -66,28 +75,57 @@ def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | N
     """
     if model.new_root is None:
         return {}
+    if _find_inertia(model):
+        anchors, counter = _take_back_anchors(model, outputs)
+    else:
+        anchors, counter = _find_anchors(outputs, model.new_root)
+
+    settled, groups = {}, collections.defaultdict(list)
+    for old, new in zip(model.weights, model.new_weights, strict=True):
+        if old.name in model.shared:
+            settled[new.offset] = 0 * arguments[old.offset]  # which keeps its sharding
+        else:
+            groups[old.name in anchors, old.name in model.projected].append((old, new))
+    for pairs in groups.values():
+        weights, new_weights = map(list, zip(*pairs, strict=True))
+        names = {weight.name for weight in weights}
+        projected = names.intersection(model.projected)
+        alike = model._replace(weights=weights, new_weights=new_weights, projected=projected)
+        own_anchors = {name: anchor for name, anchor in anchors.items() if name in names}
+        settled |= _settle_alike(alike, own_anchors, counter, arguments, outputs, mean_every)
+    return settled
+
+
+def _settle_alike(
+    model: Model,
+    anchors: Arrays,
+    counter: Path,
+    arguments: Arrays,
+    outputs: Arrays,
+    mean_every: int | None,
+) -> Arrays:
+    """Does `settle` for weights of which all or none have anchors, and all or none a projection."""
+    assert model.new_root is not None
     own = {weight.name: outputs[weight.path] for weight in model.new_weights}
     common = {x.name: arguments[x.path].astype(own[x.name].dtype) for x in model.weights}
     exchange_period = model.call.period if model.call else 1
 
-    inertia_paths = _find_inertia(model)
+    inertia_paths = {name: path for name, path in _find_inertia(model).items() if name in own}
     inertia = {name: outputs[*model.new_root, *path] for name, path in inertia_paths.items()}
     if inertia:
-        anchors, counter = _take_back_anchors(model, outputs)
         common |= {name: anchor.astype(own[name].dtype) for name, anchor in anchors.items()}
-    else:
-        anchors, counter = _find_anchors(outputs, model.new_root)
-    has_anchors = anchors.keys() == own.keys()
-    if model.is_projected and exchange_period == 1:
-        has_anchors = False  # A mean with each exchange would be dense training.
+    # With a projection, a mean with each step's exchange would be dense training.
+    has_anchors = bool(anchors) and not (model.projected and exchange_period == 1)
     if not has_anchors:
         counter = (STEPS,)
+        if model.followers or (model.call and model.call.followers):  # which would never move
+            mean_every = mean_every or USUAL_MEAN_EVERY
 
     # A call may take no update, as a microbatch does, or several, as a scan does.
     old_step, step = arguments[*model.root, *counter], outputs[*model.new_root, *counter]
     period = exchange_period if has_anchors else mean_every
     is_due = jnp.asarray(period is not None and step // period > old_step // period)
-    follows_anchors = has_anchors and not model.is_projected  # they would lack the projection
+    follows_anchors = has_anchors and not model.projected  # they would lack the projection
     if follows_anchors and not inertia:
         latest = optax.tree.cast_like(anchors, common)
         if exchange_period == 1:  # A loop here keeps XLA from overlapping the message before it.
@@ -109,11 +147,22 @@ def settle(model: Model, arguments: Arrays, outputs: Arrays, mean_every: int | N
             parted = in_place.only_if(is_due | is_early, notes.once_in(period)(take_mean), parted)
         elif has_early_means:
             parted = in_place.only_if(is_early & ~is_due, notes.at_the_start()(take_mean), parted)
+        if anchors and model.projected:
+            _note_projections(offsets, period)
 
     settled = {(*model.new_root, *inertia_paths[name]): x for name, x in parted.inertia.items()}
     for name, path, offset in model.new_weights:
         settled[path], settled[offset] = parted.common[name], parted.offsets[name]
     return settled
+
+
+def _note_projections(offsets: Arrays, period: int) -> None:
+    reason = f"is changed after its update, and so is averaged every {period} steps"
+    for name, stacked in offsets.items():
+        num_bytes = volume.all_reduce_bytes(
+            savings.count_bytes(stacked) / len(stacked), len(stacked)
+        )
+        notes.note(notes.Miss(paths.show(name), num_bytes / period, reason))
 
 
 def _move_to_mean(model: Model, own: Arrays, before: _Parted) -> _Parted:
@@ -122,13 +171,12 @@ def _move_to_mean(model: Model, own: Arrays, before: _Parted) -> _Parted:
     def average(arrays: Arrays) -> Arrays:
         if model.call is None:
             return jax.tree.map(mean_of_nodes, arrays)
-        in_order = [arrays[name] for name in own]
-        return dict(zip(own, model.call.average(in_order), strict=True))
+        return model.call.average({name: arrays[name] for name in own})
 
     # The mean of the offsets spares keeping `own` beside them, but rounds otherwise. It could miss
     # a projection's bound, and the four bits of a stored training of `muloco` magnify a last bit.
     stores_anchors = model.call is not None and model.call.period > 1 and not before.inertia
-    if model.is_projected or stores_anchors:
+    if model.projected or stores_anchors:
         common = average(own)
         wide = optax.tree.cast_like(common, before.offsets)
         shifts = {name: wide[name] - before.common[name] for name in own}
@@ -153,16 +201,16 @@ def _find_inertia(model: Model) -> dict[Path, Path]:
 
 def _take_back_anchors(model: Model, outputs: Arrays) -> tuple[Arrays, Path]:
     """Returns what `_find_anchors` does, for anchors that the step holds in place of offsets."""
-    assert model.call is not None
-    inertia, nodes = _find_inertia(model), model.call.nodes.on_automatic_axes()
+    inertia = _find_inertia(model)
     held = {x.name: outputs[x.offset] for x in model.new_weights if x.name in inertia}
-
-    def own_copy(held: Arrays) -> Arrays:  # All nodes have computed the same from one exchange.
-        return {name: array[0] for name, array in held.items()}
-
     name, path = next(iter(inertia.items()))
     counter = *path[: -1 - len(name)], "step"
-    return on_each_node(own_copy, nodes.mesh, nodes.axis_name, (True,), False)(held), counter
+    return _own_copies(model, held), counter  # All nodes have computed the same from one exchange.
+
+
+def _own_copies(model: Model, stacked: Arrays) -> Arrays:
+    assert model.call is not None
+    return keep_own(stacked, model.call.nodes.on_automatic_axes())
 
 
 def _is_early_mean_due(old_step: jax.Array, step: jax.Array, period: int, bits: int) -> jax.Array:
@@ -172,45 +220,6 @@ def _is_early_mean_due(old_step: jax.Array, step: jax.Array, period: int, bits: 
     # A short period that the user has chosen is not replaced by a mean in every step.
     is_early = (step < period) | ((interval > 1) & (interval < period))
     return is_early & (step // interval > old_step // interval)
-
-
-def mean_model(params: Any, opt_state: Any) -> Any:
-    """Returns the mean of the nodes' weights at this moment: the model to evaluate and to publish.
-
-    With local steps or gossip under `across_nodes`, the program's weights are some steps old. This
-    sends as much as a step of dense training. With compressed gradients it changes nothing.
-
-    Args:
-        params: the program's weights, or its module of nnx or equinox.
-        opt_state: the state of `across_nodes`, or the ``nnx.Optimizer`` that has it.
-
-    Returns:
-        A new tree like `params`.
-
-    Example:
-        >>> mesh = gossamer.make_mesh((1,), ("data",))
-        >>> local = gossamer.local_steps(optax.sgd(0.1), 10)
-        >>> opt_state = gossamer.across_nodes(local, mesh).init(jnp.ones(2))
-        >>> gossamer.mean_model(jnp.ones(2), opt_state).tolist()
-        [1.0, 1.0]
-    """
-    arrays = paths.arrays({"params": params, "opt_state": opt_state})
-    roots = find_roots(arrays)
-    if len(roots) != 1:
-        raise ValueError(
-            f"`opt_state` must have one state of `across_nodes`, got {len(roots)}; the mean of "
-            "learners under `parallelize` is `average`."
-        )
-    shapes = {path: x.shape[1:] if is_per_node(path) else x.shape for path, x in arrays.items()}
-    weights = find_weights(shapes, roots[0])
-    common = {weight.path[1:]: arrays[weight.path] for weight in weights}
-    offsets = {weight.path[1:]: arrays[weight.offset] for weight in weights}
-    return paths.replace(params, _add_means(common, offsets))
-
-
-@jax.jit
-def _add_means(common: Arrays, offsets: Arrays) -> Arrays:
-    return {path: (x + mean_of_nodes(offsets[path])).astype(x.dtype) for path, x in common.items()}
 
 
 def _find_anchors(arrays: Arrays, root: Path) -> tuple[Arrays, Path]:

@@ -4,6 +4,7 @@ A module of nnx, its ``nnx.State`` and its gradient are different pytrees, but t
 same names. Whatever holds them, such as a ``TrainState``, only adds keys in front.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -62,3 +63,12 @@ def find_counterpart(path: Path, array: Any, candidates: Mapping[Path, Any]) -> 
 def show(path: Path) -> str:
     """Returns a path as messages print it."""
     return "/".join(path)
+
+
+def show_all(paths: Iterable[Path]) -> str:
+    """Lists paths for a message. Numbered layers appear once, or they would fill a screen."""
+    groups: dict[Path, list[Path]] = {}
+    for path in paths:
+        pattern = *path[:2], *(re.sub(r"\d+", "*", key) for key in path[2:-1]), *path[2:][-1:]
+        groups.setdefault(pattern, []).append(path)
+    return ", ".join(show(pattern if alike[1:] else alike[0]) for pattern, alike in groups.items())

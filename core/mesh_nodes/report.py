@@ -14,6 +14,7 @@ from . import paths
 from .exchange import SCOPE
 from .local_batch.results import OWN_EXAMPLES
 from .mapping import Nodes
+from .meshes import number_machines
 from .state import find_roots, is_per_node
 
 _SHOWN = 8  # lines of each list in a printed report
@@ -38,6 +39,8 @@ class Traffic:
         differences: the ways in which the step's results differ from those of the unchanged
             program, such as batch statistics of a node's part.
         causes: why the step saves little or nothing; empty if it saves what it should.
+        machine_bytes: the bytes that leave a machine, if the machines hold several nodes each.
+        dense_machine_bytes: the same for dense training.
     """
 
     num_bytes: float
@@ -47,6 +50,8 @@ class Traffic:
     messages: tuple[volume.Message, ...]
     differences: tuple[str, ...] = ()
     causes: tuple[str, ...] = ()
+    machine_bytes: float | None = None
+    dense_machine_bytes: float | None = None
 
     def __str__(self) -> str:
         lines = [f"a node sends {self.num_bytes:,.0f} bytes in {self.num_messages:.3g} messages"]
@@ -57,6 +62,11 @@ class Traffic:
             lines.append(
                 f"dense training: {self.dense_bytes:,.0f} bytes, {ratio:.1f} times as many"
             )
+        if self.machine_bytes:
+            lines.append(f"a machine of several nodes sends {self.machine_bytes:,.0f} bytes")
+            if self.dense_machine_bytes:
+                ratio = self.dense_machine_bytes / self.machine_bytes
+                lines[-1] += f"; in dense training {ratio:.1f} times as many"
         lines += [f"why so many: {one_line(cause)}" for cause in self.causes]
         if repeated := [x for x in self.messages if x.source.startswith(volume.IN_OPEN_LOOP)]:
             lines.append(f"messages counted once, but sent in each turn of a loop: {len(repeated)}")
@@ -122,6 +132,13 @@ def measure_traffic(
     misses = [note for note in noted if isinstance(note, notes.Miss)] + gathered
     if nodes is not None and any(isinstance(note, notes.SlowAxis) for note in noted):
         misses += _find_interleaved({"arguments": arguments} | keywords, nodes)
+
+    devices = jax.devices()[: program.num_devices] if mesh is None else list(mesh.devices.flat)
+    machine_of = number_machines(devices)
+    num_machines, machine_bytes, dense_machine_bytes = int(machine_of.max()) + 1, None, None
+    if 1 < num_machines < num_nodes:
+        machine_bytes = volume.total_bytes(volume.list_messages(program, machine_of))
+        dense_machine_bytes = volume.all_reduce_bytes(gradient_bytes, num_machines) or None
     return Traffic(
         num_bytes=volume.total_bytes(messages),
         num_messages=sum(message.times for message in messages),
@@ -130,6 +147,8 @@ def measure_traffic(
         messages=tuple(messages),
         differences=tuple(note.what for note in noted if isinstance(note, notes.Difference)),
         causes=tuple(_find_causes(messages, dense_bytes, noted, gathered)) if dense_bytes else (),
+        machine_bytes=machine_bytes,
+        dense_machine_bytes=dense_machine_bytes,
     )
 
 

@@ -19,7 +19,8 @@ from .. import annotations, learners
 from .paths import Path, as_path
 
 PER_NODE = "per_node"
-STEPS, OFFSETS = "node_steps", "node_offsets"  # fields of `NodesState`
+OPTIMIZER, STEPS, OFFSETS = "node_optimizer", "node_steps", "node_offsets"  # fields of both states
+SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"  # fields of `CompactState` alone
 
 
 @dataclasses.dataclass(frozen=True)
@@ -97,10 +98,30 @@ class NodesState(NamedTuple):
     node_offsets: Any  # of each node's weights from the program's; None if they never differ
 
     def __getattr__(self, name: str) -> Any:
-        # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return _unmark(getattr(self.node_optimizer, name))
+        return _read_inner_field(self, name)
+
+
+class CompactState(NamedTuple):
+    """State of `across_nodes` with `compact_state`; its first fields are those of `NodesState`."""
+
+    node_optimizer: Any
+    node_steps: jax.Array
+    node_offsets: Any  # only of the weights that differ
+    node_skips: Any  # [nodes, 3] int32, see `skips`
+    node_fingerprint: jax.Array | None  # of the program's weights, see `reassignment`
+
+    def __getattr__(self, name: str) -> Any:
+        return _read_inner_field(self, name)
+
+
+State = NodesState | CompactState
+
+
+def _read_inner_field(state: State, name: str) -> Any:
+    # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
+    if name.startswith("_"):
+        raise AttributeError(name)
+    return _unmark(getattr(state.node_optimizer, name))
 
 
 def is_per_node(path: Path) -> bool:
@@ -115,7 +136,7 @@ def without_mark(path: Path) -> Path:
 
 def is_in_state(path: Path) -> bool:
     """Returns whether an array belongs to a `NodesState`."""
-    return any(field in path for field in NodesState._fields)
+    return any(field in path for field in CompactState._fields)
 
 
 def find_roots(arrays: Iterable[Path]) -> list[Path]:

@@ -5,7 +5,7 @@ the optimizer's state stays with the nodes, and the others are joined.
 """
 
 import functools
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -19,16 +19,16 @@ from . import (
     meanings,
     own_sums,
     paths,
+    skips,
     state,
     tracing,
 )
 from .arguments import Call, name_arguments
 from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
+from .own_weights import USUAL_MEAN_EVERY
 from .partitioning.update_call import UpdateCall, find_calls
 from .paths import Arrays
-
-_USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes
 
 
 def per_node(
@@ -39,10 +39,11 @@ def per_node(
     batch: int | str | Sequence[int | str] | None,
     batch_axis: int = 0,
     summed: str | Collection[str] = (),
-    mean_every: int | None = _USUAL_MEAN_EVERY,
+    mean_every: int | None = USUAL_MEAN_EVERY,
     local_metrics: bool = False,
     local_batch: bool = False,
     accumulators: str | Collection[str] = (),
+    warn_if_stalled: bool | None = None,
 ) -> Callable[..., Any]:
     """Lets each node take a training step on its part of the batch; goes inside ``jax.jit``.
 
@@ -76,6 +77,9 @@ def per_node(
         accumulators: the names of arguments, or of keys in them, in which the trainer adds up
             gradients from call to call. Give their arrays a first axis of nodes; the step sees its
             node's row.
+        warn_if_stalled: whether a node with a compact state logs a warning after it has skipped
+            20 gradients in a row. That needs a host callback, and JAX does not store compiled
+            programs that have one. So None is True unless the persistent compilation cache is on.
 
     Returns:
         A function with the arguments of `step`.
@@ -125,8 +129,11 @@ def per_node(
         take = meanings.on_own_examples if local_batch else meanings.on_whole_batch
         divided, outputs = take(task, meanings.Options(summed, mean_every, local_metrics))
         findings.report(divided, updates, summed)
+        outputs |= findings.mark_averaged(divided, updates, outputs)
+        if skips.callback_is_free(nodes) if warn_if_stalled is None else warn_if_stalled:
+            outputs |= _watch_skips(outputs, updates, nodes)
         # Who has chosen another `mean_every` knows of the lag.
-        if mean_every == _USUAL_MEAN_EVERY and findings.has_lag(divided):
+        if mean_every == USUAL_MEAN_EVERY and findings.has_lag(divided):
             tell_of_lag()
 
         result, changed = traced.assemble(outputs)
@@ -135,6 +142,17 @@ def per_node(
         return result
 
     return run
+
+
+def _watch_skips(outputs: Arrays, updates: Mapping[UpdateCall, int], nodes: Nodes) -> Arrays:
+    """Passes the counts of skipped gradients through the branch that warns of them."""
+    trees = {update.names for update in updates}
+    names = trees.pop() if len(trees) == 1 else ()  # of several models, no array is named
+    return {
+        path: skips.warn_in_step(counts, names, max(updates.values()), nodes)
+        for path, counts in outputs.items()
+        if updates and state.SKIPS in path
+    }
 
 
 def _as_set(names: str | Collection[str]) -> set[str]:

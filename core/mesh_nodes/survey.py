@@ -1,5 +1,6 @@
 """Reads from an optimizer's traced update how it exchanges, so that none has to declare that."""
 
+import functools
 from typing import Any, NamedTuple
 
 import jax
@@ -12,7 +13,7 @@ from ..wire import notes
 from .dependence import NO_LABELS, Labels, propagate
 from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
-from .ownership import Ownership, find_ownership
+from .sharing import Sharing, decide
 
 _COLLECTIVES = {"psum", "pmax", "pmin", "ppermute", "all_gather", "all_to_all", "reduce_scatter"}
 _NONLINEAR = {"sqrt", "rsqrt", "max", "min", "sign"}  # of which clips, norms and Adam have one
@@ -29,10 +30,16 @@ class Survey(NamedTuple):
     is_uncompressed: bool  # whether all its exchanges have a rate of 1
     is_diloco: bool  # whether it is `diloco`, or contains it
     nonlinear_at: str | None  # where optax changes a node's own gradient, as by clipping it
-    own: Ownership
+    is_compact: bool  # the layout of its state
+    sharing: Sharing
 
 
-def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes: Nodes) -> Survey:
+def survey(
+    optimizer: optax.GradientTransformationExtraArgs,
+    params: Any,
+    nodes: Nodes,
+    compact_state: bool | None,
+) -> Survey:
     """Traces one update of an optimizer, for weights of these shapes.
 
     Raises:
@@ -52,12 +59,10 @@ def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes:
             nonlinear.append(equation)
         return labels
 
-    # Only shapes matter here, so the program's mesh and shardings are set aside.
-    with jax.sharding.use_abstract_mesh(jax.sharding.AbstractMesh((), ())):
-        params = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
+    with _without_mesh():
+        params = shapes_of(params)
         arguments = params, jax.eval_shape(optimizer.init, params), params
-        sizes = {**nodes.mesh.shape, DEFAULT_AXIS: nodes.number}
-        jaxpr = _trace(optimizer, arguments, sizes)
+        jaxpr = _trace(optimizer, arguments, _list_axes(nodes))
         names = [name for name, _ in trees.named_leaves(params)]
         gradients, weights = ([frozenset([x])] * len(names) for x in (_GRADIENT, "weight"))
         state = [NO_LABELS] * len(jax.tree.leaves(arguments[1]))
@@ -83,14 +88,49 @@ def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes:
     shares = notes.find_shares(" ".join(scopes))
     of_optax = (jaxprs.locate(x) for x in nonlinear if jaxprs.comes_from(x, optax))
     axis_name = axis_names[0] if axis_names else DEFAULT_AXIS
+    is_compact = choose_layout(arguments[1], compact_state)
+    retrace = functools.partial(trace_update, optimizer, params, nodes)
+    with _without_mesh():
+        sharing = decide(
+            jaxpr, retrace, *arguments[:2], nodes=nodes, axis_name=axis_name, is_compact=is_compact
+        )
     return Survey(
         axis_name=axis_name,
         period=round(1 / min(filter(None, shares), default=1.0)),
         is_uncompressed=bool(scopes) and all(notes.UNCOMPRESSED in scope for scope in scopes),
         is_diloco=bool(trees.find(arguments[1], DilocoState)),
         nonlinear_at=next(of_optax, None),
-        own=find_ownership(jaxpr, arguments[1], axis_name),
+        is_compact=is_compact,
+        sharing=sharing,
     )
+
+
+def choose_layout(state: Any, compact_state: bool | None) -> bool:
+    """Tells whether an optimizer with this state gets the compact layout."""
+    return bool(trees.find(state, DilocoState)) if compact_state is None else compact_state
+
+
+def shapes_of(tree: Any) -> Any:
+    """Returns the shapes and dtypes of a tree's arrays, without their shardings."""
+    return jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), tree)
+
+
+def trace_update(
+    optimizer: optax.GradientTransformationExtraArgs, shapes: Any, nodes: Nodes
+) -> Any:
+    """Returns one node's jaxpr from gradients, state and weights to updates and the new state."""
+    with _without_mesh():
+        arguments = shapes, jax.eval_shape(optimizer.init, shapes), shapes
+        return _trace(optimizer, arguments, _list_axes(nodes))
+
+
+def _without_mesh() -> Any:
+    """Sets the program's mesh aside, since only shapes matter here."""
+    return jax.sharding.use_abstract_mesh(jax.sharding.AbstractMesh((), ()))
+
+
+def _list_axes(nodes: Nodes) -> dict[str, int]:
+    return {**nodes.mesh.shape, DEFAULT_AXIS: nodes.number}
 
 
 def _trace(

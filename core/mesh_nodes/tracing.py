@@ -23,7 +23,7 @@ class TracedStep(NamedTuple):
     inputs: dict[Path, Any]  # their types, in the jaxpr's order
     outputs: dict[Path, Any]
     known_as: dict[Path, Path]  # for every path, the one under which its array is an output
-    result: Any  # the tree that the step returned, of which only the structure is still valid
+    result: Any  # the tree that the step returned, with zeros in place of its arrays
 
     def assemble(self, arrays: dict[Path, jax.Array]) -> tuple[Any, dict[Path, jax.Array]]:
         """Returns the step's result and its changes in place, made of these outputs."""
@@ -82,7 +82,8 @@ def _trace(call: Call, arguments: dict[Path, Any]) -> TracedStep:
         for path, array in paths.arrays(result).items():
             known_as[_RESULT, *path] = changed_at.get(id(array), (_RESULT, *path))
             outputs[known_as[_RESULT, *path]] = array
-        found.update(paths=list(outputs), known_as=known_as, result=result)
+        without_tracers = paths.replace(result, dict.fromkeys(paths.arrays(result), 0))
+        found.update(paths=list(outputs), known_as=known_as, result=without_tracers)
         return list(outputs.values())
 
     # The axis tells the optimizer that it is inside `per_node`, also through the caches of `jit`.

@@ -1,18 +1,23 @@
 """Finds the weights that belong to an optimizer's offsets, among a step's arguments and results."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
 from . import paths
 from .dependence import NO_LABELS, Labels, propagate
+from .partial_evaluation import LAYERS
+from .partitioning.distributions import shape_of, size_of
 from .partitioning.update_call import UpdateCall, update_p
 from .paths import Path
 from .state import OFFSETS, STEPS, find_roots, is_in_state, without_mark
 from .tracing import TracedStep
 
-_UPDATED, _PROJECTED = ("<updated>",), ("<projected>",)  # labels beside the paths of arguments
+# Labels beside the paths of arguments. An array has gone through the optimizer; after that through
+# a choice by one flag, or through any other operation; or through a layer.
+_UPDATED, _GUARDED, _PROJECTED = ("<updated>",), ("<guarded>",), ("<projected>",)
+_LAYER = ("<layer>",)
 _APPLYING = {"add", "convert_element_type", "copy", "reshard", "sharding_constraint", "stage"}
 
 
@@ -32,18 +37,21 @@ class Model(NamedTuple):
     new_root: Path | None  # among the outputs; None if the step only reads these weights
     new_weights: list[Weight]
     call: UpdateCall | None  # of its optimizer; None if the step takes no update
-    is_projected: bool = False  # whether the step does more than add the updates, as by a clamp
+    # The names of the weights to which the step does more than add the updates, as by a clamp.
+    projected: Collection[Path] = ()
+    shared: Collection[Path] = ()  # and of those that have offsets, but are equal on all nodes
+    followers: Sequence[Path] = ()  # outputs that are computed from one weight, elementwise
 
 
 def find_weights(
-    shapes: dict[Path, tuple[int, ...]], root: Path, is_used: Callable[[Path], bool] | None = None
+    shapes: dict[Path, tuple[int, ...]], root: Path, *tests: Callable[[Path], bool]
 ) -> list[Weight]:
     """Returns the tree outside a state that has the names and shapes of its offsets, if it has any.
 
     Args:
         shapes: of all arrays of a tree, on one node.
         root: the path of the state in it.
-        is_used: chooses among several such trees, by the path of their first array.
+        *tests: choose among several such trees in turn, by the path of their first array.
 
     Raises:
         ValueError: if there is no such tree, or more than one.
@@ -63,19 +71,19 @@ def find_weights(
     first = next(iter(offsets))
     prefixes = [path[: len(path) - len(first)] for path in shapes if paths.ends_with(path, first)]
     prefixes = list(filter(holds_all, prefixes))
-    if len(prefixes) > 1 and is_used is not None:
-        prefixes = [prefix for prefix in prefixes if is_used((*prefix, *first))] or prefixes
+    for test in tests:
+        prefixes = [prefix for prefix in prefixes if test((*prefix, *first))] or prefixes
     if len(prefixes) != 1:
         found = " and ".join(map(paths.show, prefixes)) or "none"
         raise ValueError(
             "where each node has weights of its own, the step must take and update exactly one "
-            f"tree with the names and shapes that the optimizer was made for, got {found}. Update "
-            "copies, such as a moving average, outside the step."
+            f"tree with the names and shapes that the optimizer was made for, got {found}. Return "
+            "the result of optax.apply_updates once, and compute any copies from it."
         )
     return [Weight(name, (*prefixes[0], *name), offset) for name, offset in offsets.items()]
 
 
-def find_models(traced: TracedStep) -> list[Model]:
+def find_models(traced: TracedStep, batch: Collection[Path]) -> list[Model]:
     """Finds the weights of each optimizer that has offsets.
 
     Names and shapes do not tell them from a target network or a twin, so the data are followed: the
@@ -88,8 +96,11 @@ def find_models(traced: TracedStep) -> list[Model]:
     def visit(equation: JaxprEqn, operands: list[Labels], scope: str) -> Labels:
         if equation.primitive is not update_p:
             labels = NO_LABELS.union(*operands)
-            projects = _UPDATED in labels and equation.primitive.name not in _APPLYING
-            return labels | {_PROJECTED} if projects else labels
+            if equation.primitive.name in LAYERS:
+                labels |= {_LAYER}
+            if _UPDATED not in labels or equation.primitive.name in _APPLYING:
+                return labels
+            return labels | {_GUARDED if _is_guard(equation, operands) else _PROJECTED}
         call = equation.params["call"]
         for root in find_roots(operands[-1]):
             calls.setdefault(root, (call, NO_LABELS.union(*(operands[i] for i in call.weights))))
@@ -106,11 +117,19 @@ def find_models(traced: TracedStep) -> list[Model]:
         if not weights or new_root is None:
             return Model(root, weights, None, [], None)
         needed = {weights[0].path, counter} if call else {weights[0].path}
+        first = traced.inputs[weights[0].path]
+        given_as = weights[0].path[-1 - len(weights[0].name) :]  # with a key such as "params"
+        twins = {x for x, array in traced.inputs.items() if array.shape == first.shape}
+        twins = {x for x in twins - needed if paths.ends_with(x, weights[0].name)}
         new_weights = find_weights(
-            _shapes(traced.outputs), new_root, lambda x: needed <= sources[x]
+            _shapes(traced.outputs),
+            new_root,
+            lambda x: needed <= sources[x],
+            lambda x: twins.isdisjoint(sources[x]),  # A moving average has a past of its own.
+            lambda x: traced.outputs[x].dtype == first.dtype,
+            lambda x: x[-len(given_as) :] == given_as,
         )
-        is_projected = any(_PROJECTED in sources[weight.path] for weight in new_weights)
-        return Model(root, weights, new_root, new_weights, call, is_projected)
+        return _classify(Model(root, weights, new_root, new_weights, call), traced, sources, batch)
 
     models = []
     for root in find_roots(traced.inputs):
@@ -121,6 +140,50 @@ def find_models(traced: TracedStep) -> list[Model]:
             if root in calls:
                 raise
     return [model for model in models if model.weights]
+
+
+def _is_guard(equation: JaxprEqn, alternatives: list[Labels]) -> bool:
+    """Tells whether an equation takes or leaves a whole array by one flag."""
+    if equation.primitive.name != "select_n" or shape_of(equation.invars[0]):
+        return False
+    return size_of(equation.outvars[0]) > 1 or all(alternatives)  # and clamps no scalar
+
+
+def _classify(
+    model: Model, traced: TracedStep, sources: dict[Path, Labels], batch: Collection[Path]
+) -> Model:
+    """Finds what the step does with each weight besides updating it."""
+    of_weight = {weight.name: sources[weight.path] for weight in model.new_weights}
+    from_examples = {*batch, _LAYER}
+    shared = set()
+    if model.call is not None:
+        flags = zip(model.call.names, model.call.results_vary, strict=False)
+        same = {name for name, varies in flags if not varies} & of_weight.keys()
+        # A step may write statistics of a node's examples into an array that the optimizer freezes.
+        shared = {name for name in same if from_examples.isdisjoint(of_weight[name])}
+
+    own = {name: labels for name, labels in of_weight.items() if name not in shared}
+    projected = {name for name, labels in own.items() if _PROJECTED in labels}
+    guarded = {name for name, labels in own.items() if _GUARDED in labels}
+    if guarded | projected != own.keys():  # It does not skip the step, but holds some layers back.
+        projected |= guarded
+
+    old_paths = {weight.path: weight.name for weight in model.weights if weight.name in own}
+    new_paths = {weight.path for weight in model.new_weights if weight.name in own}
+
+    def is_follower(path: Path) -> bool:
+        labels, array = sources[path], traced.outputs[path]
+        if path in new_paths or is_in_state(path) or not from_examples.isdisjoint(labels):
+            return False
+        followed = [x for x in labels if x in old_paths and traced.inputs[x].shape == array.shape]
+        if len(followed) != 1:
+            return False
+        # A single number without a past is a metric, whose mean is exact and cheap.
+        namesakes = [x for x in labels if paths.ends_with(x, old_paths[followed[0]])]
+        return array.size > 1 or len(namesakes) > 1
+
+    followers = list(filter(is_follower, traced.outputs))
+    return model._replace(projected=projected, shared=shared, followers=followers)
 
 
 def _shapes(types: dict[Path, Any]) -> dict[Path, tuple[int, ...]]:

@@ -14,6 +14,7 @@ import jax
 import jax.extend
 import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
+from jax.interpreters import partial_eval
 
 UNCOMPRESSED = "uncompressed"  # the scope of an exchange that was asked for a rate of 1
 _AT_THE_START = "only_at_the_start"
@@ -61,6 +62,7 @@ class _Name(str):
     """A name that carries facts. It is their text, by which JAX compares and prints it."""
 
     facts: tuple[Fact, ...]
+    is_attached = False  # whether they hold only if the named array is used
 
 
 def note(*facts: Fact) -> None:
@@ -70,23 +72,37 @@ def note(*facts: Fact) -> None:
     checkpoint_name(jnp.zeros([]), name)  # an operation that does nothing
 
 
+def attach(array: jax.Array, fact: Fact) -> jax.Array:
+    """Returns an array with a fact that holds only if the program uses the array."""
+    name = _Name(fact)
+    name.facts, name.is_attached = (fact,), True
+    return checkpoint_name(array, name)
+
+
 def read(jaxpr: Any) -> list[Fact]:
     """Returns the facts of a traced program, each once; bytes count for every update."""
 
-    def walk(jaxpr: Any, times: int) -> Iterator[Fact]:
+    def walk(jaxpr: Any, times: int, attached: bool) -> Iterator[Fact]:
         for equation in jaxpr.eqns:
             name = equation.params.get("name")
-            for fact in name.facts if isinstance(name, _Name) else ():
+            for fact in (
+                name.facts if isinstance(name, _Name) and name.is_attached == attached else ()
+            ):
                 if isinstance(fact, Gradients | Miss):
                     fact = fact._replace(num_bytes=fact.num_bytes * times)
                 yield fact
             for inner in jax.extend.core.jaxprs_in_params(equation.params):
-                inside = walk(inner, times * equation.params.get("length", 1))  # of a scan
+                inside = walk(
+                    inner, times * equation.params.get("length", 1), attached
+                )  # of a scan
                 # One exchange may be traced twice, but two may have arrays of one name and size.
                 is_exchange = equation.primitive.name == "shard_map"
                 yield from dict.fromkeys(inside) if is_exchange else inside
 
-    facts = list(walk(jaxpr, 1))
+    facts = list(walk(jaxpr, 1, attached=False))
+    if any(walk(jaxpr, 1, attached=True)):
+        used, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
+        facts += walk(used, 1, attached=True)
     # Each call of a step of `per_node` notes its gradients once, without names.
     of_calls = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
     others: list[Fact] = [

@@ -52,7 +52,7 @@ def test_ownership_sees_the_nodes_index_inside_a_linear_solver():
         return jax.scipy.sparse.linalg.cg(scale, jax.lax.psum(gradient, "node"))[0]
 
     jaxpr = jax.make_jaxpr(update, axis_env=[("node", 2)])(draw(3), draw(3))
-    assert find_ownership(jaxpr, (), "node").weights
+    assert find_ownership(jaxpr, 1, "node").weights == [True]
 
 
 @pytest.mark.newest

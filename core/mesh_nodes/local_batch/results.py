@@ -27,11 +27,12 @@ from ..partitioning.distributions import (
     size_of,
 )
 from ..partitioning.planning import StepPlan, plan_step
-from ..partitioning.plans import FlatJaxpr, Instruction, Plan, Value
+from ..partitioning.plans import FlatJaxpr, Instruction, Plan, Site, Value
 from ..partitioning.update_call import update_p
 from ..paths import Path
+from ..state import is_in_state
 from ..tracing import TracedStep
-from . import alignment, growth
+from . import alignment, deviations, growth
 from .alignment import Counterparts
 from .growth import Growth, Source
 from .planning import NodePlanner
@@ -60,16 +61,34 @@ def plan_local_step(
     """Plans a step that was traced for a node's `part` and for the `whole` batch."""
     rows = _find_rows(part, whole, nodes)
     held = [REPLICATED if x == REPLICATED else VARYING for x in inputs]
-    planned = _plan_with_totals(part.jaxpr, whole.jaxpr, held, nodes, local_metrics)
+    planned, is_nonlinear = _plan_with_totals(part.jaxpr, whole.jaxpr, held, nodes, local_metrics)
     pairs = zip(part.outputs, planned.plan.results, strict=True)
     routes = [(rows[path],) if path in rows else route for path, route in pairs]
-    return planned._replace(plan=planned.plan._replace(results=routes))
+
+    # The report names results that vary between the nodes anyway.
+    flags = zip(part.outputs, routes, is_nonlinear, strict=True)
+    nonlinear = [path for path, route, flag in flags if flag and route[-1] != VARYING]
+    inexact = {
+        "each node's own sums, not the totals, are used for": [
+            x for x in nonlinear if not is_in_state(x)
+        ],
+        "rows are computed and ordered node by node in": deviations.find_reordered(
+            whole, rows, inputs, nodes
+        ),
+    }
+    differences = [f"{what} {paths.show_all(found)}" for what, found in inexact.items() if found]
+    plan = planned.plan._replace(results=routes)
+    return planned._replace(plan=plan, differences=planned.differences + differences)
 
 
 def _plan_with_totals(
     part: Any, whole: Any, inputs: Sequence[Distribution], nodes: Nodes, local_metrics: bool
-) -> StepPlan:
-    """Plans first what the nodes do alone, then the totals, and then the bookkeeping."""
+) -> tuple[StepPlan, list[bool]]:
+    """Plans first what the nodes do alone, then the totals, and then the bookkeeping.
+
+    Returns:
+        The plan, and the result of `deviations.find_nonlinear`.
+    """
     own, other = alignment.inline_calls(part), alignment.inline_calls(whole)
     counterparts = alignment.find_counterparts(own, other)
     sources = list(map(growth.of_argument, own.invars, other.invars))
@@ -93,7 +112,9 @@ def _plan_with_totals(
 
     instructions = [*alone.instructions, *totals, *last.instructions]
     plan = Plan(own._replace(outvars=outputs), own.consts, instructions, last.results)
-    return StepPlan(plan, [OWN_EXAMPLES], planner.divides_gradients)
+    recomputed = bookkeeping.joined.keys() - {variable for _, variable in bookkeeping.sums}
+    is_nonlinear = deviations.find_nonlinear(own, growths, recomputed, planner.nonlinear)
+    return StepPlan(plan, [OWN_EXAMPLES], planner.divides_gradients), is_nonlinear
 
 
 class _StepPlanner(NodePlanner):
@@ -102,6 +123,7 @@ class _StepPlanner(NodePlanner):
     def __init__(self, nodes: Nodes, counterparts: Counterparts, local_metrics: bool):
         super().__init__(nodes, counterparts)
         self._has_local_metrics = local_metrics
+        self.nonlinear: dict[Site, list[bool]] = {}  # for the results of each such scan
 
     def plan(
         self, jaxpr: Any, inputs: Sequence[Value], around: Context
@@ -110,7 +132,9 @@ class _StepPlanner(NodePlanner):
         if whole is None or not growth.scans_steps(whole):
             return super().plan(jaxpr, inputs, around)
         held, body = [x.held for x in inputs], whole.params["jaxpr"]
-        planned = _plan_with_totals(jaxpr, body, held, self.nodes, self._has_local_metrics)
+        planned, self.nonlinear[around.site] = _plan_with_totals(
+            jaxpr, body, held, self.nodes, self._has_local_metrics
+        )
         self.divides_gradients |= planned.divides_gradients
         routes = [(*x, REPLICATED) if x[-1] == PARTIAL else x for x in planned.plan.results]
         return planned.plan._replace(results=routes), [Value(x[-1]) for x in routes]

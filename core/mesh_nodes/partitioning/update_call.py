@@ -10,29 +10,36 @@ from jax.extend.core import Primitive, jaxprs_in_params
 from jax.interpreters import ad, batching
 
 from ..mapping import Nodes
-from ..paths import Path
+from ..paths import Arrays, Path
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class UpdateCall:
     """One call of an optimizer of `across_nodes`.
 
-    Its operands are the gradients, the state, the weights, further arguments and the state's
-    `node_steps`, in this order. Its results, the updates and the new state, have the types of the
-    first operands.
+    Its operands are the gradients, the state, its count of skipped gradients if it has one, the
+    weights, further arguments and the state's `node_steps`, in this order. Its results, the
+    updates and the new state, have the types of the first operands.
     """
 
     nodes: Nodes
     run: Callable[[Sequence[jax.Array]], list[jax.Array]]  # on one node, inside `jax.vmap`
-    average: Callable[[list[jax.Array]], list[jax.Array]]  # see `Exchange.average`
-    num_gradients: int
-    gradient_bytes: int
+    average: Callable[[Arrays], Arrays]  # see `Exchange.average`
+    trace: Callable[[], Any]  # see `survey.trace_update`
+    names: tuple[Path, ...]  # of the weights
+    gradient_bytes: tuple[int, ...]  # of each; 0 for one that the optimizer does not read
     operands_vary: tuple[bool, ...]  # whether each may differ between the nodes
     results_vary: tuple[bool, ...]
     weights: range  # their positions among the operands
     period: int  # updates from one exchange to the next
     has_early_means: bool  # whether the nodes' weights are also averaged before the first exchange
     inertia: dict[Path, Path]  # see `anchors.find_inertia`
+    followers: frozenset[Path]  # see `Sharing`
+
+    @property
+    def num_gradients(self) -> int:
+        """The number of arrays of weights."""
+        return len(self.names)
 
     @property
     def weights_vary(self) -> bool:

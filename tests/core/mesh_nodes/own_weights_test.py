@@ -74,7 +74,7 @@ def test_the_gradient_of_form_b_is_taken_at_the_nodes_last_weights():
 
 
 @pytest.mark.slow
-def test_a_second_tree_like_the_weights_is_refused():
+def test_two_trees_that_could_both_be_the_weights_are_refused():
     mesh, weights = make_mesh(2, 1), {"kernel": jnp.zeros(3)}
     optimizer = gossamer.across_nodes(gossamer.local_steps(SGD, 2), mesh)
 
@@ -83,7 +83,8 @@ def test_a_second_tree_like_the_weights_is_refused():
             {"kernel": rows.mean() + average["kernel"]}, state, weights
         )
         weights = optax.apply_updates(weights, updates)
-        return weights, optax.incremental_update(weights, average, 0.1), state
+        average = optax.incremental_update(weights, average, 0.1)
+        return optax.incremental_update(average, weights, 0.1), average, state
 
     step = gossamer.per_node(step, mesh, batch="rows")
     with pytest.raises(ValueError, match=r"exactly one tree .* got result/0 and result/1"):

@@ -10,7 +10,7 @@ import pytest
 import gossamer
 from gossamer.core.mesh_nodes import Traffic
 
-from . import programs
+from . import programs, small_steps
 from .programs import make_mesh
 
 
@@ -115,3 +115,30 @@ def test_messages_outside_the_optimizer_are_named():
 
     (cause,) = program._replace(step=jax.jit(step)).traffic().causes
     assert "outside the optimizer, most by the all-gather of 320,000 bytes" in cause
+
+
+@pytest.mark.newest
+def test_a_result_that_the_program_drops_is_not_listed():
+    def step(tx, params, state, other, rows):
+        return *small_steps.update(tx, params, state, rows)[:2], rows.mean(0)
+
+    training = small_steps.Training(gossamer.local_steps(small_steps.SGD, 4), step)
+    assert [miss.name for miss in training.traffic().misses] == ["result/2"]
+    with_result = training.step
+    training.step = jax.jit(lambda *arguments: with_result(*arguments)[:2])
+    assert not training.traffic().misses
+
+
+@pytest.mark.slow
+def test_machines_of_several_nodes_get_a_warning_and_a_count_of_their_own(monkeypatch):
+    for module in "meshes", "report":
+        name = f"gossamer.core.mesh_nodes.{module}.number_machines"
+        monkeypatch.setattr(name, lambda devices: np.array([x.id // 2 for x in devices]))
+    mesh = jax.sharding.Mesh(np.array(jax.devices()[:4]), ("data",))
+    monkeypatch.setattr(small_steps, "make_mesh", lambda *_, kind: mesh)
+    with pytest.warns(UserWarning, match=r"4 nodes of 2 machines.*\(2, 2\), \('learner', 'data'\)"):
+        training = small_steps.Training(gossamer.diloco(0.1, inner="adamw"))
+    traffic = training.traffic()
+    # Two nodes each send half of their codes across, and then half of the means cross once.
+    assert traffic.machine_bytes == pytest.approx(traffic.dense_machine_bytes * 1.5 * 34 / 256 / 14)
+    assert "in dense training 70.3 times as many" in str(traffic)

@@ -1,0 +1,88 @@
+"""The mean of the nodes' weights, for evaluating and exporting a model between steps."""
+
+import functools
+import logging
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from . import paths, reassignment, skips
+from .partitioning.conversions import mean_of_nodes
+from .paths import Arrays, Path
+from .state import FINGERPRINT, find_roots, is_per_node
+from .weight_trees import Weight, find_weights
+
+# Elements from which it pays to ask whether offsets are all zero, as a frozen array's are, before
+# sending them: at 100 Mbit/s they would travel for 20 ms, about as long as the question.
+_LARGE = 2**16
+
+
+def mean_model(params: Any, opt_state: Any) -> Any:
+    """Returns the mean of the nodes' weights at this moment: the model to evaluate and to publish.
+
+    With local steps or gossip under `across_nodes`, the program's weights are some steps old. This
+    sends as much as a step of dense training. With compressed gradients it changes nothing.
+
+    With a compact state, the default of `diloco`, training may continue from the result. Otherwise
+    keep it under another name, since the next step would apply the nodes' recent updates twice.
+
+    Args:
+        params: the program's weights, or its module of nnx or equinox.
+        opt_state: the state of `across_nodes`, or the ``nnx.Optimizer`` that has it.
+
+    Returns:
+        A new tree like `params`.
+
+    Example:
+        >>> mesh = gossamer.make_mesh((1,), ("data",))
+        >>> local = gossamer.local_steps(optax.sgd(0.1), 10)
+        >>> opt_state = gossamer.across_nodes(local, mesh).init(jnp.ones(2))
+        >>> gossamer.mean_model(jnp.ones(2), opt_state).tolist()
+        [1.0, 1.0]
+    """
+    arrays = paths.arrays({"params": params, "opt_state": opt_state})
+    roots = find_roots(arrays)
+    if len(roots) != 1:
+        raise ValueError(
+            f"`opt_state` must have one state of `across_nodes`, got {len(roots)}; the mean of "
+            "learners under `parallelize` is `average`."
+        )
+    shapes = {path: x.shape[1:] if is_per_node(path) else x.shape for path, x in arrays.items()}
+    weights = find_weights(shapes, roots[0])
+    skips.warn_on_host(arrays, roots[0])
+    needed = [path for weight in weights for path in (weight.path, weight.offset)]
+    if (*roots[0], FINGERPRINT) in arrays:
+        needed.append((*roots[0], FINGERPRINT))
+    elif weights:
+        _tell_not_to_continue()
+    means = _add_means(roots[0], tuple(weights), {path: arrays[path] for path in needed})
+    return paths.replace(params, {path[1:]: mean for path, mean in means.items()})
+
+
+@functools.partial(jax.jit, static_argnames=("root", "weights"))
+def _add_means(root: Path, weights: tuple[Weight, ...], arrays: Arrays) -> Arrays:
+    def add_mean(common: jax.Array, offsets: jax.Array) -> jax.Array:
+        return (common + mean_of_nodes(offsets)).astype(common.dtype)
+
+    is_compact = (*root, FINGERPRINT) in arrays
+    is_mean_already = is_compact and reassignment.is_mean(root, list(weights), arrays)
+    means = {}
+    for weight in weights:
+        common, offsets = arrays[weight.path], arrays[weight.offset]
+        if is_compact or common.size < _LARGE:
+            means[weight.path] = jnp.where(is_mean_already, common, add_mean(common, offsets))
+        else:
+            means[weight.path] = jax.lax.cond(
+                (offsets != 0).any(), add_mean, lambda x, _: x, common, offsets
+            )
+    return means
+
+
+@functools.cache  # once in a process
+def _tell_not_to_continue() -> None:
+    logging.getLogger("gossamer").warning(
+        "gossamer: use the result of `mean_model` only to evaluate or export. A training step that "
+        "gets it with the same optimizer state applies the nodes' recent updates twice. "
+        "`across_nodes(..., compact_state=True)` makes that safe, and ends this note."
+    )

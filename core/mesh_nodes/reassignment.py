@@ -1,0 +1,97 @@
+"""Lets a training loop assign the result of `mean_model` to its parameters, and go on.
+
+A node's weights are the parameters plus its offset. The mean model already includes the mean
+offset, which the next step would add a second time. So a compact state keeps a fingerprint of the
+parameters that the last step returned. It is linear, and so shows whether they have since moved by
+just the mean offset. If so, the offsets give that mean up, and no node's weights change.
+"""
+
+import jax
+import jax.numpy as jnp
+
+from ..gossip import in_place
+from ..wire import notes
+from . import paths
+from .partitioning.conversions import mean_of_nodes
+from .paths import Arrays, Path
+from .state import FINGERPRINT
+from .weight_trees import Weight
+
+SIZE = 16  # sums in a fingerprint; another change of the weights is unlikely to match them all
+_NUM_ARRAYS = 4  # that are read for it, from the largest to small ones
+# Fixed point, since integer sums are the same in any order and on every node. The unit of 1e-6 is
+# far below a round's change of a weight.
+_UNITS = 2**20
+# Of the mean offset's fingerprint. Rounding a mean to bfloat16 can add half as much again.
+_TOLERANCES = {2: 0.75, 4: 0.1}  # by the bytes of a weight
+
+
+def fingerprint(weights: list[Weight], arrays: Arrays) -> jax.Array:
+    """Returns [SIZE] int32 for the parameters among some arrays."""
+    return _sum_columns([arrays[weight.path] for weight in _sample(weights, arrays)])
+
+
+def is_mean(root: Path, weights: list[Weight], arrays: Arrays) -> jax.Array:
+    """Tells whether the parameters are the mean model; sends nothing if they are unchanged."""
+    change = fingerprint(weights, arrays) - arrays[*root, FINGERPRINT]
+    sample = _sample(weights, arrays)
+    tolerance = max(_TOLERANCES[4 if arrays[x.path].dtype.itemsize > 2 else 2] for x in sample)
+
+    @notes.at_the_start()
+    def compare() -> jax.Array:
+        of_nodes = jax.vmap(_sum_columns)([arrays[weight.offset] for weight in sample])
+        expected = of_nodes.astype(jnp.float32).mean(axis=0)
+        error = change.astype(jnp.float32) - expected
+        return jnp.linalg.norm(error) < tolerance * jnp.linalg.norm(expected)
+
+    return jax.lax.cond(change.any(), compare, lambda: jnp.zeros((), bool))
+
+
+def absorb(root: Path, weights: list[Weight], arguments: Arrays) -> Arrays:
+    """Returns the arrays of a state that change if the parameters are the mean model."""
+    if (*root, FINGERPRINT) not in arguments:
+        return {}
+    inertia = _find_inertia(root, arguments)
+
+    @notes.at_the_start()
+    def center(arrays: Arrays) -> Arrays:
+        centered = dict(arrays)
+        for weight in weights:
+            mean = mean_of_nodes(arrays[weight.offset])
+            centered[weight.offset] -= mean[None]
+            # The next outer step will not see how far its anchor has moved, but its momentum must.
+            if weight.name in inertia:
+                centered[inertia[weight.name]] += mean
+        return centered
+
+    changing = [*(weight.offset for weight in weights), *inertia.values()]
+    arrays = {path: arguments[path] for path in changing}
+    return in_place.only_if(is_mean(root, weights, arguments), center, arrays)
+
+
+def _sample(weights: list[Weight], arrays: Arrays) -> list[Weight]:
+    by_size = sorted(weights, key=lambda weight: (-arrays[weight.path].size, weight.name))
+    return by_size[:: -(-len(by_size) // _NUM_ARRAYS)]
+
+
+def _sum_columns(arrays: list[jax.Array]) -> jax.Array:
+    """Adds up every `SIZE`-th column of all arrays, without a reshape that would unshard them."""
+    total = jnp.zeros(SIZE, jnp.int32)
+    for array in map(jnp.atleast_1d, arrays):
+        units = jnp.round(jnp.real(array).astype(jnp.float32) * _UNITS).astype(jnp.int32)
+        columns = units.sum(range(units.ndim - 1), jnp.int32)
+        belongs = jnp.arange(len(columns))[:, None] % SIZE == jnp.arange(SIZE)[None]
+        total += jnp.sum(columns[:, None] * belongs, axis=0, dtype=jnp.int32)
+    return total
+
+
+def _find_inertia(root: Path, arrays: Arrays) -> dict[Path, Path]:
+    """Finds the inertia of the weights that serve as their own anchors, by their names."""
+    found = {}
+    for path in arrays:
+        if paths.starts_with(path, root) and "inertia" in path[len(root) :]:
+            position = path.index("inertia", len(root))
+            transform, name = path[:position], path[position + 1 :]
+            if (*transform, "step") in arrays and (*transform, "anchor", *name) not in arrays:
+                found[name] = path
+    return found

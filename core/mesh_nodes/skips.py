@@ -1,0 +1,155 @@
+"""Counts the gradients that a node skips because they are not finite, and warns if that lasts.
+
+A compact state has three integers for each node: the total, the number in a row, and the position
+of the first array that was not finite. The warning is a host callback in a branch, which a healthy
+step does not enter.
+"""
+
+import functools
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
+from jax.extend.core import Primitive
+from jax.interpreters import mlir
+
+from .. import annotations, jaxprs
+from ..guards.texts import one_line
+from . import paths
+from .mapping import Nodes
+from .paths import Arrays, Path
+from .state import OPTIMIZER, SKIPS, STEPS, stack
+
+_TOTAL, _IN_A_ROW, _CULPRIT = range(3)
+# Skips in a row at which a node warns. A dynamic loss scale may overflow a few times at the start.
+_STREAKS = 20, 200, 2000, 20_000
+_MOMENTS = {"mu", "nu", "trace", "residual"}  # fields that any gradient leaves nonzero
+_ADVICE = "Look for NaN in the gradient, for example from the norm or square root of zero."
+_LOG = logging.getLogger("gossamer")
+
+
+def count_skipped(opt_state: Any) -> np.ndarray:
+    """Returns how many gradients each node has skipped because they were not finite.
+
+    On several hosts, all processes must call this.
+
+    Args:
+        opt_state: a compact state of `across_nodes`, or the ``nnx.Optimizer`` that has it.
+
+    Returns:
+        An integer array [nodes]. With ``optax.MultiSteps`` it counts microbatches.
+
+    Example:
+        >>> mesh = gossamer.make_mesh((2,), ("data",))
+        >>> opt_state = gossamer.across_nodes(gossamer.diloco(1e-3), mesh).init(jnp.ones(4))
+        >>> gossamer.count_skipped(opt_state).tolist()
+        [0, 0]
+    """
+    found = [array for path, array in paths.arrays(opt_state).items() if SKIPS in path]
+    if len(found) != 1:
+        raise ValueError(
+            f"`opt_state` must contain one compact state of `across_nodes`, got {len(found)}; for "
+            "optimizers other than `diloco`, pass `compact_state=True` to `across_nodes`."
+        )
+    (counts,) = found
+    if not getattr(counts, "is_fully_addressable", True):
+        counts = jax.jit(jnp.copy, out_shardings=counts.sharding.update(spec=jax.P()))(counts)
+    return np.asarray(counts)[:, _TOTAL]
+
+
+def init(params: Any, nodes: Nodes) -> Any:
+    """Returns the first counts, boxed as the weights are: trainers shard a state by its boxes."""
+    counts = jnp.zeros(3, jnp.int32)
+    boxes = jax.tree.leaves(params, is_leaf=annotations.is_box)
+    box = next(filter(jax.tree.leaves, boxes), None)
+    if annotations.is_named_array(box):
+        named_array: Any = type(box)
+        counts = named_array(counts, (SKIPS,))
+    elif annotations.is_variable(box):
+        counts = annotations.rename(jax.tree.map(lambda _: counts, box), lambda _: (None,))
+    return stack(counts, nodes.mesh, nodes.axis_name)
+
+
+def advance(counts: jax.Array, gradients: Sequence[jax.Array | None]) -> jax.Array:
+    """Returns a node's counts after one more gradient, which has None for frozen arrays."""
+    is_bad = jnp.array([x is not None and jnp.isnan(jnp.sum(x - x)) for x in gradients])
+    after_skip = jnp.stack([counts[_TOTAL] + 1, counts[_IN_A_ROW] + 1, jnp.argmax(is_bad)])
+    return jnp.where(
+        is_bad.any(), after_skip.astype(jnp.int32), counts * np.array([1, 0, 0], np.int32)
+    )
+
+
+def callback_is_free(nodes: Nodes) -> bool:
+    """Tells whether a host callback takes nothing away. JAX stores no program that has one."""
+    options, device = jax.config.values, nodes.mesh.devices.flat[0]
+    if options["jax_enable_compilation_cache"] and options["jax_compilation_cache_dir"]:
+        return False
+    return device.platform == "cpu" or device in jax.devices()  # not a topology to compile for
+
+
+def warn_in_step(
+    counts: jax.Array, names: Sequence[Path], num_updates: int, nodes: Nodes
+) -> jax.Array:
+    """Returns the counts [nodes, 3]; a node whose streak has just grown long warns on its host."""
+
+    def on_device(counts: jax.Array) -> jax.Array:
+        excess = counts[0, _IN_A_ROW] - np.array(_STREAKS, np.int32)
+        is_due = jnp.any((excess >= 0) & (excess < num_updates))
+        for axis in nodes.inner_axes:
+            is_due &= jax.lax.axis_index(axis) == 0
+        node = jax.lax.axis_index(nodes.axis_name)
+        warn = functools.partial(_warn_p.bind, counts, node, names=tuple(names))
+        return jax.lax.cond(is_due, warn, lambda: counts)
+
+    spec = jax.P(nodes.axis_name)
+    run = jax.shard_map(on_device, mesh=nodes.mesh, in_specs=spec, out_specs=spec, check_vma=False)
+    return jax.jit(run)(counts)
+
+
+def warn_on_host(arrays: Arrays, root: Path) -> None:
+    """Warns if the parts of a state that this process holds show that training has stalled."""
+    state = {path[len(root) :]: x for path, x in arrays.items() if paths.starts_with(path, root)}
+    if not all(isinstance(x, jax.Array) and not isinstance(x, Tracer) for x in state.values()):
+        return
+    if counts := [array for path, array in state.items() if SKIPS in path]:
+        streak = max(np.asarray(x.data)[:, _IN_A_ROW].max() for x in counts[0].addressable_shards)
+        if streak >= _STREAKS[0]:
+            _LOG.warning("gossamer: a node has skipped its last %d gradients. %s", streak, _ADVICE)
+        return
+
+    # The other layout has no counts, but shows if no gradient has ever arrived.
+    moments = [x for path, x in state.items() if OPTIMIZER in path and _MOMENTS.intersection(path)]
+    parts = (x.data for array in sorted(moments, key=jnp.size) for x in array.addressable_shards)
+    num_steps = int(state[STEPS,].addressable_data(0))
+    if moments and num_steps >= _STREAKS[0] and not any(np.asarray(x).any() for x in parts):
+        _LOG.warning("gossamer: all %d gradients were zero or skipped. %s", num_steps, _ADVICE)
+
+
+def _lower(context: mlir.LoweringRuleContext, *operands: Any, names: tuple[Path, ...]) -> Any:
+    if jaxprs.is_for_export(context):  # which refuses callbacks
+        return operands[:1]
+
+    def warn(counts: Any, node: Any) -> np.ndarray:
+        (own,) = np.asarray(counts)
+        name = one_line(paths.show(names[own[_CULPRIT]])) if names else ""
+        _LOG.warning(
+            f"gossamer: node {int(node)} has skipped {own[_IN_A_ROW]} gradients in a row and is "
+            f"not training: the gradient of {name or 'a weight'} is not finite. {_ADVICE}"
+        )
+        return own[None]
+
+    # A pure callback, since one with an effect would slow down every call of the step.
+    def call(counts: jax.Array, node: jax.Array) -> jax.Array:
+        result = jax.ShapeDtypeStruct(counts.shape, counts.dtype)
+        return jax.pure_callback(warn, result, counts, node)
+
+    return mlir.lower_fun(call, multiple_results=False)(context, *operands)
+
+
+_warn_p = Primitive("warn_of_skipped_gradients")
+_warn_p.def_abstract_eval(lambda counts, node, names: counts)
+mlir.register_lowering(_warn_p, _lower, cacheable=False)

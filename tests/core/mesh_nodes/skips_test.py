@@ -1,0 +1,59 @@
+"""Gradients that are not finite are counted, and a stalled node says so."""
+
+import jax
+import numpy as np
+import optax
+import pytest
+
+import gossamer
+
+from .small_steps import BATCHES, SGD, Training
+
+GOOD = BATCHES[0]
+BAD_ON_NODE_1 = np.concatenate([GOOD[:-1], np.nan * GOOD[-1:]])
+OPTIMIZERS = {
+    "local_steps": gossamer.local_steps(SGD, 4),
+    "sparse_sgd": gossamer.sparse_sgd(0.1),
+    "gossip": gossamer.dpsgd(optax.adam(0.01), gossamer.topology.ring(2)),
+}
+
+
+@pytest.mark.sampled(1, newest=1)
+@pytest.mark.parametrize("name", OPTIMIZERS)
+def test_a_node_warns_once_when_it_has_skipped_twenty_in_a_row(name, caplog):
+    training = Training(OPTIMIZERS[name], warn_if_stalled=True)
+    carry = training.run([*[BAD_ON_NODE_1] * 19, GOOD, *[BAD_ON_NODE_1] * 19])[-1]
+    assert "skipped" not in caplog.text
+    params, state, _ = training.run([BAD_ON_NODE_1] * 3, carry)[-1]
+    assert caplog.text.count("node 1 has skipped 20 gradients in a row") == 1
+    assert "the gradient of base is not finite" in caplog.text
+    assert gossamer.count_skipped(state).tolist() == [0, 41]
+    gossamer.mean_model(params, state)
+    assert "skipped its last 22 gradients" in caplog.text
+
+
+@pytest.mark.newest
+def test_the_warning_adds_no_effect_and_leaves_a_step_exportable():
+    training = Training(OPTIMIZERS["local_steps"], warn_if_stalled=True)
+    assert not training.step.trace(*training.first, GOOD).jaxpr.effects
+    exported = jax.export.export(training.step, platforms=["tpu"])(*training.first, GOOD)
+    assert "python_cpu_callback" not in exported.mlir_module()
+
+
+@pytest.mark.slow
+def test_without_counts_the_mean_model_tells_that_nothing_has_trained(caplog):
+    training = Training(OPTIMIZERS["gossip"], compact=False)
+    gossamer.mean_model(*training.run([GOOD] * 20)[-1][:2])
+    assert "skipped" not in caplog.text
+    gossamer.mean_model(*training.run([np.nan * GOOD] * 20)[-1][:2])
+    assert "all 20 gradients were zero or skipped" in caplog.text
+    with pytest.raises(ValueError, match="compact_state=True"):
+        gossamer.count_skipped(training.first[1])
+
+
+@pytest.mark.slow
+def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
+    training = Training(optax.MultiSteps(OPTIMIZERS["sparse_sgd"], 2), compact=False)
+    found = training.run([np.nan * GOOD] * 2 + [GOOD] * 2)[-1][0]
+    assert np.isfinite(found["kernel"]).all()
+    assert np.any(found["kernel"])
