@@ -1,3 +1,4 @@
+from .engines import assert_same_on_devices as assert_same_on_devices
 from .models import assert_same_model as assert_same_model
 from .simulation import simulate_devices as simulate_devices
 from .training import assert_same_first_step as assert_same_first_step

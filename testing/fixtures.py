@@ -16,9 +16,15 @@ def pytest_configure() -> None:
     simulate_devices(_NODES * _DEVICES_OF_A_NODE)
 
 
-@pytest.fixture
-def simulated_mesh() -> Iterator[jax.sharding.Mesh]:
-    """Two nodes of four devices, with the axes "data" and "fsdp"; the test runs on the CPU."""
+@pytest.fixture(scope="session")
+def session_mesh() -> jax.sharding.Mesh:
+    """Two nodes of four CPU devices, with the axes "data" and "fsdp", for fixtures of any scope."""
     devices = np.array(jax.devices("cpu")[: _NODES * _DEVICES_OF_A_NODE])
-    with jax.default_device(devices[0]):
-        yield jax.sharding.Mesh(devices.reshape(_NODES, -1), ("data", "fsdp"))
+    return jax.sharding.Mesh(devices.reshape(_NODES, -1), ("data", "fsdp"))
+
+
+@pytest.fixture
+def simulated_mesh(session_mesh: jax.sharding.Mesh) -> Iterator[jax.sharding.Mesh]:
+    """The same mesh for one test, whose default device is then the CPU."""
+    with jax.default_device(session_mesh.devices.flat[0]):
+        yield session_mesh

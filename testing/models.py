@@ -19,6 +19,8 @@ from ..core.quantization.pretrained.training import pack_model
 from ..core.trees import join, named_leaves
 from . import results
 
+_TOLERANCE = results.Default(2e-4)
+
 
 def assert_same_model(
     run: Callable[..., Any],
@@ -27,8 +29,8 @@ def assert_same_model(
     variables: Any = None,
     *,
     run_packed: Callable[..., Any] | None = None,
-    rtol: float = 2e-4,
-    atol: float = 2e-4,
+    rtol: float = _TOLERANCE,
+    atol: float = _TOLERANCE,
 ) -> dict[str, jax.Array]:
     """Fails unless a quantized model, and its file, act as the float one on rounded weights.
 
@@ -44,7 +46,7 @@ def assert_same_model(
         variables: all variables of linen, a function's parameters, or an ``equinox.nn.State``.
         run_packed: replaces `run` for the file. Give it if `run` takes gradients of the weights,
             which packed ones do not have.
-        rtol: the relative tolerance of floats.
+        rtol: the relative tolerance of floats; the default widens for half precision.
         atol: their absolute tolerance.
 
     Returns:
@@ -75,7 +77,8 @@ def assert_same_model(
                 for each in (actual, expected)
             )
             complaint = f"{what} differs from the float model on rounded weights"
-            results.assert_close(actual, expected, complaint, rtol=rtol, atol=atol)
+            relative, absolute = results.choose_tolerances(expected, rtol, atol)
+            results.assert_close(actual, expected, complaint, rtol=relative, atol=absolute)
 
         expected = _observe(run, *_with_weights(plain, variables, rounded))
         assert_close(actual, expected, "the quantized model")

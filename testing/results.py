@@ -17,6 +17,23 @@ Results = dict[str, np.ndarray]
 _SHOWN = 8  # differences in a message
 
 
+class Default(float):
+    """A tolerance that the caller has not chosen."""
+
+
+RTOL, ATOL = Default(1e-4), Default(2e-5)  # for sums in another order, through a few updates
+
+
+def choose_tolerances(expected: Results, rtol: float, atol: float) -> tuple[float, float]:
+    """Widens default tolerances to the coarsest float among the results, which affects all."""
+    floats = [x.dtype for x in expected.values() if jnp.issubdtype(x.dtype, jnp.inexact)]
+    epsilon = max((float(jnp.finfo(dtype).eps) for dtype in floats), default=0.0)
+    # A few roundings of the result itself; and one of terms below 1 that cancel.
+    rtol = max(rtol, 4 * epsilon) if isinstance(rtol, Default) else rtol
+    atol = max(atol, epsilon / 2) if isinstance(atol, Default) else atol
+    return rtol, atol
+
+
 def collect(tree: Any) -> Results:
     """Copies the arrays, numbers and texts of a tree to the host, by their paths."""
     results = {}

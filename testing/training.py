@@ -33,8 +33,9 @@ def assert_same_training(
     batch: int | str | Sequence[int | str] | None,
     batch_axis: int = 0,
     axis_name: str = "learner",
-    rtol: float = 1e-4,
-    atol: float = 2e-5,
+    rtol: float = results.RTOL,
+    atol: float = results.ATOL,
+    **options: Any,
 ) -> None:
     """Fails unless a training under `per_node` gives every result of the unchanged program.
 
@@ -52,8 +53,9 @@ def assert_same_training(
         batch: the argument of the step that holds the examples, see `per_node`.
         batch_axis: the dimension of the examples.
         axis_name: the axis of the mesh whose links are slow, see `across_nodes`.
-        rtol: the relative tolerance of floats.
-        atol: their absolute tolerance.
+        rtol: the relative tolerance of floats; the default widens for half precision.
+        atol: their absolute tolerance, likewise.
+        **options: further arguments of `per_node`, such as ``local_batch=True``.
 
     Example:
         >>> def train(optimizer, wrap):
@@ -69,7 +71,7 @@ def assert_same_training(
         >>> gossamer.testing.assert_same_training(train, *optimizers, mesh=mesh, batch="rows")
     """
     __tracebackhide__ = True
-    on_nodes = functools.partial(per_node, mesh=mesh, batch=batch, batch_axis=batch_axis)
+    on_nodes = functools.partial(per_node, mesh=mesh, batch=batch, batch_axis=batch_axis, **options)
 
     def replace(old: Any, new: Any) -> Any:
         return old if new is None else across_nodes(new, mesh, axis_name)
@@ -88,8 +90,9 @@ def assert_same_first_step(
     batch: int | str | Sequence[int | str] | None,
     batch_axis: int = 0,
     axis_name: str = "learner",
-    rtol: float = 1e-4,
-    atol: float = 2e-5,
+    rtol: float = results.RTOL,
+    atol: float = results.ATOL,
+    **options: Any,
 ) -> None:
     """Fails unless the first step under local steps and gossip is that of the unchanged program.
 
@@ -105,8 +108,9 @@ def assert_same_first_step(
         batch: the argument of the step that holds the examples, see `per_node`.
         batch_axis: the dimension of the examples.
         axis_name: the axis of the mesh whose links are slow, see `across_nodes`.
-        rtol: the relative tolerance of floats.
-        atol: their absolute tolerance.
+        rtol: the relative tolerance of floats; the default widens for half precision.
+        atol: their absolute tolerance, likewise.
+        **options: further arguments of `per_node`, such as ``local_batch=True``.
 
     Example:
         >>> def train(optimizer, wrap):
@@ -129,7 +133,7 @@ def assert_same_first_step(
     }
     # With `mean_every=1` the program's weights after the step are the mean model.
     on_nodes = functools.partial(
-        per_node, mesh=mesh, batch=batch, batch_axis=batch_axis, mean_every=1
+        per_node, mesh=mesh, batch=batch, batch_axis=batch_axis, **options | {"mean_every": 1}
     )
     expected = _observe(train, sgd, lambda step: step)
     for name, method in methods.items():
@@ -218,4 +222,5 @@ def _compare(
     )
     if not expected:
         raise ValueError("`train` must return what is to be compared, such as weights and losses.")
+    rtol, atol = results.choose_tolerances(expected, rtol, atol)
     results.assert_close(actual, expected, complaint, rtol=rtol, atol=atol)

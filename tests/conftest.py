@@ -26,6 +26,7 @@ from jax.experimental.compilation_cache import compilation_cache
 
 from gossamer import testing
 from gossamer.core.guards import outside
+from gossamer.testing.fixtures import session_mesh as session_mesh
 from gossamer.testing.fixtures import simulated_mesh as simulated_mesh
 
 from . import memory, program_cache, time_limits

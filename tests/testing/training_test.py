@@ -97,3 +97,25 @@ def test_each_bound_on_the_bytes_is_held():
         testing.assert_sends_at_most(Traffic(0, 0, None, (), ()), share_of_dense=0.1)
     with pytest.raises(ValueError, match="at least two nodes"):
         testing.assert_sends_at_most(Traffic(0, 0, 0, (), ()), share_of_dense=0.1)
+
+
+@pytest.fixture(scope="module")
+def check_on_shared_mesh(session_mesh):
+    return functools.partial(testing.assert_same_training, mesh=session_mesh, batch="rows")
+
+
+@pytest.mark.slow
+def test_half_precision_widens_only_the_default_tolerances(check_on_shared_mesh):
+    def in_half(*arguments):
+        return train(*arguments)["weights"].astype(jnp.float16)
+
+    arguments = in_half, optax.adamw(0.1), gossamer.sparse_adamw(0.1003, rate=1)
+    check_on_shared_mesh(*arguments, local_batch=True)
+    with pytest.raises(AssertionError, match="values differ"):
+        check_on_shared_mesh(*arguments, rtol=1e-4, atol=2e-5)
+
+
+@pytest.mark.slow
+def test_options_reach_per_node(simulated_mesh):
+    with pytest.raises(ValueError, match="`summed` must name results"):
+        testing.assert_same_first_step(train, mesh=simulated_mesh, batch="rows", summed="tokens")
