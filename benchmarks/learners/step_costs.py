@@ -10,7 +10,7 @@ small that activations do not count: the time is what a step costs whatever its 
 """
 
 import argparse
-import time
+import os
 
 import jax
 import numpy as np
@@ -56,6 +56,12 @@ def describe_time(text: str, devices_per_node: int) -> str:
     )
 
 
+def read_cpu_seconds() -> float:
+    """Returns the CPU time of this process and its children, such as NVIDIA's assembler."""
+    times = os.times()
+    return times.user + times.system + times.children_user + times.children_system
+
+
 def main() -> None:
     names = list(list_optimizers(transformer(2, 128)))
     parser = argparse.ArgumentParser(description="Memory and time of a step on two nodes.")
@@ -76,9 +82,9 @@ def main() -> None:
     mesh = jax.sharding.Mesh(np.reshape(devices, (2, -1)), ("learner", "fsdp"))
     shapes = transformer(options.layers, options.width)
     for name in options.methods:
-        start = time.process_time()  # of all threads, so other work on the machine hardly counts
+        start = read_cpu_seconds()
         compiled = compile_step(list_optimizers(shapes)[name], mesh, shapes)
-        seconds = time.process_time() - start
+        seconds = read_cpu_seconds() - start
         line = f"{name}: compiled in {seconds:.0f} s; {count_bytes(compiled) / 1e9:.2f} GB"
         if options.h100:
             line += f"; {describe_time(compiled.as_text(), options.devices_per_node)}"
