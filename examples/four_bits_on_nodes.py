@@ -33,7 +33,7 @@ class Net(nn.Module):
 
     @nn.compact
     def __call__(self, x):
-        """Returns the logits. By its name, `muloco` knows the output layer."""
+        """Returns the logits. By its name, `diloco` knows the output layer."""
         hidden = nn.relu(nn.Dense(128)(x))
         return nn.Dense(10, name="head")(hidden)
 
@@ -54,7 +54,7 @@ def load_batch(data, step, mesh):
 
 def train(model, data, mesh, num_steps, checkpoints):
     """Trains up to a step, from the latest checkpoint on; returns the mean of the nodes."""
-    tx = gossamer.across_nodes(gossamer.muloco(3e-3, lean=True, balanced=True), mesh)
+    tx = gossamer.across_nodes(gossamer.diloco(3e-3), mesh)
 
     def loss_of(params, inputs, labels):
         logits = model.apply(params, inputs)
@@ -65,7 +65,7 @@ def train(model, data, mesh, num_steps, checkpoints):
         updates, state = tx.update(gradients, state, params)
         return optax.apply_updates(params, updates), state, loss
 
-    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch", mean_every=None))
+    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))
     params = jax.jit(model.init)(jax.random.key(0), data[0][:1])  # one seed for all processes
     params = jax.device_put(params, jax.NamedSharding(mesh, jax.P()))
     state = tx.init(params)

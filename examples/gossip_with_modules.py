@@ -5,7 +5,7 @@
 
 Each function below trains the same perceptron on four nodes in a ring, in its library's usual loop.
 `across_nodes` wraps the optimizer, `per_node` the step, and `mean_model` gives the result. Any
-other optimizer of gossamer, such as `muloco`, can take the place of `dpsgd`.
+other optimizer of gossamer, such as `diloco`, can take the place of `dpsgd`.
 """
 
 import equinox as eqx
@@ -43,7 +43,7 @@ def train_linen(tx):
         updates, state = tx.update(gradients, state, params)
         return optax.apply_updates(params, updates), state
 
-    step = jax.jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
+    step = jax.jit(gossamer.per_node(train_step, MESH, batch="batch"))
     params = model.init(jax.random.key(0), jnp.zeros((1, 2)))
     state = tx.init(params)
     for seed in range(STEPS):
@@ -61,7 +61,7 @@ def train_nnx(tx):
     def train_step(model, optimizer, batch):
         optimizer.update(model, nnx.grad(loss)(model, *batch))
 
-    step = nnx.jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
+    step = nnx.jit(gossamer.per_node(train_step, MESH, batch="batch"))
     optimizer = nnx.Optimizer(model, tx, wrt=nnx.Param)
     for seed in range(STEPS):
         step(model, optimizer, draw(seed))
@@ -78,7 +78,7 @@ def train_equinox(tx):
         updates, state = tx.update(gradients, state, eqx.filter(model, eqx.is_array))
         return eqx.apply_updates(model, updates), state
 
-    step = eqx.filter_jit(gossamer.per_node(train_step, MESH, batch="batch", mean_every=None))
+    step = eqx.filter_jit(gossamer.per_node(train_step, MESH, batch="batch"))
     state = tx.init(eqx.filter(model, eqx.is_array))
     for seed in range(STEPS):
         model, state = jax.block_until_ready(step(model, state, draw(seed)))
@@ -90,7 +90,7 @@ def main():
     x, y = draw(STEPS, number=10_000)  # a seed that training does not use
     with jax.set_mesh(MESH):
         for train in (train_linen, train_nnx, train_equinox):
-            network = train(gossamer.across_nodes(GOSSIP, MESH))
+            network = train(gossamer.across_nodes(GOSSIP, MESH, compact_state=True))
             print(f"{train.__name__:14}{np.mean((network(x)[:, 0] > 0) == y):.1%} right")
 
 

@@ -36,14 +36,14 @@ def main():
     """Trains, and prints what a device holds."""
     mesh = gossamer.make_mesh((NODES, DEVICES), ("data", "fsdp"))
     gossip = gossamer.dpsgd(optax.sgd(0.03, momentum=0.9), gossamer.topology.ring(NODES))
-    tx = gossamer.across_nodes(gossip, mesh)
+    tx = gossamer.across_nodes(gossip, mesh, compact_state=True)
 
     def train_step(params, state, batch):
         value, gradients = jax.value_and_grad(loss)(params, batch)
         updates, state = tx.update(gradients, state, params)
         return optax.apply_updates(params, updates), state, value
 
-    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch", mean_every=None))
+    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))
     generator = np.random.default_rng(0)
     start = [(generator.normal(size=size) / size[0] ** 0.5).astype(np.float32) for size in SIZES]
     teacher = [np.roll(kernel, 1, axis=0) for kernel in start]

@@ -103,8 +103,8 @@ def _list_notes(results: Sequence[Result]) -> list[str]:
         "Gossip saves few bytes: a node sends all its weights, to one neighbor. It saves waiting, "
         f"with one round of messages where an all-reduce around a ring has {ring_rounds}. Each "
         "mean of the nodes' weights, for a score or the file, costs a dense step more.",
-        "MuLoCo takes local steps of Muon, where the others have AdamW, and then exchanges their "
-        "changes. Its weights in four bits shrink the file and not the messages.",
+        "MuLoCo is gossamer.diloco with its defaults: local steps of Muon, where the others have "
+        "AdamW, and a 4-bit exchange. Its 4-bit weights shrink the file, not the messages.",
     ]
 
 

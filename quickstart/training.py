@@ -80,13 +80,13 @@ class Result:
 def list_methods() -> list[Method]:
     """Returns the methods, which all have the learning rate of dense training."""
     schedule = optax.cosine_decay_schedule(LEARNING_RATE, STEPS)
-    muloco = gossamer.muloco(schedule, lean=True, balanced=True)  # 1: for optax.adamw(schedule)
+    diloco = gossamer.diloco(schedule)  # 1: for optax.adamw(schedule)
     one_neighbor = gossamer.topology.one_peer_exponential(NODES)
     return [
         Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # which is optax.adamw
         Method("ScaleCom", gossamer.sparse_adamw(schedule, rate=RATE)),
         Method("gossip", gossamer.dpsgd(optax.adamw(schedule), one_neighbor)),
-        Method("MuLoCo in 4 bits", muloco, in_four_bits=True),
+        Method("MuLoCo in 4 bits", diloco, in_four_bits=True),
     ]
 
 
@@ -128,7 +128,7 @@ def train(
 ) -> tuple[Any, list[Score], float]:
     """Returns the trained weights, their curve, and the bytes that a node sends in a step."""
     mesh = gossamer.make_mesh((NODES,), ("data",))  # 2: simulated, unless there are four devices
-    optimizer = gossamer.across_nodes(method.optimizer, mesh)  # 3
+    optimizer = gossamer.across_nodes(method.optimizer, mesh, compact_state=True)  # 3
     training, development, _ = read_splits()
 
     def train_step(params: Any, state: Any, batch: Split) -> tuple[Any, Any]:
@@ -136,7 +136,7 @@ def train(
         updates, state = optimizer.update(gradients, state, params)
         return optax.apply_updates(params, updates), state
 
-    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch", mean_every=None))  # 4
+    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))  # 4
 
     def draw_batch(seed: int) -> Split:
         rows = np.random.default_rng(seed).choice(len(training.labels), BATCH, replace=False)
