@@ -118,7 +118,7 @@ with jax.set_mesh(mesh):
 """
 
 
-MULOCO = "gossamer.muloco(1e-2, lean=True, balanced=True)"
+DILOCO = "gossamer.diloco(1e-2)"
 SPARSE = "gossamer.sparse_adamw(1e-2, rate=100)"
 GOSSIP = "gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2))"
 
@@ -126,8 +126,8 @@ GOSSIP = "gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2))"
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("quantizes", "optimizer"),
-    [(True, None), (False, MULOCO), (False, GOSSIP), (True, SPARSE)],
-    ids=["four bits", "muloco", "gossip", "four bits and sparse"],
+    [(True, None), (False, DILOCO), (False, GOSSIP), (True, SPARSE)],
+    ids=["four bits", "diloco", "gossip", "four bits and sparse"],
 )
 def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, optimizer):
     text = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -135,7 +135,7 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, opti
     program = PLAIN_PROGRAM
     if optimizer:
         program = program.replace("jax.make_mesh", "gossamer.make_mesh")
-        lines += re.findall(r"^(.*)  # [23]", text.replace(MULOCO, optimizer), re.M)
+        lines += re.findall(r"^(.*)  # [23]", text.replace(DILOCO, optimizer), re.M)
     for line in lines:
         program = re.sub(rf"^{line.split()[0]} = .*", line, program, flags=re.M)
     assert ("gossamer.quantize(" in program) == quantizes

@@ -24,6 +24,8 @@ class _Recipe(NamedTuple):
     other_scale: float  # for embeddings, output layers and vectors
 
 
+# Chosen on validation sets, with 4 workers: for Muon on four small networks, and for AdamW on a
+# Transformer, whose loss stays within 0.3% if `matrix_scale` is halved or doubled.
 _RECIPES = {"muon": _Recipe(0.6, 1.0, 3.0), "adamw": _Recipe(0.7, 0.5, 2.0)}
 # The outer momentum acts on top of a worker's own, which must therefore fade within a round.
 _MUON_MOMENTUM = 0.9
