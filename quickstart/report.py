@@ -102,7 +102,7 @@ def _list_notes(results: Sequence[Result]) -> list[str]:
         "simulated on this machine, so no time on a real link is measured.",
         "Gossip saves few bytes: a node sends all its weights, to one neighbor. It saves waiting, "
         f"with one round of messages where an all-reduce around a ring has {ring_rounds}. Each "
-        "mean of the nodes' weights, for a score or the file, costs a dense step more.",
+        "mean of the nodes' weights, as in every 100th step, costs a dense step more.",
         "MuLoCo is gossamer.diloco with its defaults: local steps of Muon, where the others have "
         "AdamW, and a 4-bit exchange. Its 4-bit weights shrink the file, not the messages.",
     ]

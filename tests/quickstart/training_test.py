@@ -55,7 +55,7 @@ def test_a_copy_runs_and_prints_the_true_figures(tmp_path, monkeypatch, capsys):
     assert sizes[3] < sizes[0] / 4
     dense, scalecom, gossip, four_bits = sent
     assert dense == 1.5 * WEIGHT_BYTES  # an all-reduce of four nodes sends 2 * 3 / 4 of all
-    assert gossip == WEIGHT_BYTES
+    assert gossip == round(WEIGHT_BYTES + dense / 100)  # and a mean in every 100th step
     assert scalecom < dense / 20
     assert four_bits < dense / 80  # of a rate of 100; small arrays fill no whole blocks
 
