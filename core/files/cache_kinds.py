@@ -128,7 +128,8 @@ PREPARED = Kind(
     "prepared data",
     ("*", "texts/*"),
     # tensorflow-datasets writes VERSION or CONFIG/VERSION, and a draft beside VERSION.
-    rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json",
+    rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json"
+    r"|\d+\.\d+\.\d+/side-moments\.npy",  # a recognizer adds it to prepared recordings
     _has_own_data_set,
 )
 KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED
