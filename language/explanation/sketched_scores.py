@@ -1,11 +1,7 @@
-r"""TracIn++ and its rivals for classifiers of the hub, from sketches of dense layers' gradients.
+"""Span scores and their baselines for hub classifiers, from sketches of dense layers' gradients.
 
-With the importance imp(s) = logit_y(x) - logit_y(x \ s) of a span on both sides,
-
-    TracIn++(s', s) = (1 / M) sum_m < grad imp(s' | theta_m), grad imp(s | theta_m) >
-
-for variants theta_m of the final weights. Its control leaves out the two masked texts, and so
-multiplies the gradients of the logits of whole texts. Only a lead over that is due to spans.
+The module `spans` defines TracIn++ and two variations. The control of each score leaves out the
+masked texts, and so multiplies the gradients of whole texts. Only a lead over it is due to spans.
 `spans.span_influence` is the exact form for gossamer's small classifiers.
 
 References:
@@ -24,7 +20,7 @@ from ...core.trees import named_leaves
 from ..hub.bert import PretrainedClassifier
 from . import _index, _sketches
 from ._sketches import LayerPairs
-from .spans import Hidden
+from .spans import Formula, Hidden, quantities_of
 
 SIZE = 48  # k: the sketch of a layer has k x k numbers
 
@@ -32,8 +28,8 @@ SIZE = 48  # k: the sketch of a layer has k x k numbers
 class SpanScores(NamedTuple):
     """Scores [queries, training texts]; a positive one supports."""
 
-    spans: np.ndarray  # TracIn++
-    whole_texts: np.ndarray  # its control
+    spans: np.ndarray
+    whole_texts: np.ndarray  # the control: the same formula without masks
 
 
 def score_spans(
@@ -44,8 +40,9 @@ def score_spans(
     projections: LayerPairs | None = None,
     *,
     cosines: bool = False,
+    formula: Formula = "logit",
 ) -> SpanScores:
-    """Computes TracIn++ of training spans for the spans of queries, and its control.
+    """Scores training spans for the spans of queries; with ``formula="loss"``, this is TracIn++.
 
     Args:
         model: the classifier, from `hub.bert.load`.
@@ -55,24 +52,48 @@ def score_spans(
         projections: of the sketches; by default `draw_projections`.
         cosines: whether gradients count by their directions alone. By inner products, a few
             training spans with large gradients lead for most queries.
+        formula: the difference that masking makes. "loss" follows the authors' code and is
+            recommended; "mixed" uses the logit for the queries' spans, and "logit" for all spans.
     """
-
-    def sketch(variant: PretrainedClassifier, projections: LayerPairs, texts: Hidden) -> Any:
-        sketches = _sketch_logits(variant, projections, texts)
-        return map(_to_unit_length, sketches) if cosines else sketches
-
     projections = projections or draw_projections(model)
-    spans, whole_texts = np.zeros((2, len(queries.label), len(train.label)))
+    scores = score_formulas(
+        model, variants, train, queries, projections, [formula], cosines=cosines
+    )
+    return scores[formula]
+
+
+def score_formulas(
+    model: PretrainedClassifier,
+    variants: Sequence[Any],
+    train: Hidden,
+    queries: Hidden,
+    projections: LayerPairs,
+    formulas: Sequence[Formula],
+    *,
+    cosines: bool = False,
+) -> dict[Formula, SpanScores]:
+    """Computes `score_spans` for several formulas, which share their gradients."""
+    query_quantities, train_quantities = zip(*map(quantities_of, formulas), strict=True)
+
+    def sketch(params: Any, texts: Hidden, quantity: str) -> list[np.ndarray]:
+        """Sketches [N, D] of the spans' effects and of the whole texts, as in `SpanScores`."""
+        variant = model._replace(params=params)
+        sketch_texts = _sketch_losses if quantity == "loss" else _sketch_logits
+        whole = sketch_texts(variant, projections, texts.ids, texts.label)
+        masked = sketch_texts(variant, projections, texts.masked, texts.label)
+        return [_to_unit_length(rows) if cosines else rows for rows in (whole - masked, whole)]
+
+    totals = np.zeros((len(formulas), 2, len(queries.label), len(train.label)))
     for params in variants:
-        # Without classes that exclude each other, the log odds of one label are its logit.
-        variant = model._replace(params=params, is_exclusive=False)
-        asked, asked_importance = sketch(variant, projections, queries)
+        of_queries = {name: sketch(params, queries, name) for name in set(query_quantities)}
         for part in _parts(len(train.label)):
             texts = Hidden._make(column[part] for column in train)
-            whole, importance = sketch(variant, projections, texts)
-            spans[:, part] += asked_importance @ importance.T
-            whole_texts[:, part] += asked @ whole.T
-    return SpanScores(spans / len(variants), whole_texts / len(variants))
+            of_texts = {name: sketch(params, texts, name) for name in set(train_quantities)}
+            for formula, total in zip(formulas, totals, strict=True):
+                query_quantity, train_quantity = quantities_of(formula)
+                pairs = zip(of_queries[query_quantity], of_texts[train_quantity], strict=True)
+                total[:, :, part] += [left @ right.T for left, right in pairs]
+    return dict(zip(formulas, map(SpanScores._make, totals / len(variants)), strict=True))
 
 
 def multiply_gradients(
@@ -85,9 +106,7 @@ def multiply_gradients(
     """
 
     def of_losses(texts: Hidden, part: slice) -> np.ndarray:
-        ids = _without_padding(texts.ids[part])
-        sketches, log_odds = _index.sketch(model, projections, ids, texts.label[part])
-        return expit(-log_odds)[:, None] * sketches  # the loss has -(1 - p) times that gradient
+        return _sketch_losses(model, projections, texts.ids[part], texts.label[part])
 
     asked = of_losses(queries, slice(None))
     return np.hstack([asked @ of_losses(train, part).T for part in _parts(len(train.label))])
@@ -121,16 +140,22 @@ def _to_unit_length(sketches: np.ndarray) -> np.ndarray:
     return sketches / np.where(lengths > 0, lengths, 1)
 
 
+def _sketch_losses(
+    model: PretrainedClassifier, projections: LayerPairs, ids: np.ndarray, labels: np.ndarray
+) -> np.ndarray:
+    """Sketches the negative gradient [N, D] of each text's loss."""
+    sketches, log_odds = _index.sketch(model, projections, _without_padding(ids), labels)
+    return expit(-log_odds)[:, None] * sketches  # (1 - p) times the gradient of the log odds
+
+
 def _sketch_logits(
-    model: PretrainedClassifier, projections: LayerPairs, texts: Hidden
-) -> tuple[np.ndarray, np.ndarray]:
-    """Sketches the gradient [N, D] of each label's logit, and of its drop by the mask."""
-    signs = np.eye(len(model.classes), dtype=np.int8)[texts.label]  # the other logits do not count
-    whole, masked = (
-        _index.sketch(model, projections, _without_padding(ids), signs)[0]
-        for ids in (texts.ids, texts.masked)
-    )
-    return whole, whole - masked
+    model: PretrainedClassifier, projections: LayerPairs, ids: np.ndarray, labels: np.ndarray
+) -> np.ndarray:
+    """Sketches the gradient [N, D] of the logit of each text's label."""
+    # Without classes that exclude each other, the log odds of one label are its logit.
+    independent = model._replace(is_exclusive=False)
+    signs = np.eye(len(model.classes), dtype=np.int8)[labels]  # the other logits do not count
+    return _index.sketch(independent, projections, _without_padding(ids), signs)[0]
 
 
 def _without_padding(ids: np.ndarray) -> list[np.ndarray]:

@@ -1,25 +1,30 @@
 r"""Attribution between spans of texts.
 
 A span is any run of whole words.  Hiding it puts [MASK] in the place of each of its tokens, so that
-the text keeps its length.  Its importance for a class y is the resulting drop of the logit,
+the text keeps its length.  The effect of a span s on a text x of class y can be measured in two
+ways, each positive if the span speaks for the class:
 
-    imp(s) = logit_y(x) - logit_y(x \ s),
+    loss difference     L(x \ s) - L(x), with the cross-entropy L
+    logit difference    logit_y(x) - logit_y(x \ s), the span's importance imp(s)
 
-and the influence of a training span s on a test span s' is, by TracIn++,
+The score of a training span s for a query's span s' multiplies the gradients of their effects, at M
+variants theta_m of the final weights.  It is positive if training on s makes s' matter more:
 
-    score(s', s) = (1 / M) sum_m < -grad imp(s' | theta_m), g(z; theta_m) - g(z \ s; theta_m) >
+    score(s', s) = (1 / M) sum_m < grad effect(s' | theta_m), grad effect(s | theta_m) >
 
-in our formulation, where a positive score supports: training on s makes s' matter more.  Both texts
-of a pair are rows of one batch, and the score is one forward-mode derivative.
+    formula    query's span        training span
+    "loss"     loss difference     loss difference     TracIn++, as in the authors' code
+    "mixed"    logit difference    loss difference     our variation
+    "logit"    logit difference    logit difference    our variation
 
 References:
     W. Zhang et al., "On Sample Based Explanation Methods for NLP: Efficiency, Faithfulness, and
-        Semantic Evaluation", 2021, arXiv:2106.04753.
+        Semantic Evaluation", 2021, arXiv:2106.04753; code at github.com/IBM/TracInF.
 """
 
 import functools
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import jax
 import numpy as np
@@ -33,6 +38,14 @@ from ..texts.tokens import TEXTS, Encoded, fold
 BREAKS = frozenset(
     "and or but yet so because although though while whereas however which who that".split()  # noqa: SIM905
 )
+
+Formula = Literal["loss", "mixed", "logit"]
+# The quantity whose difference a formula uses for the query's span, and for the training span.
+FORMULAS: dict[Formula, tuple[str, str]] = {
+    "loss": ("loss", "loss"),
+    "mixed": ("logit", "loss"),
+    "logit": ("logit", "logit"),
+}
 
 
 class Span(NamedTuple):
@@ -154,6 +167,15 @@ def span_importance(
     )
 
 
+def quantities_of(formula: Formula) -> tuple[str, str]:
+    """Returns a formula's entry of `FORMULAS`; raises ValueError if it has none."""
+    if formula not in FORMULAS:
+        raise ValueError(
+            f'`formula` must be "loss" (TracIn++), "mixed" or "logit", got {formula!r}.'
+        )
+    return FORMULAS[formula]
+
+
 def span_influence(
     model: Classifier,
     variants: Sequence[Any],
@@ -161,8 +183,9 @@ def span_influence(
     test: Hidden,
     *,
     block_size: int = 64,
+    formula: Formula = "mixed",
 ) -> np.ndarray:
-    """TracIn++: the influence of training spans on test spans.
+    """Scores training spans for test spans; with ``formula="loss"``, this is TracIn++.
 
     Args:
         model: the classifier.
@@ -170,16 +193,20 @@ def span_influence(
         train: [S] training texts, each with a span hidden, labels of the training set.
         test: [Q] test texts, each with a span hidden, the label that is explained.
         block_size: pairs in a batch.
+        formula: the difference that masking makes. "loss" follows the authors' code and is
+            recommended; "mixed" uses the logit for test spans, and "logit" for all spans.
 
     Returns:
         [Q, S] scores; a positive one supports.
     """
+    differences = {"loss": Removal(model), "logit": Importance(model)}
+    test_quantity, train_quantity = quantities_of(formula)
     return tracin_f(
-        Removal(model),
+        differences[train_quantity],
         variants,
         train.examples(),
         test.examples(),
-        query_loss=Importance(model),
+        query_loss=differences[test_quantity],
         blocks=Blocks(block_size, padding=TEXTS),
     )
 

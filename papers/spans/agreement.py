@@ -13,12 +13,14 @@ from typing import Any
 import jax
 import numpy as np
 import optax
+from sklearn.feature_extraction.text import TfidfVectorizer
+from sklearn.metrics.pairwise import cosine_similarity
 
 from ...core.attribution import faithfulness, tracin_f
 from ...core.attribution.variants import stepped_variants
 from ...core.training import TrainState, init_state, train_step
 from ...language.explanation import sketched_scores
-from ...language.explanation.spans import Hidden
+from ...language.explanation.spans import FORMULAS, Hidden
 from ...language.hub import bert, minilm, text_packing
 from .. import claims, figures
 from ..claims import Claim, Control, Estimate, over_seeds
@@ -177,7 +179,9 @@ def _test(
         at = model._replace(params=params)
         return sketched_scores.multiply_gradients(at, projections, train.hidden, queries)
 
-    spans = sketched_scores.score_spans(model, variants, train.hidden, queries, plain)
+    spans = sketched_scores.score_formulas(
+        model, variants, train.hidden, queries, plain, list(FORMULAS)
+    )
     is_in_class = answers[:, None] == train.hidden.label[None]
     # Each is [queries, texts].
     scores = {
@@ -186,10 +190,13 @@ def _test(
         "TracIn": sum(
             rate * multiply(training.classifier(x.params).params) for x, rate in checkpoints
         ),
-        "TracInF": np.mean([*map(multiply, variants)], axis=0),
+        "TracInF": spans["loss"].whole_texts,
         "influence": multiply(model.params, whitening),
-        "whole logits": spans.whole_texts,
-        "TracIn++": spans.spans,
+        "whole logits": spans["logit"].whole_texts,
+        "logit spans": spans["logit"].spans,
+        "mixed spans": spans["mixed"].spans,
+        "TracIn++": spans["loss"].spans,
+        "retrieval": _match_words(test.spans, train.spans) * is_in_class,
     }
     best = {name: np.argsort(-x, axis=1)[:, :TOP] for name, x in scores.items()}  # [queries, TOP]
     subsets, losses = _train_further(plan, training, state, queries, generator)
@@ -198,9 +205,18 @@ def _test(
         "agreement": {name: np.take_along_axis(cosines, x, 1).mean() for name, x in best.items()},
         "faithfulness": {
             name: faithfulness.datamodeling_score(scores[name], subsets, losses).mean()
-            for name in ("chance", "TracIn", "TracInF", "influence")
+            for name in ("chance", "TracIn", "TracInF", "influence", "retrieval")
         },
     }
+
+
+def _match_words(queries: list[str], spans: list[str]) -> np.ndarray:
+    """Computes the TF-IDF cosines [Q, N] of spans, for retrieval without gradients.
+
+    Retrieval by MiniLM's embeddings would be no test: they define semantic agreement.
+    """
+    vectorizer = TfidfVectorizer().fit(spans)
+    return cosine_similarity(vectorizer.transform(queries), vectorizer.transform(spans))
 
 
 def _train_further(

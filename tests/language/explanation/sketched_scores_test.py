@@ -57,3 +57,12 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
     g = gradients(jax.nn.log_softmax, model.params, ids)
     found = sketched_scores.multiply_gradients(model, whole, texts, texts)
     np.testing.assert_allclose(found, g @ g.T, atol=1e-4 * np.abs(g @ g.T).max())
+
+    whole_losses, masked_losses = (
+        np.array([gradients(jax.nn.log_softmax, v, x) for v in variants]) for x in (ids, masked)
+    )
+    of_losses = whole_losses - masked_losses
+    for formula, of_queries in ("loss", of_losses), ("mixed", of_texts - of_masked):
+        found = sketched_scores.score_spans(model, variants, texts, texts, whole, formula=formula)
+        expected = (of_queries @ of_losses.mT).mean(axis=0)
+        np.testing.assert_allclose(found.spans, expected, atol=1e-4 * np.abs(expected).max())
