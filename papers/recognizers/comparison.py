@@ -26,7 +26,7 @@ OVERFITTING_RULE = (
     "came after the first results, and changes no verdict of the long form."
 )
 
-_TRAINING_SAMPLE = 8  # every eighth training recording is scored
+TRAINING_SAMPLE = 8  # every eighth training recording is scored
 _OVERFITTED = 10.0  # percent of training words wrong, above which a baseline has not converged
 
 
@@ -71,12 +71,19 @@ def _choose_strength(study: Transducers, field: str) -> Any:
     return getattr(study.choose([study.baseline._replace(**change) for change in changes]), field)
 
 
-def reduction(results: Mapping[str, Any], name: str, than: str, measure: str = "test") -> Estimate:
+def reduction(
+    results: Mapping[str, Any],
+    name: str,
+    than: str,
+    measure: str = "test",
+    *,
+    comparisons: int = COMPARISONS,
+) -> Estimate:
     """Estimates how much lower a measure is with one recipe than with another, in percent."""
     own, other = (np.array(results[x][measure]) for x in (name, than))
     # Differences are paired by fold, and share one denominator: a single fold may have no errors.
     gains = 100 * (other - own) / (other.mean() or 1.0)
-    estimate = over_seeds(gains, comparisons=COMPARISONS if measure == "test" else 1)
+    estimate = over_seeds(gains, comparisons=comparisons if measure == "test" else 1)
     if np.mean(results["baseline"]["train"]) > _OVERFITTED:  # a longer training might show a gain
         return estimate._replace(high=np.inf)
     return estimate
@@ -147,7 +154,7 @@ def _score(study: Transducers, recipe: Recipe, fold: int) -> dict[str, float]:
     rises = study.buckets.map(functools.partial(_exposure_bias, network, variables), rows.test)
     return {
         "test": study.count_errors(network, variables, rows.test),
-        "train": study.count_errors(network, variables, rows.train[::_TRAINING_SAMPLE]),
+        "train": study.count_errors(network, variables, rows.train[::TRAINING_SAMPLE]),
         "bias": float(sum(rises)) / sum(len(study.recordings.texts[row]) for row in rows.test),
     }
 

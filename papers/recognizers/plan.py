@@ -18,6 +18,7 @@ class Plan:
     as_published: bool = False  # the regularizers' forms and strengths; else our variants, tuned
     hybrid_folds: int = 2  # that are tested, of at most five
     hybrid_epochs: int = 1  # of a hybrid's retraining; it has twice as many in float
+    repetitions: int = 1  # of the whole cross-validation, each with new seeds
 
 
 SHORT = Plan(

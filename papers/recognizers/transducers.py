@@ -52,7 +52,7 @@ class Transducers:
     def __init__(self, plan: Plan, manifest: str | None, trials: Trials):
         self.plan = plan
         self.recordings = recordings.load(manifest, plan.speakers)
-        self.folds = recordings.split(self.recordings, plan.folds)
+        self.folds = recordings.split(self.recordings, plan.folds) * plan.repetitions
         self.trials = trials.of("speech", plan, self.recordings.contents())
 
     @functools.cached_property
@@ -127,7 +127,7 @@ class Transducers:
     def _train(self, recipe: Recipe, fold: int) -> dict[str, Any]:
         start = self.trials.arrays(("first epochs", fold), lambda: self._begin(fold))
         # Seeds below the number of folds belong to the first epochs.
-        return self._fit(recipe, start, fold, self.plan.epochs, seed=self.plan.folds + fold)
+        return self._fit(recipe, start, fold, self.plan.epochs, seed=len(self.folds) + fold)
 
     def _begin(self, fold: int) -> dict[str, Any]:
         """Trains the first epochs, which all recipes of a fold share."""
@@ -145,7 +145,7 @@ class Transducers:
             regularizers.perturb_as_published if self.plan.as_published else regularizers.perturb
         )
         if recipe.reseeded:
-            seed += self.plan.folds  # beyond those of all other trainings
+            seed += len(self.folds)  # beyond those of all other trainings
 
         def perturb(step: int, batch: Batch) -> Batch:
             if alternatives is not None:

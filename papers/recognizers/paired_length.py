@@ -1,0 +1,70 @@
+"""Length perturbation as published against the baseline, in a sequential test of paired runs.
+
+All settings and criteria in this file were fixed before the first run, and nothing is tuned.
+
+The two runs of a pair share their speakers, initial weights, batches, masks and dropout. In a pilot
+with a milder perturbation, a pair's relative WER reduction had a standard deviation of 6.9%, so
+about 21 pairs are needed to detect the paper's 4.5%. The test therefore repeats the 8-fold
+cross-validation up to three times. It looks at the result after each repetition, and stops at the
+first verdict. Bonferroni's correction for three looks keeps the confidence at 95%.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Mapping
+from typing import Any
+
+from .. import claims
+from ..claims import Estimate, Verdict
+from ..trials import Trials, by_key
+from .comparison import TRAINING_SAMPLE, reduction
+from .plan import Plan
+from .regularizers import PUBLISHED, Recipe
+from .transducers import Transducers
+
+LOOKS = 3
+RULE = claims.gain(4.5)  # percent of the baseline's WER; arXiv:2203.15176, table 1
+
+_BASELINE = Recipe(learning_rate=1e-2, masks=True)  # the pilot's choice on AN4's validation set
+_PAIR = {"baseline": _BASELINE, "length": _BASELINE._replace(length=PUBLISHED["length"])}
+_CONTROL = {"reseeded": _BASELINE._replace(reseeded=True)}
+
+
+def measure(sizes: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """Trains pairs of transducers until `RULE` gives a verdict, or the last look is reached.
+
+    Returns:
+        WERs in percent, ``{"test": [pairs], "train": [pairs]}``, under "baseline" and "length".
+        A gain also gets its control, under "reseeded".
+    """
+    sizes = dataclasses.replace(sizes, as_published=True, repetitions=LOOKS)
+    study = Transducers(sizes, data, trials)
+
+    def score(recipes: Mapping[str, Recipe], num_pairs: int) -> dict[str, Any]:
+        cases = [(recipes, pair) for pair in range(num_pairs)]
+        return by_key(study.trials.each("paired runs", functools.partial(_score, study), cases))
+
+    results = {}
+    for look in range(1, LOOKS + 1):
+        num_pairs = look * sizes.folds
+        results = score(_PAIR, num_pairs)
+        verdict = RULE(wer_reduction(results))
+        if verdict == Verdict.SHOWN:
+            results |= score(_CONTROL, num_pairs)
+        if verdict != Verdict.TOO_SMALL:
+            break
+    return results
+
+
+def wer_reduction(results: Mapping[str, Any], name: str = "length") -> Estimate:
+    """Estimates a recipe's relative WER reduction from the baseline, in percent."""
+    return reduction(results, name, "baseline", comparisons=LOOKS)
+
+
+def _score(study: Transducers, recipes: Mapping[str, Recipe], pair: int) -> dict[str, Any]:
+    """Trains each recipe, and returns its WER on the test speakers and on training speakers."""
+    fold, scores = study.folds[pair], {}
+    for name, recipe in recipes.items():
+        wer = functools.partial(study.count_errors, study.network(), study.variables(recipe, pair))
+        scores[name] = {"test": wer(fold.test), "train": wer(fold.train[::TRAINING_SAMPLE])}
+    return scores
