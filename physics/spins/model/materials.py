@@ -3,13 +3,17 @@
 Energies are those of `SpinModel`: bonds once, unit spins.  Tags give a set's reliability:
 
     illustrative   chosen so that the model has one published number; no fit to anything else
-    published      couplings read in the source
+    published      couplings from the source that the set names
     user           your own
 
-For VSe2 no couplings are known to us.  Density functional theory gives the monolayer of the 2H
-phase a moment of 1 Bohr magneton and, by Monte Carlo, a Curie temperature of 472 K (Fuh et al.); J
-is chosen to give that with K = J / 10 (k Tc = 1.126 J).  An easy axis is what experiments report
-for multilayers, an easy plane what theory gives the monolayer: K may have either sign.
+"VSe2/2H" and "VSe2/1T" are the monolayers of the Computational 2D Materials Database (C2DB), from
+density functional theory (PBE).  We took the values from a third party's export of the database,
+and have not checked them against C2DB itself.  Its J is for spins of length 1/2, so ours is J / 4.
+K is its whole magnetic anisotropy energy per vanadium atom, E(x) - E(z): both phases have an easy
+plane.  The interlayer exchange is unknown, and left at zero.
+
+"VSe2" is illustrative.  It has the easy axis that experiments report for multilayers, K = J / 10,
+and J is chosen to give the Curie temperature of 472 K that Fuh et al. computed (k Tc = 1.126 J).
 
 Thickness enters by a law, which is our choice and no result of the paper:
 
@@ -30,6 +34,7 @@ References:
     H.-R. Fuh et al., "Newtype single-layer magnetic semiconductor in transition-metal
         dichalcogenides VX2 (X = S, Se and Te)", Scientific Reports 6, 32625, 2016.
     D. Torelli, T. Olsen, 2D Materials 6, 015028, 2019.
+    S. Haastrup et al., 2018, and M. N. Gjerding et al., 2021, for C2DB.
 """
 
 import dataclasses
@@ -117,7 +122,9 @@ class Magnet:
 
 
 def find(name: str) -> Magnet:
-    """A bundled `Magnet` by its name: "VSe2", "VSe2/plane" or "CrI3".
+    """A bundled `Magnet` by its name: "VSe2/2H", "VSe2/1T", "CrI3", "VSe2" or "VSe2/plane".
+
+    The first three have published monolayer couplings; the last two are illustrative.
 
     Example:
         >>> from gossamer.physics.spins import find
@@ -160,6 +167,22 @@ MAGNETS = {
         spacing=0.66,
         name="CrI3",
         source="Torelli, Olsen 2019: J = 3.1 meV, A = -0.38 meV, S = 3/2, converted",
+        tag="published",
+    ),
+    "VSe2/2H": Magnet(
+        exchange=78.612 / 4,
+        anisotropy=-0.606,
+        moment=1.0,
+        name="VSe2/2H",
+        source="C2DB, VSe2-8535e643c6c5, from a third party's export: S = 1/2, converted",
+        tag="published",
+    ),
+    "VSe2/1T": Magnet(
+        exchange=25.924 / 4,
+        anisotropy=-0.044,
+        moment=1.0,
+        name="VSe2/1T",
+        source="C2DB, VSe2-9ec753a2a759, from a third party's export: S = 1/2, converted",
         tag="published",
     ),
 }

@@ -54,3 +54,20 @@ def test_energies_follow_the_square_of_the_moment(law):
     assert half == pytest.approx(full / 4, rel=1e-5)
     assert films[1].moment == 0.5
     assert thin.switching_field(2) == pytest.approx(VANADIUM.switching_field(2) / 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "exchange", "out_of_plane_cost"),
+    [("VSe2/2H", 78.612, 0.606), ("VSe2/1T", 25.924, 0.044)],
+)
+def test_published_sets_have_the_energies_of_c2db(name, exchange, out_of_plane_cost):
+    """C2DB has spins of length 1/2, and three bonds for each atom."""
+    model = find(name).model(3)
+    along_x, _, along_z = (
+        jax.jit(energy)(model, np.multiply.outer(axis, np.ones(model.lattice.shape))) / 9
+        for axis in np.eye(3)
+    )
+    assert find(name).tag == "published"
+    assert along_x == pytest.approx(-3 * exchange * 0.5**2)
+    assert along_z - along_x == pytest.approx(out_of_plane_cost, abs=6e-5)  # 1e-6 of each energy
