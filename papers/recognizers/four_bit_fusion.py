@@ -2,10 +2,14 @@
 
 The search has a beam of 16. It adds the score of an external language model, and subtracts that of
 a model of the training transcripts. All three networks are retrained in four bits.
+
+A data folder with outside text runs the study of `read_speech`. A manifest alone, or generated
+data, runs the cross-validation that the other speech papers share. The criteria are the same.
 """
 
 import functools
 import itertools
+from pathlib import Path
 from typing import Any
 
 import jax
@@ -25,7 +29,8 @@ from ...speech.networks.transducer import Transducer
 from .. import claims, figures
 from ..claims import Claim, Control, over_seeds
 from ..trials import Trials, by_key
-from . import plan, retraining
+from . import fusion_trials, plan, retraining
+from .read_speech import TEXT, Budget, ReadSpeech
 from .transducers import Transducers
 
 SHORT, FULL = plan.SHORT, plan.FULL
@@ -56,11 +61,27 @@ WEIGHTS = ((0.3, 0.0, 0.0), (0.3, 0.0, 0.5), (0.6, 0.2, 0.5), (0.6, 0.4, 0.0), (
 
 _NO_MODELS = (0.0, 0.0, 0.0)
 _PAPERS_LABELS = 46
+_SHORT_BUDGET = Budget(
+    train_stride=8,
+    validation_stride=12,
+    transducer_steps=400,
+    external_steps=400,
+    fine_tuning_steps=50,
+)
 
 
 def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Measures ``[system][measure][fold]``, and the ratio of sizes of large networks."""
-    study = Transducers(sizes, data, trials)
+    """Measures errors as ``[system][search]``, and the compression ratio of large networks."""
+    if data is not None and (Path(data) / TEXT).exists():
+        study = ReadSpeech(Budget() if sizes == FULL else _SHORT_BUDGET, Path(data), trials)
+        results = fusion_trials.measure(study, POLICIES, BEAM)
+    else:
+        results = _cross_validate(Transducers(sizes, data, trials))
+    return results | {"ratio": _ratio_of_sizes()}
+
+
+def _cross_validate(study: Transducers) -> dict[str, Any]:
+    """Measures WERs in percent, as ``[system][search][fold]``."""
     results: dict[str, Any] = {"data": study.recordings.name, "recipe": study.baseline._asdict()}
 
     def try_weights(system: str, weights: tuple[float, ...]) -> float:
@@ -72,9 +93,8 @@ def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any
     # One choice for all three systems: the chance in three choices would pass for a difference.
     errors = np.reshape(tried, (len(POLICIES), len(WEIGHTS)))
     results["weights"] = weights = WEIGHTS[errors.mean(axis=0).argmin()]
-    results["ratio"] = _ratio_of_sizes()
     for system in POLICIES:
-        cases = [(system, weights, fold) for fold in range(sizes.folds)]
+        cases = [(system, weights, fold) for fold in range(study.plan.folds)]
         folds = study.trials.each(f"folds, {system}", functools.partial(_test, study), cases)
         results[system] = by_key(folds)
     return results
@@ -137,17 +157,25 @@ def _ratio_of_sizes() -> float:
     return compression_report(jax.eval_shape(quantize_all, jax.random.key(0))).ratio
 
 
+def _estimate(results: dict[str, Any], errors: Any, baseline: Any = 0) -> claims.Estimate:
+    """Estimates a WER, or its difference from a baseline, over test recordings or over folds."""
+    differences = np.subtract(errors, baseline)
+    if "words" in results:
+        return fusion_trials.over_recordings(differences, results["words"])
+    return over_seeds(differences)
+
+
 def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims."""
     floats, naive, tailored = (results[system] for system in POLICIES)
-    gain = over_seeds(np.subtract(tailored["alone"], tailored["fused"]))
+    gain = _estimate(results, tailored["alone"], tailored["fused"])
     # Four bits can keep no more of a gain than the language models bring in float.
-    if np.mean(floats["alone"]) - np.mean(floats["fused"]) < 1.5:
+    if _estimate(results, floats["alone"], floats["fused"]).value < 1.5:
         gain = gain._replace(high=np.inf)
-    by_reward = over_seeds(np.subtract(tailored["alone"], tailored["rewarded"]))
+    by_reward = _estimate(results, tailored["alone"], tailored["rewarded"])
 
     def excess(system: dict[str, Any], than: dict[str, Any]) -> claims.Estimate:
-        return over_seeds(np.subtract(system["fused"], than["fused"]))
+        return _estimate(results, system["fused"], than["fused"])
 
     return [
         Claim(

@@ -19,7 +19,7 @@ SOURCE = LanguageModelConfig(size=48, embedding_size=16)  # about as large as th
 EXTERNAL = LanguageModelConfig(size=128, embedding_size=16)
 _RATE, _RETRAINING_RATE = 2e-2, 2e-3
 
-_loss_of = training.once_for_each_network(language_model.loss_function)
+loss_of = training.once_for_each_network(language_model.loss_function)
 
 
 class TextModel(NamedTuple):
@@ -38,7 +38,7 @@ class TextModel(NamedTuple):
         labels = jax.ShapeDtypeStruct((1, 2), np.int32)
         variables = draw_variables(self.network(), jax.random.key(seed), labels)
         batches = self._epochs(epochs, seed)
-        return training.train(_loss_of(self.network()), variables, *batches, _RATE, seed)
+        return training.train(loss_of(self.network()), variables, *batches, _RATE, seed)
 
     def retrain(self, floats: dict[str, Any], policy: PolicyName | None, seed: int) -> Any:
         """Returns the variables after one more epoch, under a policy or in float."""
@@ -49,7 +49,7 @@ class TextModel(NamedTuple):
             clips = calibrate(network, floats["params"], labels, lambda x: (x["labels"],))
             variables = floats | {"clips": clips}
         batches = self._epochs(1, seed)
-        loss = _loss_of(network)
+        loss = loss_of(network)
         return training.train(loss, variables, *batches, _RETRAINING_RATE, seed)
 
     def _epochs(self, number: int, seed: int) -> tuple[Any, int]:

@@ -37,7 +37,7 @@ class Buckets:
         frames = np.cumsum(np.array(lengths)[order])
         ends = np.searchsorted(frames, frames[-1] * np.arange(1, number) / number)
         self._groups = [rows for rows in np.split(order, ends) if len(rows)]
-        self._arrays = [_pad(columns, rows) for rows in self._groups]
+        self._arrays = [pad(columns, rows) for rows in self._groups]
 
     def batches(self, chosen: np.ndarray, order: np.random.Generator | None = None) -> list[Batch]:
         """Returns one pass over the chosen rows, shuffled if there is a generator.
@@ -104,7 +104,7 @@ def _compile(loss: Loss) -> Callable[..., Any]:
     return jax.jit(train_step(loss, _OPTIMIZER))
 
 
-def _pad(columns: Mapping[str, Sequence[np.ndarray]], rows: np.ndarray) -> Batch:
+def pad(columns: Mapping[str, Sequence[np.ndarray]], rows: np.ndarray) -> Batch:
     """Pads some rows of all columns to arrays ``[rows, longest, ...]``, and adds their paddings."""
     arrays: Batch = {"rows": rows}
     for name, column in columns.items():

@@ -36,7 +36,7 @@ BASELINES = tuple(Recipe(rate, masks) for rate in (1e-2, 2e-2) for masks in (Fal
 NBEST = 20  # hypotheses of a recording; arXiv:2203.15176, table 2
 VARIANT_NBEST = 4
 
-_CTC_WEIGHT = 0.3  # as in `gossamer train transducer`
+CTC_WEIGHT = 0.3  # as in `gossamer train transducer`
 _SYMBOLS_PER_FRAME = 10  # a frame lasts 80 ms, and a model may say a whole word in one
 
 
@@ -201,7 +201,7 @@ def loss_of(network: Transducer) -> Loss:
         )
         # CTC has no alignment where the labels do not fit into the frames; the transducer has.
         ctc_losses = jnp.where(ctc_losses < INFEASIBLE, ctc_losses, 0.0)
-        total = jnp.sum(transducer + _CTC_WEIGHT * ctc_losses)
+        total = jnp.sum(transducer + CTC_WEIGHT * ctc_losses)
         return total / jnp.sum(1 - batch["label_paddings"]), {}
 
     return loss
