@@ -10,6 +10,9 @@ The source model approximates the transducer's internal language model, which th
 replaces: Bayes' rule with the likelihood taken from the transducer.  Labels are scored as they are
 emitted; the blank is not.
 
+A label to which the external model gives probability zero is never emitted. Where the source model
+gives zero the ratio is undefined, and nothing is subtracted.
+
 References:
     McDermott, Sak, Variani, A density ratio approach to language model fusion in end-to-end
     automatic speech recognition, 2019, arXiv:2002.11268.
@@ -27,6 +30,7 @@ import jax.numpy as jnp
 
 from ..graphs import spelling
 from ..networks.language_model import LanguageModel
+from ..transcriber.scorers import ZERO_LOG_PROB
 from .beam import Fusion
 
 Weight = float | jax.Array  # an array can change without recompilation
@@ -102,7 +106,8 @@ def density_ratio(
 
     Args:
         external: model of the text to be recognized, over the transducer's labels.
-        source: model of the transcripts that the transducer was trained on.
+        source: model of the transcripts that the transducer was trained on. Nothing is
+            subtracted for a label to which it gives probability zero.
         external_weight: lambda, of the log probability that is added.
         source_weight: mu, of the log probability that is subtracted.
         length_reward: added for each label.
@@ -195,8 +200,21 @@ def _fuse(terms: Sequence[tuple[LabelModel, Weight]], length_reward: Weight) -> 
         increments, next_states = jnp.asarray(length_reward, jnp.float32), []
         for (lm, weight), state in zip(terms, states, strict=True):
             logits, state = lm.step(tokens, state)
-            increments += weight * jax.nn.log_softmax(logits.astype(jnp.float32))
+            if next_states and logits.shape[-1] != increments.shape[-1]:
+                raise ValueError(
+                    "Fused language models must share the transducer's vocabulary, the blank "
+                    f"included, got {increments.shape[-1]} and {logits.shape[-1]} symbols."
+                )
+            increments += _weighted_log_probs(logits, weight)
             next_states.append(state)
         return increments, tuple(next_states)
 
     return Fusion(initial_state, step)
+
+
+def _weighted_log_probs(logits: jax.Array, weight: Weight) -> jax.Array:
+    """``weight * log_softmax(logits)``, where a probability of zero gives neither NaN nor +inf."""
+    log_probs = jax.nn.log_softmax(logits.astype(jnp.float32))
+    log_probs = jnp.where(logits == -jnp.inf, -jnp.inf, log_probs)  # even if all logits are -inf
+    is_undefined = (log_probs < ZERO_LOG_PROB) & (weight <= 0)
+    return weight * jnp.where(is_undefined, 0, log_probs)

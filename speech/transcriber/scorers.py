@@ -11,6 +11,8 @@ from .networks import StepNetwork
 _BIASED_LABELS = 64
 _BIASED_MARGIN = 12.0  # nats below the likeliest symbol
 _MIN_LOG_PROB = -60.0  # float32 is slow where it underflows
+# Below this a probability is zero in float32. Masks such as -1e9 thus count like -inf.
+ZERO_LOG_PROB = -104.0
 
 
 class Fused(NamedTuple):
@@ -74,6 +76,13 @@ class TextBias(NamedTuple):
     def final_gain(self, state: Hashable) -> float:
         """Returns what the end of the text earns: its last word is complete."""
         return self.advance(state, "\n")[1]
+
+
+def weigh(log_probs: np.ndarray, weight: float) -> np.ndarray:
+    """Returns ``weight * log_probs``; a probability of zero counts only with a positive weight."""
+    if weight <= 0:
+        log_probs = np.where(log_probs < ZERO_LOG_PROB, 0, log_probs)
+    return weight * log_probs
 
 
 def _log_sum(log_probs: np.ndarray) -> np.ndarray:
