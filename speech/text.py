@@ -178,3 +178,13 @@ class Pieces(Vocabulary):
     def decode(self, labels: Iterable[int]) -> str:
         """The text of labels, with single spaces."""
         return " ".join(super().decode(labels).split())
+
+
+def resolve_blank_id(blank_id: int, vocabulary_size: int) -> int:
+    """Validates the blank's index; a negative one counts from the end, as in torchaudio."""
+    if not -vocabulary_size <= blank_id < vocabulary_size:
+        raise ValueError(
+            f"`blank_id` must lie in the vocabulary of {vocabulary_size}, got {blank_id}. The "
+            "vocabulary includes the blank; pass -1 if the blank is its last symbol."
+        )
+    return blank_id % vocabulary_size

@@ -27,10 +27,16 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .. import _sharding
+from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
+from ..text import resolve_blank_id
 from ..transcriber import durations as timing
 
 PredictorStep = Callable[[jax.Array, Any], tuple[jax.Array, Any]]
 Joiner = Callable[[jax.Array, jax.Array], jax.Array]
+
+# Average labels per frame if neither bound is given: the default `max_symbols_per_frame`.
+_LABELS_PER_FRAME = 4
 
 
 class NBest(NamedTuple):
@@ -76,6 +82,7 @@ class _Search(NamedTuple):
     waiting: jax.Array  # [batch, beam, waits], log share of each score by the steps left to wait
     memory: _Memory
     complete: _Sequences  # places: nbest, the best first
+    is_invalid: jax.Array  # [batch] bool, whether any score was NaN or +inf
 
 
 class _Waiting(NamedTuple):
@@ -122,18 +129,21 @@ def beam_search(
         beam: hypotheses kept at each alignment length.
         nbest: sequences returned; None returns ``beam`` of them.
         fusion: language model scores to add; none by default.
-        blank_id: index of the blank.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         max_symbols_per_frame: labels after which a blank is forced, counted on the likelier path
             where alignments merged; None for no bound.  Without one, a model that repeats itself
             can fill the beam with labels of one frame.
-        max_labels: the longest sequence, U_max of the paper; None is each utterance's frame count.
+        max_labels: length limit, U_max of the paper; a sequence without padding has reached it.
+            None leaves room for `max_symbols_per_frame` labels at every frame, or for 4 per
+            frame on average if that is None too.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
         plus what fusion added.  Where alignments merged, the likelier one gives the frames.
-        An utterance without frames has the empty sequence, with score 0.
+        An utterance without frames has the empty sequence, with score 0. If a network returned NaN
+        for an utterance, all of its scores are NaN.
 
     Example:
         >>> from gossamer.speech import beam_search
@@ -148,6 +158,7 @@ def beam_search(
         ...     initial_state=(),
         ...     beam=4,
         ...     nbest=1,
+        ...     max_labels=3,
         ... )
         >>> nbest.labels.tolist(), nbest.frames[0, 0].tolist()
         ([[[1, 2, 0]]], [0, 2, 0])
@@ -160,18 +171,21 @@ def beam_search(
         max_symbols_per_frame=max_symbols_per_frame,
         max_labels=max_labels,
     )
+    inputs = encoded, encoded_paddings
+    encoded, encoded_paddings, initial_state = shard_like((*inputs, initial_state), *inputs)
+    blank_id = find_blank(blank_id, encoded, predictor_step, joiner, initial_state, durations)
     batch, num_frames, _ = encoded.shape
     nbest = beam if nbest is None else nbest
     lengths = jnp.sum(encoded_paddings == 0, axis=1)[:, None]  # [batch, 1]
-    label_limit = lengths if max_labels is None else max_labels
-    rows = jnp.arange(batch)[:, None]
-    places = jnp.arange(beam)[None]
+    labels_per_frame = max_symbols_per_frame or _LABELS_PER_FRAME
+    label_limit = max_labels or labels_per_frame * lengths
+    room = max_labels or labels_per_frame * num_frames
     waits = timing.find_waits(timing.check(durations))
 
     def empty(places: int, is_started: jax.Array) -> _Sequences:
         """Slots for sequences; where `is_started`, the first holds the empty one with score 0."""
         first = (jnp.arange(places) == 0)[None] & is_started
-        labels = jnp.zeros((batch, places, max_labels or num_frames), jnp.int32)
+        labels = jnp.zeros((batch, places, room), jnp.int32)
         num_labels = jnp.zeros((batch, places), jnp.int32)
         return _Sequences(jnp.where(first, 0.0, -jnp.inf), num_labels, labels, labels)
 
@@ -181,11 +195,14 @@ def beam_search(
         increments = jnp.zeros(())
         if fusion is not None:
             increments, fusion_state = fusion.step(tokens, fusion_state)
-            increments = increments.astype(jnp.float32).at[:, blank_id].set(0)
-        return _Memory(predicted, increments, predictor_state, fusion_state)
+            increments = _sharding.unshard_last_axis(increments.astype(jnp.float32))
+            increments = _set_blank(increments, blank_id, 0)
+        return shard_like(_Memory(predicted, increments, predictor_state, fusion_state), tokens)
 
     def extend(is_longer: jax.Array, tokens: jax.Array, memory: _Memory) -> _Memory:
         """Advances only the rows that emitted a label (typically a third), half a batch at once."""
+        if _sharding.is_partitioned(encoded):  # collecting rows would move them between devices
+            return select_rows(is_longer, advance(tokens, memory.predictor, memory.fusion), memory)
         size = -(-len(tokens) // 2)
         place = jnp.cumsum(is_longer) - 1  # among the longer ones
         order = jnp.argsort(~is_longer, stable=True)
@@ -203,7 +220,7 @@ def beam_search(
             return first + size, select_rows(is_here, part, memory)
 
         number = jnp.sum(is_longer)
-        _, memory = jax.lax.while_loop(
+        _, memory = _sharding.while_loop(
             lambda carry: carry[0] < number, advance_half, (jnp.zeros_like(number), memory)
         )
         return memory
@@ -212,16 +229,17 @@ def beam_search(
         """Scores of all extensions, ``[batch, beam, vocabulary]``; the blank's is of staying."""
         sequences, memory = search.beam, search.memory
         frame = search.step - sequences.num_labels
-        current = encoded[rows, jnp.minimum(frame, num_frames - 1)].reshape(batch * beam, -1)
+        current = merge_rows(take(encoded, jnp.minimum(frame, num_frames - 1)))
         log_probs, of_durations = split_logits(joiner(current, memory.predicted), durations)
-        gains = (log_probs + memory.increments).reshape(batch, beam, -1)
-        of_durations = of_durations.reshape(batch, beam, -1)
+        _check_vocabulary(log_probs.shape[1], blank_id, memory.increments)
+        gains = split_rows(log_probs + memory.increments, batch)
+        of_durations = split_rows(of_durations, batch)
         parts = sequences.scores[:, :, None] + search.waiting
         scores = parts[:, :, :1] + gains  # only the part that is due meets the joiner
         waited = jnp.pad(parts[:, :, 1:], ((0, 0), (0, 0), (0, 1)), constant_values=-jnp.inf)
         after_blank = scores[:, :, blank_id, None] + _by_wait(of_durations, waits.after_blank)
         staying = jnp.logaddexp(waited, after_blank)
-        scores = scores.at[:, :, blank_id].set(jax.nn.logsumexp(staying, axis=2))
+        scores = _set_blank(scores, blank_id, jax.nn.logsumexp(staying, axis=2))
         is_allowed = (sequences.num_labels < label_limit)[:, :, None]
         if max_symbols_per_frame is not None:
             emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
@@ -237,65 +255,60 @@ def beam_search(
         old = search.beam
         frame = search.step - old.num_labels
         scores, waiting = score(search)
+        is_invalid = search.is_invalid | ~jnp.all(scores < jnp.inf, axis=(1, 2))
         is_last = frame == lengths - 1
         complete = _best(
             search.complete,
             old._replace(scores=jnp.where(is_last, scores[:, :, blank_id], -jnp.inf)),
         )
-        scores = scores.at[:, :, blank_id].set(jnp.where(is_last, -jnp.inf, scores[:, :, blank_id]))
+        scores = _set_blank(scores, blank_id, jnp.where(is_last, -jnp.inf, scores[:, :, blank_id]))
         merge = _merge(search, scores, blank_id)
-        scores = scores.at[rows, merge.parents, _last(old)].set(-jnp.inf, mode="drop")
-        scores = scores.at[:, :, blank_id].set(merge.scores)
+        scores = _sharding.per_example(_remove_candidates, scores, merge.parents, _last(old))
+        scores = _set_blank(scores, blank_id, merge.scores)
 
-        kept, index = jax.lax.top_k(scores.reshape(batch, -1), beam)
+        kept, index = _sharding.top_k(scores.reshape(batch, -1), beam)
         source, token = index // scores.shape[2], index % scores.shape[2]
         is_longer = token != blank_id
-        is_later = ~is_longer & merge.is_later[rows, source]
-        num_labels = old.num_labels[rows, source]
+        is_later = ~is_longer & take(merge.is_later, source)
+        num_labels = take(old.num_labels, source)
         slot = jnp.where(is_longer, num_labels, old.labels.shape[2])  # out of bounds: dropped
-        labels = old.labels[rows, source].at[rows, places, slot].set(token, mode="drop")
+        labels = write_at(take(old.labels, source), slot, token)
         slot = jnp.where(is_later, num_labels - 1, slot)
-        frames = old.frames[rows, jnp.where(is_later, merge.parents[rows, source], source)]
-        emitted = frame[rows, source] + is_later  # the parent has one label less, one frame more
-        frames = frames.at[rows, places, slot].set(emitted, mode="drop")
+        frames = take(old.frames, jnp.where(is_later, take(merge.parents, source), source))
+        emitted = take(frame, source) + is_later  # the parent has one label less, one frame more
+        frames = write_at(frames, slot, emitted)
         new = _Sequences(kept, num_labels + is_longer, labels, frames)
 
-        arriving = merge.arrivals[:, :, None] + waiting.after_label[rows, merge.parents % beam]
+        arriving = merge.arrivals[:, :, None] + take(waiting.after_label, merge.parents % beam)
         merged = jnp.logaddexp(waiting.staying, arriving) - merge.scores[:, :, None]
         shares = jnp.where(
-            is_longer[:, :, None], waiting.after_label[rows, source], merged[rows, source]
+            is_longer[:, :, None], take(waiting.after_label, source), take(merged, source)
         )
         shares = jnp.where(kept[:, :, None] > -jnp.inf, shares, -jnp.inf)  # not NaN in empty slots
 
-        flat = (rows * beam + source).reshape(-1)
-        memory = jax.tree.map(lambda leaf: leaf[flat] if leaf.ndim else leaf, search.memory)
-        memory = extend(is_longer.reshape(-1), token.reshape(-1), memory)
+        memory = extend(merge_rows(is_longer), merge_rows(token), _reorder(search.memory, source))
         if fusion is None:  # stop once the beam's total mass is below the worst complete score
             rest = jax.nn.logsumexp(new.scores, axis=1, keepdims=True)
             is_done = rest < complete.scores[:, -1:]
             new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
         starts = _starts(search.starts, new, source, token, is_longer)
-        return _Search(search.step + 1, new, starts, shares, memory, complete)
+        return _Search(search.step + 1, new, starts, shares, memory, complete, is_invalid)
 
-    memory = advance(
-        jnp.full(batch, blank_id, jnp.int32),
-        initial_state,
-        None if fusion is None else fusion.initial_state(batch),
-    )
+    blanks = shard_like(jnp.full(batch, blank_id, jnp.int32), encoded)
+    fusion_state = None if fusion is None else shard_like(fusion.initial_state(batch), encoded)
+    memory = advance(blanks, initial_state, fusion_state)
     no_wait = jnp.where(jnp.arange(waits.after_label.shape[1]) == 0, jnp.float32(0), -jnp.inf)
-    search = jax.lax.while_loop(
-        lambda search: jnp.any(search.beam.scores > -jnp.inf),
-        step,
-        _Search(
-            step=jnp.int32(0),
-            beam=empty(beam, lengths > 0),
-            starts=jnp.broadcast_to(jnp.eye(beam, dtype=bool), (batch, beam, beam)),
-            waiting=jnp.tile(no_wait, (batch, beam, 1)),
-            memory=jax.tree.map(
-                lambda leaf: jnp.repeat(leaf, beam, axis=0) if leaf.ndim else leaf, memory
-            ),
-            complete=empty(nbest, lengths == 0),
-        ),
+    start = _Search(
+        step=jnp.int32(0),
+        beam=empty(beam, lengths > 0),
+        starts=jnp.broadcast_to(jnp.eye(beam, dtype=bool), (batch, beam, beam)),
+        waiting=jnp.tile(no_wait, (batch, beam, 1)),
+        memory=jax.tree.map(lambda leaf: repeat_rows(leaf, beam) if leaf.ndim else leaf, memory),
+        complete=empty(nbest, lengths == 0),
+        is_invalid=jnp.zeros(batch, bool),
+    )
+    search = _sharding.while_loop(
+        lambda search: jnp.any(search.beam.scores > -jnp.inf), step, shard_like(start, encoded)
     )
     scores, num_labels, labels, frames = search.complete
     num_labels = jnp.where(scores > -jnp.inf, num_labels, 0)
@@ -304,7 +317,7 @@ def beam_search(
         jnp.where(is_padded, blank_id, labels),
         is_padded.astype(jnp.float32),
         jnp.where(is_padded, 0, frames),
-        scores,
+        jnp.where(search.is_invalid[:, None], jnp.nan, scores),
     )
 
 
@@ -320,11 +333,70 @@ def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None)
             raise ValueError(f"`{name}` must be positive, got {bound}.")
 
 
+def find_blank(
+    blank_id: int,
+    encoded: jax.Array,
+    predictor_step: PredictorStep,
+    joiner: Joiner,
+    state: Any,
+    durations: Sequence[int] | None,
+) -> int:
+    """Resolves a negative `blank_id`, by tracing the networks for the size of the vocabulary."""
+    if blank_id >= 0:
+        return blank_id
+
+    def log_probs() -> jax.Array:
+        tokens = shard_like(jnp.zeros(len(encoded), jnp.int32), encoded)
+        predicted, _ = predictor_step(tokens, state)
+        return split_logits(joiner(encoded[:, 0], predicted), durations)[0]
+
+    return resolve_blank_id(blank_id, jax.eval_shape(log_probs).shape[-1])
+
+
+def _check_vocabulary(vocabulary_size: int, blank_id: int, increments: jax.Array) -> None:
+    """Validates that the blank and the language models fit the joiner's vocabulary."""
+    resolve_blank_id(blank_id, vocabulary_size)
+    if increments.ndim and increments.shape[1] != vocabulary_size:
+        raise ValueError(
+            f"`fusion` must score the joiner's vocabulary of {vocabulary_size} symbols, the blank "
+            f"included, got {increments.shape[1]}. If your language model has no blank, return "
+            f"`jnp.insert(logits, {blank_id}, -jnp.inf, axis=1)` from its `step`. That method "
+            f"receives the transducer's token ids, with {blank_id} as the start symbol."
+        )
+
+
+def _set_blank(scores: jax.Array, blank_id: int, value: jax.Array | float) -> jax.Array:
+    """Sets the blank's entry of ``scores [..., vocabulary]`` to ``value [...]``."""
+    symbols = jax.lax.broadcasted_iota(jnp.int32, scores.shape, scores.ndim - 1)
+    return jnp.where(symbols == blank_id, jnp.expand_dims(value, -1), scores)
+
+
+def write_at(values: jax.Array, index: jax.Array, new: jax.Array) -> jax.Array:
+    """Writes ``new [...]`` into ``values [..., n]`` at ``index [...]``, if that is below n."""
+    if index.ndim:
+        return _sharding.per_example(write_at, values, index, new)
+    return values.at[index].set(new.astype(values.dtype), mode="drop")
+
+
+def _remove_candidates(scores: jax.Array, places: jax.Array, labels: jax.Array) -> jax.Array:
+    """Sets ``scores [beam, vocabulary]`` to -inf at the given pairs; skips places out of bounds."""
+    return scores.at[places, labels].set(-jnp.inf, mode="drop")
+
+
+def _reorder(memory: _Memory, source: jax.Array) -> _Memory:
+    """Gives each hypothesis the network states of its ``source [batch, beam]`` in the old beam."""
+
+    def reorder(leaf: jax.Array) -> jax.Array:
+        return merge_rows(take(split_rows(leaf, len(source)), source)) if leaf.ndim else leaf
+
+    return jax.tree.map(reorder, memory)
+
+
 def split_logits(logits: jax.Array, durations: Sequence[int] | None) -> tuple[jax.Array, jax.Array]:
     """A joiner's output as log probabilities of symbols, and of durations; one 0 without any."""
-    logits = logits.astype(jnp.float32)
+    logits = _sharding.unshard_last_axis(logits.astype(jnp.float32))
     if durations is None:
-        return jax.nn.log_softmax(logits), jnp.zeros((*logits.shape[:-1], 1), jnp.float32)
+        return jax.nn.log_softmax(logits), jnp.zeros_like(logits[..., :1])
     of_symbols, of_durations = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
     return jax.nn.log_softmax(of_symbols), jax.nn.log_softmax(of_durations)
 
@@ -337,10 +409,17 @@ def _by_wait(of_durations: jax.Array, waits: np.ndarray) -> jax.Array:
 def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
     """The highest-scoring sequences of `complete` and `candidates`, in the slots of `complete`."""
     places = complete.scores.shape[1]
-    both = jax.tree.map(lambda *pair: jnp.concatenate(pair, axis=1), complete, candidates)
-    _, index = jax.lax.top_k(both.scores, places)
-    rows = jnp.arange(len(index))[:, None]
-    return jax.tree.map(lambda leaf: leaf[rows, index], both)
+    scores = jnp.concatenate([complete.scores, candidates.scores], axis=1)
+    _, index = _sharding.top_k(scores, places)
+
+    def choose(old: jax.Array, new: jax.Array) -> jax.Array:
+        # Concatenating the two would copy the labels of the whole beam in every iteration.
+        is_new = jnp.expand_dims(index >= places, range(2, old.ndim))
+        from_old = take(old, jnp.minimum(index, places - 1))
+        from_new = take(new, jnp.maximum(index - places, 0))
+        return jnp.where(is_new, from_new, from_old)
+
+    return jax.tree.map(choose, complete, candidates)
 
 
 def _merge(search: _Search, scores: jax.Array, blank_id: int) -> _Merge:
@@ -351,8 +430,7 @@ def _merge(search: _Search, scores: jax.Array, blank_id: int) -> _Merge:
     is_parent &= is_alive[:, :, None] & is_alive[:, None, :]  # [batch, child, parent]
     has_parent = jnp.any(is_parent, axis=2)
     parents = jnp.argmax(is_parent, axis=2).astype(jnp.int32)
-    rows = jnp.arange(len(parents))[:, None]
-    label = jnp.where(has_parent, scores[rows, parents, _last(sequences)], -jnp.inf)
+    label = jnp.where(has_parent, take(scores, parents, _last(sequences)), -jnp.inf)
     blank = scores[:, :, blank_id]
     parents = jnp.where(has_parent, parents, parents.shape[1])
     return _Merge(jnp.logaddexp(blank, label), parents, label, label > blank)
@@ -376,11 +454,10 @@ def _starts(
     ``y' = y v`` starts with ``z' = z w`` when y starts with z, w follows there, and z' is no longer
     than y'.  That y' equals z without y starting with z cannot be: it was merged.
     """
-    rows = jnp.arange(len(source))[:, None, None]
-    inherited = starts[rows, source[:, :, None], source[:, None, :]]
-    index = jnp.maximum(new.num_labels - 1, 0)[:, None, :]
-    places = jnp.arange(source.shape[1])[None, :, None]
-    follows = new.labels[rows, places, index] == token[:, None, :]
+    inherited = take(starts, source[:, :, None], source[:, None, :])
+    index = jnp.maximum(new.num_labels - 1, 0)
+    at_ends = _sharding.per_example(lambda labels, ends: labels[:, ends], new.labels, index)
+    follows = at_ends == token[:, None, :]
     is_shorter = new.num_labels[:, None, :] <= new.num_labels[:, :, None]
     return inherited & is_shorter & (follows | ~is_longer[:, None, :])
 

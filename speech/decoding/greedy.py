@@ -27,8 +27,11 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
+from .. import _sharding
+from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
+from ..text import resolve_blank_id
 from ..transcriber import durations as timing
-from .beam import Joiner, PredictorStep, check, select_rows, split_logits
+from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits, write_at
 
 
 class Hypotheses(NamedTuple):
@@ -76,7 +79,7 @@ def greedy_decode(
         joiner: ``(encoded [n, E], predicted [n, P]) -> logits [n, vocabulary]`` for any n.
         initial_state: the predictor's state before the start symbol, a pytree with leaves
             ``[batch, ...]``.
-        blank_id: index of the blank.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         max_symbols_per_frame: labels after which a blank is forced.
         max_labels: length of the hypotheses; an utterance that reaches it stops there.  None leaves
             room for ``max_symbols_per_frame`` labels at every frame.
@@ -108,7 +111,10 @@ def greedy_decode(
         max_labels=max_labels,
         lookahead=lookahead,
     )
-    start = jnp.full(encoded.shape[0], blank_id, jnp.int32)
+    inputs = encoded, encoded_paddings
+    encoded, encoded_paddings, initial_state = shard_like((*inputs, initial_state), *inputs)
+    blank_id = find_blank(blank_id, encoded, predictor_step, joiner, initial_state, durations)
+    start = shard_like(jnp.full(encoded.shape[0], blank_id, jnp.int32), encoded)
     hypotheses, _ = greedy_decode_part(
         encoded,
         encoded_paddings,
@@ -153,7 +159,9 @@ def greedy_decode_part(
     room = num_frames * max_symbols_per_frame if max_labels is None else max_labels
     lengths = jnp.sum(encoded_paddings == 0, axis=1)
     encoded = jnp.pad(encoded, ((0, 0), (0, lookahead), (0, 0)))  # keeps the last window in bounds
-    rows, offsets = jnp.arange(batch), jnp.arange(lookahead)[None]
+    predicted, state = prefix
+    blank_id = find_blank(blank_id, encoded, predictor_step, joiner, state, durations)
+    offsets = jnp.arange(lookahead)[None]
 
     def is_active(search: _Search) -> jax.Array:
         is_inside = search.frame < lengths
@@ -164,6 +172,7 @@ def greedy_decode_part(
             lambda frames, first: jax.lax.dynamic_slice_in_dim(frames, first, lookahead)
         )(encoded, search.frame)
         log_probs, of_durations = split_logits(_join(joiner, window, search.predicted), durations)
+        resolve_blank_id(blank_id, log_probs.shape[2])  # raises if it is out of range
         best = jnp.argmax(log_probs, axis=2).astype(jnp.int32)
         exhausted = (search.symbols == max_symbols_per_frame)[:, None] & (offsets == 0)
         inside = (search.frame[:, None] + offsets < lengths[:, None]) & is_active(search)[:, None]
@@ -176,8 +185,8 @@ def greedy_decode_part(
         frame = search.frame + jnp.sum(skipped, axis=1)
 
         column = jnp.minimum(first, lookahead - 1)
-        label = best[rows, column]
-        scores = jnp.where(has_label, scores + log_probs[rows, column, label], scores)
+        label = take(best, column)
+        scores = jnp.where(has_label, scores + take(log_probs, column, label), scores)
         slot = jnp.where(has_label, search.num_labels, room)  # out of bounds: dropped
         predicted, state = select_rows(
             has_label, predictor_step(label, search.state), (search.predicted, search.state)
@@ -185,7 +194,7 @@ def greedy_decode_part(
         symbols = jnp.where(first == 0, search.symbols, 0) + has_label
 
         # Without durations the only one is 0, which is certain.
-        duration = steps[jnp.argmax(of_durations[:, 0], axis=1)]
+        duration = _sharding.look_up(steps, jnp.argmax(of_durations[:, 0], axis=1))
         scores += jnp.where(inside[:, 0], jnp.max(of_durations[:, 0], axis=1), 0)
         further = jnp.where(has_label, duration, jnp.maximum(duration - 1, 0))
         return _Search(
@@ -194,26 +203,24 @@ def greedy_decode_part(
             num_labels=search.num_labels + has_label,
             predicted=predicted,
             state=state,
-            labels=search.labels.at[rows, slot].set(label, mode="drop"),
-            frames=search.frames.at[rows, slot].set(frame, mode="drop"),
+            labels=write_at(search.labels, slot, label),
+            frames=write_at(search.frames, slot, frame),
             scores=scores,
         )
 
     zeros = jnp.zeros(batch, jnp.int32)
-    predicted, state = prefix
-    search = jax.lax.while_loop(
-        lambda search: jnp.any(is_active(search)),
-        step,
-        _Search(
-            frame=zeros,
-            symbols=zeros,
-            num_labels=zeros,
-            predicted=predicted,
-            state=state,
-            labels=jnp.full((batch, room), blank_id, jnp.int32),
-            frames=jnp.zeros((batch, room), jnp.int32),
-            scores=jnp.zeros(batch),
-        ),
+    start = _Search(
+        frame=zeros,
+        symbols=zeros,
+        num_labels=zeros,
+        predicted=predicted,
+        state=state,
+        labels=jnp.full((batch, room), blank_id, jnp.int32),
+        frames=jnp.zeros((batch, room), jnp.int32),
+        scores=jnp.zeros(batch),
+    )
+    search = _sharding.while_loop(
+        lambda search: jnp.any(is_active(search)), step, shard_like(start, encoded)
     )
     padded = jnp.arange(room)[None] >= search.num_labels[:, None]
     hypotheses = Hypotheses(search.labels, padded.astype(jnp.float32), search.frames, search.scores)
@@ -222,7 +229,6 @@ def greedy_decode_part(
 
 def _join(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:
     """Joins every frame of ``window [batch, K, E]`` with its row of ``predicted [batch, P]``."""
-    batch, lookahead, size = window.shape
-    repeated = jnp.repeat(predicted, lookahead, axis=0)
-    logits = joiner(window.reshape(batch * lookahead, size), repeated)
-    return logits.reshape(batch, lookahead, -1)
+    batch, lookahead, _ = window.shape
+    logits = joiner(merge_rows(window), repeat_rows(predicted, lookahead))
+    return split_rows(logits, batch)

@@ -22,7 +22,7 @@ from .greedy import Hypothesis
 from .networks import Runnable, StepNetwork
 from .prefixes import Prefix, Recombination, Rows, Table
 from .scorers import Fused as Fused
-from .scorers import InternalRatio, TextBias
+from .scorers import InternalRatio, TextBias, weigh
 
 ROWS = 8  # of the tables, for each hypothesis
 
@@ -169,7 +169,7 @@ class BeamSearch:
             self._waiting = np.roll(self._waiting, -1, axis=1)
             self._step += 1
             return
-        joined = self._join(_rows(prefixes), frames, length)
+        joined = self._join(_rows(prefixes), frames)
 
         # A hypothesis stays as it is if it waits, or takes a blank.
         staying = np.full_like(self._waiting, -math.inf)
@@ -203,7 +203,7 @@ class BeamSearch:
             if rest < self._complete[-1].score:  # what is left sums to less than any of the result
                 self._texts = []
 
-    def _join(self, rows: np.ndarray, frames: np.ndarray, length: int | None) -> _Joined:
+    def _join(self, rows: np.ndarray, frames: np.ndarray) -> _Joined:
         """Runs the joiner for the hypotheses that are due, given the rows and frames of all."""
         due_scores = self._waiting[:, 0]
         is_likely = due_scores >= self._scores[0] - self._prune
@@ -236,19 +236,16 @@ class BeamSearch:
             scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
         for row, place in enumerate(places.tolist()):
             text = self._texts[place]
-            if self._is_closed(text, frames[place], length):
+            if self._is_closed(text, frames[place]):
                 scores[row] = -math.inf
             elif self._bias is not None:
                 scores[row] += self._bias.gains(text.bias_state, log_probs[row])
         return _Joined(places, log_probs, of_durations, scores)
 
-    def _is_closed(self, text: _Text, frame: int, length: int | None) -> bool:
-        """Tells whether a hypothesis may take no label: its frame or the recording is full."""
+    def _is_closed(self, text: _Text, frame: int) -> bool:
+        """Tells whether a hypothesis has emitted as many labels at a frame as it may."""
         recent = text.emissions[-self._max_symbols :]
-        if len(recent) == self._max_symbols and recent[0].frame == frame:
-            return True
-        # Frames of transducers with durations are long: fast speech has more labels than frames.
-        return not self._has_durations and len(text.emissions) == length
+        return len(recent) == self._max_symbols and recent[0].frame == frame
 
     def _finish(self, text: _Text, score: float) -> None:
         """Keeps a complete hypothesis, if it is among the best."""
@@ -270,7 +267,7 @@ class BeamSearch:
         while True:
             stays, takes = staying.copy(), joined.scores.copy()
             for table, weight in self._models if len(rows) else ():
-                takes += weight * table.vectors[rows, 1:]
+                takes += weigh(table.vectors[rows, 1:], weight)
             # A label that leads to a hypothesis of the beam is added to that, and is no candidate
             # of its own.
             arrivals = {}

@@ -63,6 +63,7 @@ def test_frames_are_those_of_the_emission():
         ],
         initial_state=jnp.zeros(1, jnp.int32),
         beam=4,
+        max_labels=5,
     )
     found = jax.device_get(jax.jit(search)(jnp.arange(5.0)[None, :, None], jnp.zeros((1, 5))))
     assert read(found, 0)[0][0] == (1, 2, 3)

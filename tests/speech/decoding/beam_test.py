@@ -117,13 +117,13 @@ def test_a_wide_beam_finds_what_enumeration_finds(fused):
 
 
 @pytest.mark.slow
-def test_bounds_labels_by_frames_by_default():
+def test_by_default_only_the_labels_per_frame_are_bounded():
     model = random_model(3)
-    encoded, paddings = random_frames(3, (3, 2, 1, 0))
+    encoded, paddings = random_frames(3, (2, 1, 1, 0))
     found = jax.device_get(build(beam=40, max_symbols_per_frame=3)(model, encoded, paddings))
-    assert found.labels.shape == (4, 40, 3)
-    for row, length in enumerate((3, 2, 1)):
-        check_lists(read(found, row), enumerate_all(model, encoded[row, :length], length))
+    assert found.labels.shape == (4, 40, 6)
+    for row in 1, 2:
+        check_lists(read(found, row), enumerate_all(model, encoded[row, :1], 3))
 
 
 @pytest.mark.slow

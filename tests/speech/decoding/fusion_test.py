@@ -58,6 +58,7 @@ def find(fusion):
         joiner=lambda encoded, predicted: encoded + predicted,
         initial_state=(),
         beam=8,
+        max_labels=2,
         fusion=fusion,
     )
 

@@ -222,3 +222,10 @@ def test_greedy_search_is_that_of_jax(seed, blank_bias):
     assert best.labels == found.labels[0, :length].tolist()
     assert best.frames == found.frames[0, :length].tolist()
     np.testing.assert_allclose(best.score, found.scores[0], rtol=1e-5, atol=1e-4)
+
+
+def test_there_may_be_more_labels_than_frames():
+    case = Case(0, num_frames=1)
+    search = case.search(beam=40, nbest=40, max_symbols_per_frame=3)
+    search.feed(case.encoded, is_last=True)
+    assert len(search.best(40)) == 1 + 3 + 9 + 27  # all sequences of up to 3 labels

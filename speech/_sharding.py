@@ -1,0 +1,129 @@
+"""Helpers for array functions whose batch is sharded across devices.
+
+JAX records in an array's type how it is sharded over explicit mesh axes, and over which manual axes
+(those of `jax.shard_map`) it varies. New arrays have neither property, but a loop's carry must keep
+its type, and `jax.vmap` needs equally sharded arguments. On one device the casts here do nothing.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import jax
+import jax.numpy as jnp
+
+Tree = TypeVar("Tree")
+
+
+def is_partitioned(x: jax.Array) -> bool:
+    """Whether `x` is on a mesh over which the compiler may partition it."""
+    mesh = jax.typeof(x).sharding.mesh
+    return any(mesh.shape[axis] > 1 for axis in (*mesh.auto_axes, *mesh.explicit_axes))
+
+
+def shard_like(tree: Tree, *batches: jax.Array) -> Tree:
+    """Shards each leaf's first axis like the first of `batches` that is explicitly sharded."""
+    shardings = (jax.typeof(batch).sharding for batch in batches)
+    sharding = next((sharding for sharding in shardings if sharding.spec[0]), None)
+    if sharding is None:
+        return tree
+
+    def shard(leaf: jax.Array) -> jax.Array:
+        if not jnp.ndim(leaf):
+            return leaf
+        _, *other_axes = jax.typeof(leaf).sharding.spec
+        spec = jax.P(sharding.spec[0], *other_axes)
+        return jax.sharding.reshard(leaf, jax.NamedSharding(sharding.mesh, spec))
+
+    return jax.tree.map(shard, tree)
+
+
+def per_example(function: Callable[..., Tree], *batches: jax.Array) -> Tree:
+    """Maps `function` over the first axis of `batches`, which may be sharded or not."""
+    return jax.vmap(function)(*shard_like(batches, *batches))
+
+
+def take(values: jax.Array, *indices: jax.Array) -> jax.Array:
+    """Returns ``values[b, indices[0][b], ...]`` for each example b of the batch.
+
+    Indexing with ``arange(batch)`` would make every device gather the values of all examples.
+    """
+    return per_example(lambda example, *index: example[index], values, *indices)
+
+
+def look_up(table: jax.Array, indices: jax.Array) -> jax.Array:
+    """Returns ``table[indices]`` for ``indices [batch]``, sharded like them."""
+    return take(jnp.broadcast_to(table, (len(indices), *table.shape)), indices)
+
+
+def top_k(values: jax.Array, k: int) -> tuple[jax.Array, jax.Array]:
+    """`jax.lax.top_k` of ``values [batch, n]``, without moving examples between devices."""
+    if not is_partitioned(values):
+        largest, indices = jax.lax.top_k(values, k)
+        return largest, indices
+    # XLA partitions a sort along the batch, but gathers the whole batch for its top-k operation.
+    indices = jnp.argsort(-values, axis=1, stable=True)[:, :k].astype(jnp.int32)
+    return take(values, indices), indices
+
+
+def unshard_last_axis(x: jax.Array) -> jax.Array:
+    """Gathers an explicitly sharded last axis, such as a tensor-parallel layer's vocabulary."""
+    sharding = jax.typeof(x).sharding
+    *other_axes, last_axis = sharding.spec
+    if not last_axis:
+        return x
+    return jax.sharding.reshard(x, jax.NamedSharding(sharding.mesh, jax.P(*other_axes)))
+
+
+def repeat_rows(x: jax.Array, times: int) -> jax.Array:
+    """``jnp.repeat(x, times, axis=0)``, which itself does not accept an explicitly sharded axis."""
+    repeated = jax.vmap(lambda row: jnp.broadcast_to(row, (times, *row.shape)))(x)
+    return merge_rows(repeated)
+
+
+def merge_rows(x: jax.Array) -> jax.Array:
+    """Reshapes ``[batch, n, ...]`` to ``[batch * n, ...]``, and keeps the batch's sharding."""
+    batch_axes, _, *other_axes = jax.typeof(x).sharding.spec
+    return _reshape(x, (x.shape[0] * x.shape[1], *x.shape[2:]), jax.P(batch_axes, *other_axes))
+
+
+def split_rows(x: jax.Array, batch: int) -> jax.Array:
+    """Reshapes ``[batch * n, ...]`` to ``[batch, n, ...]``, and keeps the batch's sharding."""
+    batch_axes, *other_axes = jax.typeof(x).sharding.spec
+    return _reshape(x, (batch, len(x) // batch, *x.shape[1:]), jax.P(batch_axes, None, *other_axes))
+
+
+def _reshape(x: jax.Array, shape: tuple[int, ...], spec: jax.P) -> jax.Array:
+    sharding = jax.NamedSharding(jax.typeof(x).sharding.mesh, spec) if any(spec) else None
+    return jnp.reshape(x, shape, out_sharding=sharding)
+
+
+def while_loop(condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], carry: Tree) -> Tree:
+    """`jax.lax.while_loop` for a carry that starts out equal on the devices of `jax.shard_map`."""
+    return jax.lax.while_loop(condition, body, vary_carry(body, carry))
+
+
+def vary_carry(body: Callable[[Tree], Tree], carry: Tree) -> Tree:
+    """Casts a loop's first carry to vary over the manual axes over which later ones will.
+
+    Only tracing `body` can tell: it may close over weights that differ between devices.
+    """
+    if not jax.sharding.get_abstract_mesh().manual_axes:
+        return carry
+    while True:  # ends, since each round adds an axis to a leaf
+        leaves, structure = jax.tree.flatten(carry)
+        next_types = jax.make_jaxpr(body)(carry).out_avals
+        missing = [
+            _varying_axes(next_type) - _varying_axes(jax.typeof(leaf))
+            for leaf, next_type in zip(leaves, next_types, strict=True)
+        ]
+        if not any(missing):
+            return carry
+        carry = jax.tree.unflatten(structure, map(_vary, leaves, missing))
+
+
+def _varying_axes(array_type: Any) -> frozenset[str]:
+    return array_type.manual_axis_type.varying
+
+
+def _vary(x: jax.Array, axes: frozenset[str]) -> jax.Array:
+    return jax.lax.pcast(x, tuple(sorted(axes)), to="varying") if axes else x
