@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
+from .derivatives import jacobian_products
 from .directional import Loss
 
 # (params, block of examples, weights [B], vector) -> vector, both like the parameters
@@ -52,7 +53,8 @@ class Hessian:
         def total(params):
             return weights @ jax.vmap(self.loss, (None, 0))(params, block)
 
-        return jax.jvp(jax.grad(total), (params,), (vector,))[1]
+        multiply_hessian, _ = jacobian_products(jax.grad(total), params)
+        return multiply_hessian(vector)
 
 
 @dataclass(frozen=True)
@@ -88,9 +90,9 @@ class GaussNewton:
         def total(outputs):
             return weights @ jax.vmap(self.divergence)(outputs, block)
 
-        outputs, pull = jax.vjp(predict, params)
-        _, moved = jax.jvp(predict, (params,), (vector,))
-        return pull(jax.jvp(jax.grad(total), (outputs,), (moved,))[1])[0]
+        push, pull = jacobian_products(predict, params)
+        multiply_hessian, _ = jacobian_products(jax.grad(total), predict(params))
+        return pull(multiply_hessian(push(vector)))
 
 
 @dataclass(frozen=True)
@@ -119,9 +121,8 @@ class Fisher:
         def losses(params):
             return jax.vmap(self.loss, (None, 0))(params, block)
 
-        _, pull = jax.vjp(losses, params)
-        slopes = jax.jvp(losses, (params,), (vector,))[1]
-        return pull(weights * slopes)[0]
+        push, pull = jacobian_products(losses, params)
+        return pull(weights * push(vector))
 
 
 class System(NamedTuple):

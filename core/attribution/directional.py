@@ -14,6 +14,8 @@ a block one after another and multiply them with all directions at once.  Three 
     gradient   per-example gradients of one block at a time, then a matrix product
     auto       forward up to `FORWARD_UP_TO` queries, else gradient
 
+A loss with a `jax.custom_vjp` has no forward mode, and always uses the gradient engine.
+
 A positive score means: training on n moves parameters so that what v_q is the gradient of falls.
 """
 
@@ -27,7 +29,8 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..accelerators import precise
-from .blocks import Blocks, count, describe, is_traced
+from .blocks import Blocks, count, describe, is_traced, take
+from .derivatives import has_custom_vjp
 from .parameters import check_params
 
 Loss = Callable[[Any, Any], jax.Array]  # (params, one example) -> scalar
@@ -75,6 +78,8 @@ def directional_scores(
         raise ValueError(f'`engine` must be "auto", "forward" or "gradient", got {engine!r}.')
     if engine == "auto":
         engine = "forward" if number <= FORWARD_UP_TO else "gradient"
+    if engine == "forward" and has_custom_vjp(loss, params, _first_example(train)):
+        engine = "gradient"
     if engine == "gradient":
         # Every block reads all directions, which are as large as the gradients of as many examples.
         blocks = fit_blocks(blocks, params, at_least=number)
@@ -148,6 +153,13 @@ def check_finite(values: Any, what: str) -> Any:
             "examples that make it infinite; more damping helps where a curvature is inverted."
         )
     return values
+
+
+def _first_example(examples: Any) -> Any:
+    """The shapes and dtypes of one example."""
+    return jax.eval_shape(
+        lambda block: jax.tree.map(lambda leaf: leaf[0], block), take(examples, 0, 1)
+    )
 
 
 @functools.partial(jax.jit, static_argnums=0)
