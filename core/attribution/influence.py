@@ -32,11 +32,17 @@ from .directional import (
     directional_scores,
     example_gradients,
 )
+from .kronecker import EKFAC
 from .parameters import check_params, widen
 from .solvers import CG, Arnoldi, LiSSA, Solver
 from .spectrum import choose_damping
 
-SOLVERS: dict[str, Solver] = {"cg": CG(), "lissa": LiSSA(), "arnoldi": Arnoldi()}
+SOLVERS: dict[str, Solver] = {
+    "cg": CG(),
+    "lissa": LiSSA(),
+    "arnoldi": Arnoldi(),
+    "ekfac": EKFAC(sampled=True, relative_damping=0.1),  # the fraction of kronfluence's heuristic
+}
 
 
 class InverseProducts(NamedTuple):
@@ -53,7 +59,7 @@ def influence_function(
     train: Any,
     queries: Any,
     *,
-    method: Literal["cg", "lissa", "arnoldi"] | Solver = "cg",
+    method: Literal["cg", "lissa", "arnoldi", "ekfac"] | Solver = "cg",
     curvature: Curvature | None = None,
     damping: float | None = None,
     query_loss: Loss | None = None,
@@ -71,10 +77,10 @@ def influence_function(
         params: pytree of arrays, near a minimum of the mean loss; half precision is widened.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
-        method: the solver that inverts C: `CG`, `LiSSA`, `Arnoldi` or `EKFAC`, or the name of one
-            of the first three.
+        method: the solver that inverts C: `CG`, `LiSSA`, `Arnoldi` or `EKFAC`, or its name in lower
+            case. Use "ekfac" for large networks.
         curvature: the Hessian of `loss` by default; `GaussNewton` suits networks better, which
-            seldom are at a minimum.
+            seldom are at a minimum. EK-FAC replaces the Hessian by the empirical Fisher matrix.
         damping: added to the curvature, >= 0; chosen from the spectrum by default.
         query_loss: the quantity of a query that is explained, which training would lower; `loss` by
             default.
@@ -136,10 +142,12 @@ def inverse_products(
         FloatingPointError: if a solution is not finite, or its residual exceeds the right side.
     """
     check_vectors(params, vectors)
-    system = make_system(curvature, params, train, damping=damping, key=key, block_size=block_size)
     if isinstance(method, str) and method not in SOLVERS:
         raise ValueError(f"`method` must be a solver or one of {sorted(SOLVERS)}, got {method!r}.")
     solver = SOLVERS[method] if isinstance(method, str) else method
+    if damping is None and isinstance(solver, EKFAC) and solver.has_own_damping:
+        damping = 0.0
+    system = make_system(curvature, params, train, damping=damping, key=key, block_size=block_size)
     solutions, residuals = _solve(curvature, solver, system[1:], vectors, _key(key, 1))
     if is_traced(solutions):
         # No error can be raised here, and a diverged solution must not pass for a right one.

@@ -1,22 +1,18 @@
 """EK-FAC: an approximate inverse Fisher matrix, diagonal in a Kronecker-factored eigenbasis.
 
-A dense layer y_t = W^T a_t + b has the gradient G_n = sum_t [a_t; 1] delta_t^T of example n, delta
+A linear layer y_t = W^T a_t + b has the gradient G_n = sum_t [a_t; 1] delta_t^T of example n, delta
 being the loss's gradient with respect to y.  With the eigenvectors U of E[a a^T] and V of
 E[delta delta^T], the second moment of vec(G) is taken for diagonal:
 
     (F + damping)^-1 G = U ( (U^T G V) / (Lambda + damping) ) V^T,   Lambda = E[(U^T G_n V)^2].
 
-Both a and delta come out of one forward and backward pass, in which zeros are added to the outputs
-of the layers ("taps").  All other parameters, such as embeddings and normalization, are inverted by
-the diagonal E[g^2]: none is left out.
+Both a and delta come out of one forward and backward pass, see `tapping`.  All other parameters,
+such as embeddings and normalization, are inverted by the diagonal E[g^2]: none is left out.
 
 With the loss of the data's labels this is the empirical Fisher matrix, which vanishes with the loss
 of examples that are known by heart: the damping is then all there is.  A loss of several rows gives
 the sum of theirs; with a row -sqrt(p_c) log p_c for every class c, where the root has no gradient,
 that is the Fisher matrix of the model's own predictions, which is the Gauss-Newton matrix.
-
-For a large network take ``EKFAC(tapped_loss, sampled=True, relative_damping=0.1)`` with
-``damping=0``: two passes over the training set, whatever the numbers of classes and queries.
 
 References:
     T. George et al., "Fast Approximate Natural Gradient Descent in a Kronecker-factored
@@ -26,6 +22,7 @@ References:
 """
 
 import functools
+import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -33,16 +30,22 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import optax
+from jax.flatten_util import ravel_pytree
 
 from ..accelerators import precise
 from ..trees import join, named_leaves
+from . import tapping
 from .blocks import Blocks
-from .curvature import System
-from .directional import fit_blocks
+from .curvature import Curvature, Fisher, GaussNewton, Hessian, System
+from .directional import Loss, fit_blocks
+from .linear_layers import Layer
+from .parameters import widen
+from .tapping import Tapped, Taps
 
-Taps = dict[str, jax.Array]  # by the name of a dense layer
-Bases = dict[str, tuple[jax.Array, jax.Array]]  # U and V of each
+Bases = dict[str, tuple[jax.Array, jax.Array]]  # U and V of each layer
 TOGETHER = 8  # examples whose gradients may exist at once, however large
+# Each example needs an eigendecomposition of this size, which admits ImageNet's 1,000 classes.
+_MAX_OUTPUTS = 1024
 
 
 class _Signals(NamedTuple):
@@ -50,6 +53,7 @@ class _Signals(NamedTuple):
 
     inputs: Taps  # [B, T, in], with a column of ones for a bias
     deltas: Taps  # [B, R, T, out]
+    matrices: Taps  # [B, R, in, out], the gradients G that inputs and deltas do not determine
     rest: dict[str, jax.Array]  # [B, R, ...], gradients of all other parameters
 
 
@@ -57,56 +61,84 @@ class _Signals(NamedTuple):
 class EKFAC:
     """Eigenvalue-corrected K-FAC, the `method` of `influence_function` for large networks.
 
-    It approximates the Fisher matrix of each dense layer in a Kronecker-factored eigenbasis, and
-    that of all other parameters by its diagonal.  That takes two passes over the training set,
-    which all queries share.  It reaches into the dense layers through `tapped_loss`.
+    It finds the dense layers, attention projections and convolutions in the loss, and approximates
+    the curvature of each in a Kronecker-factored eigenbasis.  All other parameters use the
+    diagonal.  Fitting takes two passes over the training set, which all queries share.
+
+    The curvature is the empirical Fisher matrix of the loss.  For a model that has memorized its
+    training set, pass ``curvature=GaussNewton(...)`` to `influence_function`.  ``method="ekfac"``
+    is short for ``EKFAC(sampled=True, relative_damping=0.1)``.
 
     Example:
         >>> from gossamer.core import attribution
-        >>> def tapped_loss(params, taps, example):
-        ...     x = example["x"][None]  # [T, in], with one token
-        ...     y = x @ params["dense"]["kernel"] + taps.get("dense", 0)
-        ...     return jnp.sum((y - example["y"]) ** 2) / 2, {"dense": x}
-        >>> loss = lambda params, example: tapped_loss(params, {}, example)[0]
-        >>> params = {"dense": {"kernel": jnp.zeros((2, 1))}}
+        >>> loss = lambda w, example: jnp.sum((example["x"] @ w - example["y"]) ** 2) / 2
+        >>> params = jnp.zeros((2, 1))
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
-        >>> method = attribution.EKFAC(tapped_loss, relative_damping=0.1)
+        >>> method = attribution.EKFAC(relative_damping=0.1)
         >>> attribution.influence_function(loss, params, train, train, method=method).shape
         (2, 2)
     """
 
-    tapped_loss: Callable[[Any, Taps, Any], tuple[jax.Array, Taps]]
-    """``(params, taps, example) -> (loss, inputs)`` of one example: adds taps [T, out], where there
-    are such, to the outputs of dense layers, and gives the inputs [T, in] of all of them.  The
-    layer "a/b" has the parameters "a/b/kernel" [in, out] and, if any, "a/b/bias" [out].  The loss
-    is a scalar, which gives the empirical Fisher matrix, or has rows [R], whose matrices are
-    summed.  A default damping comes from the `curvature` of the call, which should match: `Fisher`
-    for a scalar, `GaussNewton` for a row -sqrt(p_c) log p_c of each class c."""
+    tapped_loss: Callable[[Any, Taps, Any], tuple[jax.Array, Taps]] | None = None
+    """Optional function that selects dense layers by hand, and whose Fisher matrix replaces the
+    `curvature`: ``(params, taps, example) -> (loss, inputs)``.  It adds ``taps[name]`` [T, out], if
+    present, to each layer's output, and returns the layers' inputs [T, in] by name.  The layer
+    "a/b" has the parameters "a/b/kernel" [in, out] and, if any, "a/b/bias" [out]; if a kernel has
+    more axes, all layers are found automatically instead.  The loss is a scalar, or a vector whose
+    entries' Fisher matrices are summed.  Pass ``damping=0`` to use only `relative_damping`."""
     sampled: bool = False
-    """One backward pass for a sum of the rows with random signs, instead of one for each row; the
-    expected matrix is the same."""
+    """Whether to run one backward pass per example, for a sum of the model's outputs with random
+    signs, instead of one per output.  The expected curvature is the same."""
     relative_damping: float = 0.0
-    """Further damping, as a share of the mean eigenvalue of all dense layers."""
+    """Damping as a fraction of the mean eigenvalue of all linear layers, added to the call's
+    `damping`.  If it is positive and there is no `tapped_loss`, `damping` defaults to 0."""
 
     def __post_init__(self) -> None:
         if not self.relative_damping >= 0:
             raise ValueError(f"`relative_damping` must be at least 0, got {self.relative_damping}.")
+        if self.tapped_loss is not None:
+            try:
+                inspect.signature(self.tapped_loss, follow_wrapped=False).bind(
+                    "params", "taps", "example"
+                )
+            except TypeError:
+                raise TypeError(
+                    "`tapped_loss` must accept (params, taps, example). For a plain loss, omit it: "
+                    '`influence_function(loss, ..., method="ekfac")`.'
+                ) from None
+            except ValueError:  # a compiled callable, which has no signature
+                pass
+
+    @property
+    def has_own_damping(self) -> bool:
+        """Whether `relative_damping` replaces the default damping, which would swamp it."""
+        return self.tapped_loss is None and self.relative_damping > 0
 
     @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
         """Fits the approximation and inverts it for Q `vectors`; the residuals [Q] are NaN."""
+        example = jax.tree.map(lambda leaf: leaf[0, 0], system.blocks)
+        if self.tapped_loss is None:
+            tapped = tapping.insert_taps(_fisher_loss(system.curvature), system.params, example)
+        else:
+            tapped = tapping.read_taps(self.tapped_loss, system.params, example)
+
         first, second = jax.random.split(key)
-        moments = self._mean(_moments, system, first)
+        moments = self._mean(_moments, tapped, system, first)
         bases = jax.tree.map(lambda moment: jnp.linalg.eigh(moment)[1], moments)
-        spectrum, diagonal = self._mean(functools.partial(_squares, bases), system, second)
+        spectrum, diagonal = self._mean(functools.partial(_squares, bases), tapped, system, second)
         typical = optax.tree.sum(spectrum) / max(1, optax.tree.size(spectrum))
         damping = system.damping + self.relative_damping * typical
         damped = jax.tree.map(lambda x: x + damping, (spectrum, diagonal))
-        solutions = jax.lax.map(functools.partial(_solve, bases, *damped), vectors)
+        solutions = jax.lax.map(functools.partial(_solve, tapped.layers, bases, *damped), vectors)
         return solutions, jnp.full(len(jax.tree.leaves(vectors)[0]), jnp.nan)
 
     def _mean(
-        self, statistic: Callable[[_Signals, jax.Array], Any], system: System, key: jax.Array
+        self,
+        statistic: Callable[[_Signals, jax.Array], Any],
+        tapped: Tapped,
+        system: System,
+        key: jax.Array,
     ) -> Any:
         """Sums ``statistic(signals, weights [B])`` over the training set, B examples at a time."""
         block_size = system.weights.shape[1]
@@ -119,7 +151,8 @@ class EKFAC:
         )
 
         def measure(examples, keys, weights):
-            signals = jax.vmap(self._signals, (None, 0, 0))(system.params, examples, keys)
+            of_example = functools.partial(self._signals, tapped, system.params)
+            signals = jax.vmap(of_example)(examples, keys)
             return statistic(signals, weights)
 
         def add(total, part):
@@ -128,19 +161,11 @@ class EKFAC:
         shapes = jax.eval_shape(measure, *jax.tree.map(lambda leaf: leaf[0], parts))
         return jax.lax.scan(add, optax.tree.zeros_like(shapes), parts)[0]
 
-    def _signals(self, params: Any, example: Any, key: jax.Array) -> _Signals:
+    def _signals(self, tapped: Tapped, params: Any, example: Any, key: jax.Array) -> _Signals:
         """The layers' inputs and deltas, and all other gradients, for one example."""
-        leaves = dict(named_leaves(params))
-        shapes = jax.eval_shape(self.tapped_loss, params, {}, example)[1]
-        _check(shapes, leaves)
-        # Zeros added to each dense layer's output: the gradients with respect to them are the
-        # deltas.
-        taps = {
-            name: jnp.zeros((shape.shape[0], leaves[f"{name}/kernel"].shape[1]), shape.dtype)
-            for name, shape in shapes.items()
-        }
+        taps = jax.tree.map(lambda tap: jnp.zeros(tap.shape, tap.dtype), tapped.taps)
         loss, pull_back, inputs = jax.vjp(
-            lambda params, taps: self.tapped_loss(params, taps, example), params, taps, has_aux=True
+            lambda params, taps: tapped.loss(params, taps, example), params, taps, has_aux=True
         )
         # A loss may be a vector. Pull back each entry, or one sum of them with random signs, whose
         # gradient has the same second moment in expectation.
@@ -148,14 +173,49 @@ class EKFAC:
             rows = jax.random.rademacher(key, (1, *loss.shape), loss.dtype)
         else:
             rows = jnp.eye(loss.size, dtype=loss.dtype).reshape(-1, *loss.shape)
-        gradients, deltas = jax.vmap(pull_back)(rows)
+        gradients, tap_gradients = jax.vmap(pull_back)(rows)
+        deltas = jax.vmap(tapped.flatten)(tap_gradients)
+
+        rest, matrices = dict(named_leaves(gradients)), {}
+        for name, layer in tapped.layers.items():
+            of_layer = {parameter: rest.pop(parameter) for parameter in layer.names}
+            if not layer.is_outer_product:
+                matrices[name] = jax.vmap(layer.to_matrix)(of_layer)
         # A column of ones makes the bias one more row of the kernel.
         inputs = {
-            name: jnp.pad(x, ((0, 0), (0, f"{name}/bias" in leaves)), constant_values=1)
-            for name, x in inputs.items()
+            name: jnp.pad(inputs[name], ((0, 0), (0, layer.bias is not None)), constant_values=1)
+            for name, layer in tapped.layers.items()
         }
-        rest = {n: g for n, g in named_leaves(gradients) if n.rpartition("/")[0] not in taps}
-        return _Signals(inputs, deltas, rest)
+        return _Signals(inputs, deltas, matrices, rest)
+
+
+def _fisher_loss(curvature: Curvature) -> Loss:
+    """Returns the scalar or vector loss whose Fisher matrix stands for a curvature."""
+    if isinstance(curvature, Hessian | Fisher):
+        return curvature.loss
+    if isinstance(curvature, GaussNewton):
+        return functools.partial(_scale_outputs, curvature)
+    raise TypeError(
+        f"`curvature` must be `Hessian`, `Fisher` or `GaussNewton` for EK-FAC, got {curvature!r}; "
+        'use `method="cg"` with a custom curvature.'
+    )
+
+
+def _scale_outputs(curvature: GaussNewton, params: Any, example: Any) -> jax.Array:
+    """Returns S^T z for the outputs z, where the constant S S^T is the divergence's Hessian.
+
+    The Fisher matrices of its entries add up to J^T S S^T J, the Gauss-Newton matrix.
+    """
+    outputs, unravel = ravel_pytree(widen(curvature.predict(params, example)))
+    if outputs.size > _MAX_OUTPUTS:
+        raise ValueError(
+            f"`curvature` must predict at most {_MAX_OUTPUTS:,} outputs per example for EK-FAC, "
+            f"got {outputs.size:,}; use `Fisher`, ideally with labels sampled from the model."
+        )
+    gradient = jax.grad(lambda outputs: curvature.divergence(unravel(outputs), example))
+    hessian = jax.jacrev(gradient)(jax.lax.stop_gradient(outputs))
+    eigenvalues, eigenvectors = jnp.linalg.eigh(hessian)
+    return jnp.sqrt(jnp.maximum(eigenvalues, 0)) * (outputs @ eigenvectors)
 
 
 def _moments(signals: _Signals, weights: jax.Array) -> dict[str, tuple[jax.Array, jax.Array]]:
@@ -174,40 +234,30 @@ def _moments(signals: _Signals, weights: jax.Array) -> dict[str, tuple[jax.Array
 
 def _squares(bases: Bases, signals: _Signals, weights: jax.Array) -> tuple[Taps, Taps]:
     """Weighted sums of (U^T G V)^2, and of the squares of all other gradients."""
-    turned = {
-        name: jnp.einsum("bti,brto->brio", signals.inputs[name] @ u, signals.deltas[name] @ v)
-        for name, (u, v) in bases.items()
-    }
+    turned = {}
+    for name, (u, v) in bases.items():
+        if name in signals.matrices:
+            turned[name] = jnp.einsum("ij,brio,op->brjp", u, signals.matrices[name], v)
+        else:  # Rotating T inputs and deltas is far cheaper than rotating G.
+            inputs, deltas = signals.inputs[name] @ u, signals.deltas[name] @ v
+            turned[name] = jnp.einsum("bti,brto->brio", inputs, deltas)
     return jax.tree.map(
         lambda x: jnp.tensordot(weights, jnp.sum(jnp.square(x), 1), 1), (turned, signals.rest)
     )
 
 
-def _solve(bases: Bases, spectrum: Taps, diagonal: Taps, vector: Any) -> Any:
+def _solve(
+    layers: dict[str, Layer], bases: Bases, spectrum: Taps, diagonal: Taps, vector: Any
+) -> Any:
     """Multiplies a tree like the parameters by the inverse of the approximate Fisher matrix.
 
-    For a dense layer with the bases (U, V) that is U ((U^T G V) / spectrum) V^T, with the bias as
+    For a linear layer with the bases (U, V) that is U ((U^T G V) / spectrum) V^T, with the bias as
     the last row of G. All other parameters are divided by their `diagonal`.
     """
     named = dict(named_leaves(vector))
     for name, (u, v) in bases.items():
-        gradient, bias = named[f"{name}/kernel"], f"{name}/bias"
-        if bias in named:
-            gradient = jnp.concatenate([gradient, named[bias][None]])
+        gradient = layers[name].to_matrix(named)
         solved = u @ (u.T @ gradient @ v / spectrum[name]) @ v.T
-        if bias in named:
-            named[bias], solved = solved[-1], solved[:-1]
-        named[f"{name}/kernel"] = solved
+        named |= layers[name].from_matrix(solved, like=named)
     named |= {name: named[name] / x for name, x in diagonal.items()}
     return jax.tree.map_with_path(lambda path, _: named[join(path)], vector)
-
-
-def _check(shapes: dict[str, Any], leaves: dict[str, Any]) -> None:
-    """Refuses inputs that do not fit the parameters."""
-    for name, shape in shapes.items():
-        kernel = leaves.get(f"{name}/kernel")
-        if kernel is None or kernel.ndim != 2 or shape.shape[1:] != kernel.shape[:1]:
-            raise ValueError(
-                f"`tapped_loss` must give the inputs [T, in] of layers by name, got {name!r} with "
-                f"{shape.shape}; the kernel is {None if kernel is None else kernel.shape}."
-            )
