@@ -9,9 +9,13 @@ Three comparisons find copies:
 
 The last two compare unit vectors by their cosine distance, within one class. Their limits were
 chosen on the vegetables of the Grocery Store Dataset (M. Klasson et al., 2019) with ResNet-18.
+
+Such look-alikes are kept on one side of a split. But they may be different images of one texture,
+so they count as copies, in a warning or an interval, only if they have `shared_details`.
 """
 
 import collections
+import functools
 import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -23,7 +27,7 @@ from scipy import sparse
 from scipy.sparse import csgraph
 
 from ..core.files import images
-from . import augmentation
+from . import augmentation, shared_details
 
 Embed = Callable[[np.ndarray], np.ndarray]  # uint8 [images, size, size, 3] -> [images, channels]
 Classes = Mapping[str, Sequence[Path]]  # the files of each class
@@ -41,6 +45,10 @@ _SHARE_OF_MEDIAN = 1 / 3
 # Keeping two different images together does no harm, but a false warning does. At this share of
 # the limits, fewer than 2% of the authors' test photographs count as copies of their training ones.
 _STRICT = 2 / 3
+# A texture has hundreds of look-alikes, and a comparison of details takes milliseconds. The search
+# for an image's copies starts with the nearest, and ends after this many were different.
+_MAX_MISMATCHES = 8
+_CACHED_DETAILS = 4096  # images, of 32 kB each
 
 
 class Looks(NamedTuple):
@@ -61,7 +69,7 @@ def describe(files: Sequence[Path], embed: Embed | None = None) -> Looks:
     readable, thumbnails, squares = [], [], []
     for file in files:
         try:
-            image = images.decode(file.read_bytes(), least_side=2 * _EMBEDDED)
+            image = _read(file)
         except ValueError:
             continue
         readable.append(file)
@@ -74,11 +82,11 @@ def describe(files: Sequence[Path], embed: Embed | None = None) -> Looks:
 
 
 def group(looks: Looks, digests: Sequence[str]) -> np.ndarray:
-    """Numbers the images ``[images]`` so that chains of copies and near copies share a number."""
+    """Numbers the images ``[images]`` so that chains of look-alikes share a number."""
     _, groups = np.unique(digests, return_inverse=True)
     total = len(groups)
-    for rows, is_near in _compare(looks, np.arange(total), 1.0):
-        first, second = np.nonzero(is_near)
+    for rows, distances in _compare(looks, np.arange(total)):
+        first, second = np.nonzero(distances < 1)
         links = np.ones(len(first), bool), (groups[rows[first]], groups[second])
         graph = sparse.csr_matrix(links, shape=(total, total))
         _, merged = csgraph.connected_components(graph, directed=False)
@@ -86,12 +94,47 @@ def group(looks: Looks, digests: Sequence[str]) -> np.ndarray:
     return groups
 
 
+def confirm_groups(
+    looks: Looks, groups: Sequence[list[Path]], held_out: set[Path]
+) -> list[list[Path]]:
+    """Splits the groups of look-alikes with several held-out images into chains of true copies."""
+    groups = [files for files in groups if len(held_out.intersection(files)) > 1]
+    number_of = {file: number for number, files in enumerate(groups) for file in files}
+    group_of = np.array([number_of.get(file, -1) for file in looks.files], int)
+    is_held_out = np.array([file in held_out for file in looks.files], bool)
+    is_copy = _make_verifier(looks.files)
+
+    chain_of = np.arange(len(looks.files))
+    searched = pending = np.flatnonzero(is_held_out & (group_of >= 0))
+    while len(pending):
+        for row, neighbors in _list_neighbors(looks, pending, strictness=1):
+            mismatches = 0
+            for other in neighbors[group_of[neighbors] == group_of[row]]:
+                if chain_of[other] == chain_of[row]:
+                    continue
+                if is_copy(row, other):
+                    chain_of[chain_of == chain_of[other]] = chain_of[row]
+                elif (mismatches := mismatches + 1) == _MAX_MISMATCHES:
+                    break
+        # A chain may lead through training images to further held-out ones.
+        reached = np.flatnonzero(np.isin(chain_of, chain_of[searched]))
+        searched, pending = reached, np.setdiff1d(reached, searched)
+
+    chains = collections.defaultdict(list)
+    for row in searched:
+        chains[chain_of[row]].append(looks.files[row])
+    return list(chains.values())
+
+
 def find_near(looks: Looks, held_out: set[Path]) -> set[Path]:
     """Finds the held-out images of a class that are near copies of one that is not held out."""
     is_held_out = np.array([file in held_out for file in looks.files], bool)
+    is_copy = _make_verifier(looks.files)
     found = set()
-    for rows, is_near in _compare(looks, np.flatnonzero(is_held_out), _STRICT):
-        found.update(looks.files[row] for row in rows[is_near[:, ~is_held_out].any(1)])
+    for row, neighbors in _list_neighbors(looks, np.flatnonzero(is_held_out), _STRICT):
+        trained = neighbors[~is_held_out[neighbors]]
+        if any(is_copy(row, other) for other in trained[:_MAX_MISMATCHES]):
+            found.add(looks.files[row])
     return found
 
 
@@ -113,25 +156,48 @@ def word_warning(number: int, total: int, example: str | Path) -> str:
     )
 
 
-def _compare(
+def _read(file: Path) -> Image.Image:
+    return images.decode(file.read_bytes(), least_side=2 * _EMBEDDED)
+
+
+def _make_verifier(files: Sequence[Path]) -> Callable[[int, int], bool]:
+    """Makes a test of whether two of the files share details; it reads only those that it needs."""
+
+    @functools.lru_cache(_CACHED_DETAILS)
+    def read_details(row: int) -> shared_details.Details:
+        return shared_details.extract(_read(files[row]))
+
+    return lambda row, other: shared_details.are_shared(read_details(row), read_details(other))
+
+
+def _list_neighbors(
     looks: Looks, chosen: np.ndarray, strictness: float
-) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yields some rows of `chosen`, and ``[rows, images]`` whether two images are near copies."""
+) -> Iterator[tuple[int, np.ndarray]]:
+    """Yields each row of `chosen` with the rows of its look-alikes, the nearest first."""
+    for rows, block in _compare(looks, chosen):
+        for row, distances in zip(rows, block, strict=True):
+            near = np.flatnonzero(distances < strictness)
+            yield row, near[np.argsort(distances[near], kind="stable")]
+
+
+def _compare(looks: Looks, chosen: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Yields some rows of `chosen`, and their distances ``[rows, images]``; below 1 is alike."""
     thumbnails = looks.thumbnails.reshape(-1, 3 * _THUMBNAIL**2)
     mirrored = looks.thumbnails[:, :, ::-1].reshape(thumbnails.shape)
     comparisons = [(x, thumbnails, _THUMBNAIL_DISTANCE) for x in (thumbnails, mirrored)]
-    if looks.features is not None:
-        comparisons.append((looks.features, looks.features, _choose_limit(looks.features)))
+    # The limit is zero if most images are equal, and thumbnails find those.
+    if looks.features is not None and (limit := _choose_limit(looks.features)) > 0:
+        comparisons.append((looks.features, looks.features, limit))
     for start in range(0, len(chosen), _BLOCK):
         rows = chosen[start : start + _BLOCK]
-        is_near = np.zeros((len(rows), len(thumbnails)), bool)
+        distances = np.full((len(rows), len(thumbnails)), np.inf, np.float32)
         for left, right, limit in comparisons:
-            is_near |= 1 - left[rows] @ right.T < strictness * limit
-        yield rows, is_near
+            distances = np.minimum(distances, (1 - left[rows] @ right.T) / limit)
+        yield rows, distances
 
 
 def _choose_limit(features: np.ndarray) -> float:
-    """Chooses the distance of features below which two images of a class are near copies."""
+    """Chooses the distance of features below which two images of a class look alike."""
     sample = features[:: max(1, len(features) // _BLOCK)]
     distances = 1 - (sample @ sample.T)[np.triu_indices(len(sample), 1)]
     return min(_FEATURE_DISTANCE, _SHARE_OF_MEDIAN * float(np.median(distances)))

@@ -1,10 +1,11 @@
 """The images that are held out of a folder without a test set: a tenth of each class.
 
-Copies and near copies form a group, see `copies`, which stays on one side. Groups are drawn in the
+Images that look alike form a group, see `copies`, which stays on one side. Groups are drawn in the
 order of their files' digests, which is as good as random. A run records what was drawn by those
 digests, so it finds the same images after they were renamed, or moved to another class.
 
 Copies among the held-out images are right or wrong together, so an interval counts their groups.
+These are narrower: their images must also share details.
 """
 
 import collections
@@ -36,21 +37,22 @@ def draw(classes: copies.Classes, embed: copies.Embed | None = None) -> Holdout:
     num_labels = collections.Counter(
         digest for files in classes.values() for digest in {digests[file] for file in files}
     )
-    held_out, crossing, all_groups = set(), set(), []
+    held_out, crossing, all_alike, all_groups = set(), set(), [], []
     for files in classes.values():
         looks = copies.describe(files, embed)
-        groups = _group_class(looks, digests)
-        all_groups += groups
+        alike = _group_class(looks, digests)
+        all_alike += alike
         # A file that lies in several classes is trained on in all of them.
-        groups = [group for group in groups if all(num_labels[digests[x]] == 1 for x in group)]
+        groups = [group for group in alike if all(num_labels[digests[x]] == 1 for x in group)]
         groups.sort(key=lambda group: digests[group[0]])
         drawn = _take_share(groups, len(looks.files))
         held_out |= drawn
         crossing |= copies.find_near(looks, drawn)
+        all_groups += copies.confirm_groups(looks, alike, drawn)
     if not held_out:  # Each class is one picture over and over. It trains, with a warning.
         for files in classes.values():
             held_out |= _take_share([[file] for file in files], len(files))
-        crossing = held_out
+        crossing, all_groups = held_out, all_alike
     keys = _make_keys(digests)
     drawn_keys = tuple(sorted(keys[file] for file in held_out))
     return Holdout(drawn_keys, crossing, _name_groups(all_groups, held_out, digests))
@@ -65,7 +67,8 @@ def inspect(
         looks = copies.describe([*train.get(label, ()), *tested], embed)
         digests = {file: copies.digest(file) for file in looks.files}
         crossing |= copies.find_near(looks, set(tested))
-        groups += _name_groups(_group_class(looks, digests), set(tested), digests)
+        confirmed = copies.confirm_groups(looks, _group_class(looks, digests), set(tested))
+        groups += _name_groups(confirmed, set(tested), digests)
     return Holdout((), crossing, tuple(groups))
 
 
@@ -84,7 +87,7 @@ def recall(files: Iterable[Path], keys: Sequence[str]) -> set[Path]:
 
 
 def _group_class(looks: copies.Looks, digests: Mapping[Path, str]) -> list[list[Path]]:
-    """Groups the copies and near copies in a class; of a uniform one, only equal files."""
+    """Groups the look-alikes in a class; of a uniform one, only equal files."""
     groups = _gather(looks.files, copies.group(looks, [digests[file] for file in looks.files]))
     largest = max(groups, key=len, default=[])
     different = _gather(largest, [digests[file] for file in largest])

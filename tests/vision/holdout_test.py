@@ -6,6 +6,7 @@ import shutil
 import numpy as np
 import pytest
 from PIL import Image, ImageOps
+from scipy import ndimage
 
 from gossamer.vision import copies, folders, holdout
 
@@ -137,3 +138,44 @@ def test_a_split_that_is_not_a_stored_one_says_so(tmp_path, caplog):
     assert not caplog.text
     held_out(root)
     assert "held_out=model.config.data.held_out" in caplog.text
+
+
+def write_surfaces(folder, number, shading=0):
+    """Writes independent surfaces in three grains, each grain lit from another side."""
+    generator = np.random.default_rng(0)
+    light = np.tile(shading * np.cos(np.linspace(0, np.pi, 128)), (128, 1))
+    files = [folder / f"{index}.png" for index in range(number)]
+    for index, file in enumerate(files):
+        grain = ndimage.gaussian_filter(
+            generator.normal(size=light.shape), (0.7, 1.5, 3)[index % 3]
+        )
+        pixels = 128 + 4 * grain / grain.std() + (light, light.T, -light.T)[index % 3]
+        Image.fromarray(pixels.astype("u1")).save(file)
+    return files
+
+
+def embed_grain(pixels):
+    """Like a pretrained network, sees how rough a surface is, but not where its specks lie."""
+    roughness = np.log(np.diff(np.float32(pixels), axis=1).std((1, 2, 3)))
+    return np.stack([np.cos(roughness), np.sin(roughness)], axis=1)
+
+
+@pytest.mark.parametrize(("embed", "shading"), [(embed_grain, 0), (None, 80)])
+def test_different_surfaces_that_look_alike_are_no_copies(embed, shading, tmp_path):
+    files = write_surfaces(tmp_path, 12, shading)
+    assert len(set(copies.group(copies.describe(files, embed), [x.name for x in files]))) == 3
+    assert holdout.inspect({"a": files[:6]}, {"a": files[6:]}, embed) == ((), set(), ())
+    drawn = holdout.draw({"a": files}, embed)
+    assert (len(drawn.keys), drawn.groups) == (4, ())  # Look-alikes still stay on one side.
+
+
+def test_cropped_and_turned_copies_are_found_among_similar_surfaces(tmp_path):
+    files = write_surfaces(tmp_path, 12)
+    copied = [tmp_path / name for name in ("cropped.png", "turned.png")]
+    with Image.open(files[1]) as image:
+        image.crop((0, 0, 112, 112)).save(copied[0])
+        image.rotate(95, Image.Resampling.BICUBIC, fillcolor=128).save(copied[1])
+    tested = files[9:] + copied
+    found = holdout.inspect({"a": files[:9]}, {"a": tested}, embed_grain)
+    assert found.crossing == set(copied)
+    assert holdout.count_members(tested, found.groups) == [1, 1, 1, 2]
