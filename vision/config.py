@@ -83,7 +83,8 @@ class DataConfig:
     """Digests of the held-out images that are copies or near copies of each other, in groups."""
     whole_images: bool = False
     """Scale all of each image to the network's square input, instead of cutting out its middle.
-    For classes that may show at the rim, such as defects."""
+    For classes that may show at the rim, such as defects. Small details shrink, so also raise
+    `--data.size`."""
 
 
 @dataclass(frozen=True)

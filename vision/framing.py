@@ -47,7 +47,9 @@ def describe_cut(files: Iterable[Path], config: VisionConfig) -> str | None:
     return (
         f"The network sees a square in the middle of each image: {len(notable):,} of {len(cuts):,} "
         f"images have {notable.mean():.0%} of their area cut off on average, and at most "
-        f"{notable.max():.0%}. If the class may show there, train with `--data.whole-images`."
+        f"{notable.max():.0%}. If the class may show there, train with `--data.whole-images`. "
+        "That shrinks small details, such as thin cracks, so also raise `--data.size` above "
+        f"{config.data.size}."
     )
 
 

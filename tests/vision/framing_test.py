@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from PIL import Image
 
 from gossamer.vision import framing, loader
 from gossamer.vision.config import Changes, DataConfig, NetworkConfig, VisionConfig
@@ -33,3 +34,10 @@ def test_a_training_from_scratch_sees_both_ends_of_whole_images():
     options = {"batch_size": 8, "size": 16, "changes": Changes(padding=0), "num_threads": 0}
     batch = next(loader.batches(data, whole_images=True, **options))
     np.testing.assert_allclose(batch["images"][:, :, [0, -1]], 1, rtol=1e-6)
+
+
+def test_the_advice_to_use_whole_images_mentions_their_size(tmp_path):
+    Image.new("L", (300, 100)).save(tmp_path / "strip.png")
+    advice = framing.describe_cut([tmp_path / "strip.png"], VisionConfig(DataConfig(size=64)))
+    assert "`--data.whole-images`" in advice
+    assert "raise `--data.size` above 64" in advice
