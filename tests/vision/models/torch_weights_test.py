@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from gossamer.vision import models
-from gossamer.vision.models import torch_weights
+from gossamer.vision.models import catalog, torch_weights
 
 SCRIPT = Path(__file__).parents[3] / "tools/torch_networks.py"
 
@@ -54,6 +54,36 @@ def test_refuses_another_network(resnet):
     del state["conv1.weight"]
     with pytest.raises(ValueError, match=r"\['conv1.weight'\] are missing"):
         torch_weights.from_torch(state, variables)
+
+
+def test_a_new_head_keeps_its_initial_values(resnet):
+    _, trained = resnet
+    head = {"kernel": np.ones((len(trained["params"]["linear"]["kernel"]), 7)), "bias": np.ones(7)}
+    initial = jax.tree.map(np.zeros_like, trained)
+    initial["params"]["linear"] = head
+    state = state_of(trained)
+    headless = {name: x for name, x in state.items() if not name.startswith("linear.")}
+    expected = trained | {"params": trained["params"] | {"linear": head}}
+    for given in state, headless:
+        chex.assert_trees_all_equal(
+            torch_weights.from_torch(given, initial, new_head=True), expected
+        )
+        with pytest.raises(ValueError, match="pass `new_head=True`"):
+            torch_weights.from_torch(given, initial)
+    with pytest.raises(ValueError, match="got only shapes"):
+        torch_weights.from_torch(state, jax.eval_shape(lambda: initial), new_head=True)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("name", catalog.CATALOG)
+def test_the_new_head_is_the_layer_of_the_classes(name):
+    network = models.create(name, 1009, width=0.25)  # a prime, which is no other layer's width
+    shapes = jax.eval_shape(network.init, jax.random.key(0), np.zeros((1, 64, 64, 3), "f4"))
+    zeros = jax.tree.map(lambda x: np.zeros(x.shape, x.dtype), shapes)
+    found = torch_weights.from_torch(
+        state_of(zeros), jax.tree.map(np.ones_like, zeros), new_head=True
+    )
+    assert all(np.asarray(x).any() == (1009 in x.shape) for x in jax.tree.leaves(found))
 
 
 @pytest.mark.slow
