@@ -7,6 +7,7 @@ is here costs nothing.
 
 import importlib.metadata
 import importlib.util
+import math
 import os
 import socket
 import sys
@@ -15,9 +16,11 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax._src import distributed
 from jax.experimental import multihost_utils
 
 from . import jax_cache
+from .guards import gloo_address
 from .guards.texts import show
 
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
@@ -25,8 +28,11 @@ PACKAGES = {"mpi4py": "mpi4py", "k8s": "kubernetes"}  # that JAX asks about the 
 SHUTDOWN_SECONDS = 30  # that a process which failed waits for the others, which then fail too
 
 
-def join(cluster: str) -> None:
+def join(cluster: str, *, timeout: float = 300.0) -> None:
     """Initializes ``jax.distributed``; call it before anything else touches JAX.
+
+    CPU collectives use the network interface that reaches the first process, whatever address the
+    host's own name has in /etc/hosts.
 
     On CPUs it disables JAX's compilation cache, which only the first process would write, and whose
     programs hang in jax 0.12. `learners.parallelize` keeps each process's programs instead.
@@ -35,11 +41,15 @@ def join(cluster: str) -> None:
         cluster: the launcher, one of `DETECTED` ("auto" lets JAX detect it, including TPU pods), or
             "HOST:PORT,NUMBER,INDEX": the first process's address, the number of processes, and this
             one's index, from 0.
+        timeout: the seconds to wait for the other processes to start.
 
     Example:
         The first of two processes calls ``join("localhost:12345,2,0")``, and waits for the second.
     """
-    _meet(cluster)
+    if not 0 < timeout < math.inf:
+        raise ValueError(f"`timeout` must be a positive number of seconds, got {timeout}.")
+    _meet(cluster, math.ceil(timeout))
+    gloo_address.use_coordinator_route()
     if _have_only_cpus():
         jax_cache.turn_off("its programs can hang on the CPUs of several processes")
 
@@ -57,7 +67,7 @@ def _have_only_cpus() -> bool:
     return not plugins and not any(map(importlib.util.find_spec, packages))
 
 
-def _meet(cluster: str) -> None:
+def _meet(cluster: str, timeout: int) -> None:
     """Initializes ``jax.distributed``, which waits for the other processes.
 
     `cluster` is a launcher that JAX detects, such as "slurm", or HOST:PORT,NUMBER,INDEX: the
@@ -72,6 +82,7 @@ def _meet(cluster: str) -> None:
                 _find_kubernetes()
             jax.distributed.initialize(
                 cluster_detection_method=None if cluster == "auto" else cluster,
+                initialization_timeout=timeout,
                 shutdown_timeout_seconds=SHUTDOWN_SECONDS,
             )
         except Exception as error:  # JAX's own, or one of the launcher's package
@@ -106,6 +117,7 @@ def _meet(cluster: str) -> None:
         number,
         index,
         cluster_detection_method="deactivate",
+        initialization_timeout=timeout,
         shutdown_timeout_seconds=SHUTDOWN_SECONDS,
     )
 
@@ -133,6 +145,18 @@ def wait(reason: str) -> None:
     """Waits until all processes are here; all of them must come, with the same reason."""
     if are_several():
         multihost_utils.sync_global_devices(reason)
+
+
+def all_arrive(reason: str, seconds: float) -> bool:
+    """Whether all processes call this in time; safe even while others wait in a collective."""
+    client = distributed.global_state.client
+    if client is None:
+        return True
+    try:
+        client.wait_at_barrier(f"gossamer/{reason}", int(1000 * seconds))
+    except jax.errors.JaxRuntimeError:
+        return False
+    return True
 
 
 def largest(value: int) -> int:
