@@ -1,28 +1,39 @@
-"""Ends a process that waits too long for others: a collective has no time limit of its own."""
+"""Reports a long wait, and ends the process after a timeout, which a collective does not have."""
 
 import math
 import os
 import sys
 import threading
 import time
+import traceback
 
 from ..guards.texts import show
 
+# The first report comes after this, or after half of the timeout. Each later one comes after twice
+# the wait, so that a run whose steps are simply slow gets only a few.
+_REPORT_SECONDS = 60.0
+_LIBRARY_FOLDERS = "site-packages", "dist-packages", os.path.dirname(os.__file__)
+
 
 class Watchdog:
-    """A context that ends the process after `seconds` without a `reset`; None sets no limit."""
+    """A context that ends the process after `seconds` without a `reset`; None sets no limit.
 
-    def __init__(self, seconds: float | None):
-        self._seconds, self._left = seconds, threading.Event()
+    Its messages name `option` as the way to allow more time.
+    """
+
+    def __init__(self, seconds: float | None, option: str = "--learners.patience"):
+        self._seconds, self._option = seconds, option
+        self._left = threading.Event()
+        self._watched_thread = threading.get_ident()
         self.reset()
 
-    def reset(self) -> None:
-        """Starts the time anew."""
-        self._deadline = time.monotonic() + (self._seconds or math.inf)
+    def reset(self, seconds: float | None = None) -> None:
+        """Restarts the clock; `seconds` replaces the timeout until the next call."""
+        self._clock = time.monotonic(), seconds or self._seconds or math.inf
 
     def pause(self) -> None:
-        """Stops the time until the next `reset`."""
-        self._deadline = math.inf
+        """Stops the clock until the next `reset`."""
+        self._clock = math.inf, math.inf
 
     def __enter__(self) -> "Watchdog":
         if self._seconds is not None:
@@ -33,12 +44,38 @@ class Watchdog:
         self._left.set()
 
     def _watch(self) -> None:
+        longest_reported = 0.0
         while not self._left.wait(1.0):
-            if time.monotonic() > self._deadline:
+            started, timeout = self._clock
+            waited = time.monotonic() - started
+            if waited > timeout:
+                self._end_process(timeout)
+            if waited > max(min(_REPORT_SECONDS, timeout / 2), 2 * longest_reported):
+                longest_reported = waited
                 show(
-                    f"gossamer: no step has finished for {self._seconds:g} s, so a process has "
-                    "stalled; the same command resumes from the last checkpoint, and "
-                    "`--learners.patience` allows more time.",
+                    f"gossamer: this process has waited {waited:.0f} s for a step, at "
+                    f"{self._locate()}; the timeout is {timeout:g} s.",
                     file=sys.stderr,
                 )
-                os._exit(1)  # the main thread cannot be interrupted in a collective
+
+    def _end_process(self, timeout: float) -> None:
+        try:
+            show(
+                f"gossamer: no step has finished for {timeout:g} s, so a process has stalled. This "
+                f"one is at {self._locate()}; the same command resumes from the last checkpoint, "
+                f"and `{self._option}` allows more time.",
+                file=sys.stderr,
+            )
+        finally:
+            os._exit(1)  # the main thread cannot be interrupted in a collective
+
+    def _locate(self) -> str:
+        """Names the line of the user's code that waits, which shows the host with a hung loader."""
+        stack = traceback.extract_stack(sys._current_frames().get(self._watched_thread))
+        user_frames = [
+            frame
+            for frame in stack
+            if not any(folder in frame.filename for folder in _LIBRARY_FOLDERS)
+        ]
+        frame = (user_frames or stack)[-1]
+        return f"{frame.filename}:{frame.lineno} in {frame.name}"
