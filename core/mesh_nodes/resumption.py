@@ -22,7 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..gossip import shards
-from . import paths
+from . import paths, shared_state
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, without_mark
 from .stored_arrays import (
@@ -69,7 +69,7 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
     stored, leaves = open_checkpoint(checkpoint), leaves_by_path(template)
     shapes = {path: stored_shape(leaf) for path, leaf in leaves.items()}
     shardings = _find_shardings(leaves)
-    sources = _find_sources(stored.shapes, shapes)
+    sources = _find_sources(*_without_omitted(stored.shapes, shapes))
     resized = {path: x for path, x in sources.items() if stored.shapes[x] != shapes[path]}
     unchanged = {path: x for path, x in sources.items() if path not in resized}
 
@@ -81,9 +81,20 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
         }
         restored |= _read_means(stored, group, targets, {path: shardings[path] for path in group})
     for path in leaves:
-        if path not in sources:  # a graph that did not change had no count of steps
+        # Omitted from a small checkpoint, or the count of steps that a fixed graph did not have.
+        if path not in sources:
             restored[path] = jnp.zeros(shapes[path], leaves[path].dtype, device=shardings[path])
     return jax.tree.structure(template).unflatten(restored[path] for path in leaves)
+
+
+def _without_omitted(stored: Shapes, new: Shapes) -> tuple[Shapes, Shapes]:
+    """Returns the arrays that must match: all, unless only the shared state was saved."""
+    mark = (shared_state.MARK,)
+    if mark not in stored:
+        return stored, new
+    omitted = shared_state.find_local(new)
+    stored = {path: shape for path, shape in stored.items() if path != mark}
+    return stored, {path: shape for path, shape in new.items() if path not in omitted}
 
 
 def _find_shardings(leaves: dict[Path, Any]) -> dict[Path, Any]:

@@ -1,0 +1,68 @@
+"""Small checkpoints of `diloco`: the training state without what each node keeps for itself.
+
+At the end of a round, a node's offset from the shared weights is only the quantization error of its
+last message, and its inner moments can be estimated again. Both are left out, and restored as
+zeros. So is the step count of those moments: Adam's bias correction must start over with them, or
+its first updates would be up to 1 / sqrt(1 - b2) times too large. Schedules keep their step.
+"""
+
+from collections.abc import Collection
+from typing import Any
+
+from . import paths
+from .paths import Path
+from .state import OFFSETS, OPTIMIZER
+from .stored_arrays import leaves_by_path
+
+MARK = "shared_state_only"  # a top-level key, by which `from_checkpoint` knows such a checkpoint
+_MOMENTS = "mu", "nu"  # fields of optax's Adam and Muon
+
+
+def select(tree: Any) -> dict[str, Any]:
+    """Returns the leaves to save, in nested dicts that give them the same paths as in `tree`."""
+    leaves = leaves_by_path(tree)
+    local = find_local(leaves)
+    if not local:
+        raise ValueError(
+            "`shared_only` needs the optimizer state of `across_nodes(diloco(...))`, but the tree "
+            "has none; other optimizers need full checkpoints."
+        )
+    selected: dict[str, Any] = {MARK: 1}
+    for path, leaf in leaves.items():
+        if path not in local:
+            parent = selected
+            for key in path[:-1]:
+                parent = parent.setdefault(key, {})
+            parent[path[-1]] = leaf
+    return selected
+
+
+def find_local(leaves: Collection[Path]) -> set[Path]:
+    """Finds the leaves that a small checkpoint omits; by path, since ``nnx.state`` drops types."""
+    names = set(map(_without_box, leaves))
+    inner_states, omitted = set(), set()
+    for path in leaves:
+        if OPTIMIZER in path and "inertia" in path[path.index(OPTIMIZER) :]:
+            root = path[: path.index(OPTIMIZER)]
+            position = path.index("inertia", len(root))
+            if (*path[:position], "step") in names:  # and not a weight that is called "inertia"
+                inner_states.add((*path[:position], "inner"))
+                omitted.add((*root, OFFSETS, *_without_box(path[position + 1 :])))
+    for inner in inner_states:
+        for path in leaves:
+            if paths.starts_with(path, inner):
+                omitted.update(_find_moment_fields(path, len(inner)))
+    return {path for path in leaves if any(path[: i + 1] in omitted for i in range(len(path)))}
+
+
+def _find_moment_fields(path: Path, start: int) -> list[Path]:
+    """Returns the field that holds a moment, and its step count; nothing for any other leaf."""
+    for position in range(start, len(path)):
+        if path[position] in _MOMENTS:
+            return [path[: position + 1], (*path[:position], "count")]
+    return []
+
+
+def _without_box(name: Path) -> Path:
+    """Removes the key that a flax box adds to the name of its array."""
+    return name[:-1] if name[-1:] == ("value",) else name
