@@ -10,6 +10,7 @@ import dataclasses
 import signal as signals
 import sys
 import time
+import warnings
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -20,7 +21,7 @@ import numpy as np
 
 from .. import interruption, processes
 from ..guards.texts import show
-from ..runs import checkpoint, folder_lock, metrics, progress, run_start
+from ..runs import checkpoint, folder_lock, metrics, progress, run_start, shared_folder
 from ..runs.watchdog import Watchdog
 from .step import TrainState as TrainState
 from .step import init_state as init_state
@@ -30,6 +31,8 @@ from .step import train_step as train_step
 State = TypeVar("State")  # `TrainState`, or whatever a step carries
 # What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
 _WORKER_ERRORS = RuntimeError, ChildProcessError
+# How long a process whose loader failed waits for the others; a third of Slurm's grace period.
+_LOADER_FAILURE_SECONDS = 10.0
 
 
 @folder_lock.holding("run_folder")
@@ -122,6 +125,7 @@ def fit(
     if validate_every is not None:
         _check_positive(validate_every=validate_every)
     folder = Path(run_folder)
+    _check_shared(folder)
     fingerprint = None
     if check_start:
         rates = [schedule(num_steps * part // 4) for part in range(4)] if schedule else []
@@ -162,13 +166,16 @@ def fit(
             except Exception as error:
                 # A signal to the entire job also kills the workers of the user's own data loader.
                 is_interrupted = stop.received or isinstance(error, _WORKER_ERRORS)
-                if not is_interrupted or processes.are_several():  # These can only save together.
+                if not is_interrupted:
+                    raise
+                # Processes can only save together, and one that got its batch is inside the step.
+                if not processes.all_arrive(f"no batch {number}", _LOADER_FAILURE_SECONDS):
                     raise
                 if known_step < memory.step:
                     _watch(memory, window.drain(), max_skipped, schedule, folder)
                     state = read(state)
                     store()  # The failed iterator's own position may be past the lost batch.
-                signal = stop.received or 0
+                signal = processes.largest(stop.received or 0)
                 if not signal:
                     raise
                 break
@@ -237,6 +244,23 @@ class _Memory:
     data: Any = None  # Position of the data iterator.
     origin: Any = None  # The first position of the data iterator.
     start: dict[str, list[float]] | None = None  # See `run_start`.
+
+
+def _check_shared(folder: Path) -> None:
+    """Reports separate disks. Only the first process writes, so they matter only for resuming."""
+    outsiders = shared_folder.find_outsiders(folder)
+    if not outsiders:
+        return
+    problem = f"processes {outsiders} cannot see what process 0 writes to {folder}"
+    remedy = f"{shared_folder.REMEDY}, or copy the folder to every host before resuming"
+    latest = max(checkpoint.steps(folder / "checkpoints"), default=0)
+    newest, oldest = processes.largest(latest), -processes.largest(-latest)
+    if newest != oldest:
+        raise shared_folder.NotSharedError(
+            f"`run_folder` must have the same checkpoint on all hosts, but {problem}; {remedy}."
+        )
+    if processes.is_first():
+        warnings.warn(f"{problem}; {remedy}.", stacklevel=2)
 
 
 def _resume(

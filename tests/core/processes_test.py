@@ -153,3 +153,57 @@ def test_metrics_are_gathered_and_a_stalled_process_ends_the_run(tmp_path, free_
             process.communicate()
     assert first.returncode == 1
     assert [row["loss"] for row in metrics.read_log(tmp_path)] == pytest.approx([2, 1.9, 1.8])
+
+
+FAILING_LOADERS = """
+import sys, jax, numpy as np, pytest
+from gossamer.core import processes, training
+from gossamer.core.runs import checkpoint
+processes.join(sys.argv[1])
+
+def fit(folder, fails_at=None):
+    def load():
+        for number in range(9):
+            if number == fails_at:
+                raise RuntimeError("a worker died")
+            yield number
+    return training.fit(lambda x, batch: (x + batch, {}), np.int32(0), load(), run_folder=folder,
+                        num_steps=9, checkpoint_every=9, log_every=9)
+
+with pytest.raises(RuntimeError, match="a worker died"):
+    fit("shared", fails_at=4)
+assert checkpoint.steps("shared/checkpoints") == [4]
+assert fit("shared") == 36
+
+with pytest.raises(RuntimeError, match="a worker died"):
+    fit("apart", fails_at=2 + jax.process_index())
+assert checkpoint.steps("apart/checkpoints") == []
+
+assert fit(f"disk{jax.process_index()}") == 36
+with pytest.raises(ValueError, match="same checkpoint on all hosts"):
+    fit(f"disk{jax.process_index()}")
+"""
+
+
+@pytest.mark.release
+def test_fit_saves_if_all_loaders_fail_and_reports_separate_disks(tmp_path, free_address, capfd):
+    environment = os.environ | {"JAX_PLATFORMS": "cpu", "JAX_NUM_CPU_DEVICES": "1"}
+    command, address = [sys.executable, "-c", FAILING_LOADERS], free_address()
+    running = [
+        subprocess.Popen([*command, f"{address},2,{i}"], env=environment, cwd=tmp_path)
+        for i in range(2)
+    ]
+    try:
+        statuses = [process.wait(300) for process in running]
+    finally:
+        for process in running:
+            process.kill()
+            process.wait()
+    said = capfd.readouterr().err
+    assert statuses == [0, 0], said
+    assert "UserWarning: processes [1] cannot see" in said
+
+
+def test_the_wait_for_other_processes_must_be_positive():
+    with pytest.raises(ValueError, match="`timeout` must be a positive"):
+        processes.join("localhost:1,2,0", timeout=0)
