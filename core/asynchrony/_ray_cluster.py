@@ -19,9 +19,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from .. import interruption
 from ..guards import outside
 
 LOOPBACK = "127.0.0.1"
+SAVE_SECONDS = 120.0  # for workers to save after SIGTERM; the notice that AWS gives a spot machine
 _CONNECT_SECONDS = 15.0  # in which TCP tries five times
 
 
@@ -65,8 +67,11 @@ def token_path() -> Path:
 
 
 @contextlib.contextmanager
-def cluster(num_cpus: int) -> Iterator[None]:
-    """Uses the cluster that the program has joined, else `RAY_ADDRESS`, else a temporary one."""
+def cluster(num_cpus: int, *, show_output: bool = False) -> Iterator[None]:
+    """Uses the cluster that the program has joined, else `RAY_ADDRESS`, else a temporary one.
+
+    With `show_output`, a temporary cluster forwards what its actors print, as the others do.
+    """
     ray = import_ray()
     if ray.is_initialized():
         yield
@@ -76,7 +81,7 @@ def cluster(num_cpus: int) -> Iterator[None]:
         warnings.filterwarnings("ignore", message=r"os\.fork")
         head = os.environ.get("RAY_ADDRESS")
         if not head or head == "local":  # Ray's word for a new cluster
-            _start_temporary(ray, num_cpus)
+            _start_temporary(ray, num_cpus, show_output)
         elif "://" in head:  # Ray's client, which starts no process and needs no address of its own
             ray.init(head)
         else:
@@ -95,25 +100,25 @@ def _find_running_head() -> str:
     return services.get_ray_address_from_environment("auto", None)
 
 
-def _start_temporary(ray: Any, num_cpus: int) -> None:
+def _start_temporary(ray: Any, num_cpus: int, show_output: bool) -> None:
     # Actors run the user's code, so they get back the home that `isolated` hides.
     actors = {"env_vars": {"HOME": str(Path.home())}}
     # The processes of the node would take an inherited "local" as an order to start another one.
-    with isolated(LOOPBACK), _environment({"RAY_ADDRESS": ""}), _own_process_groups():
+    with isolated(LOOPBACK), environment({"RAY_ADDRESS": ""}), _shielded_processes():
         ray.init(
             "local",  # Without it Ray takes the address that any `ray start` left, living or not.
             num_cpus=num_cpus,
             include_dashboard=False,
-            log_to_driver=False,
+            log_to_driver=show_output,
             runtime_env=actors,
         )
 
 
 @contextlib.contextmanager
-def _own_process_groups() -> Iterator[None]:
-    """Starts Ray's processes outside the job's process group, so that a signaled run can save.
+def _shielded_processes() -> Iterator[None]:
+    """Starts Ray's processes deaf to the job's signals, so that a signaled run can save.
 
-    Blocking SIGTERM instead would break Ray's shutdown, which relies on that signal.
+    A terminal signals the process group; Slurm and systemd signal each process.
     """
     services = vars(importlib.import_module("ray._private.services"))
     popen = services.get("ConsolePopen")
@@ -121,7 +126,14 @@ def _own_process_groups() -> Iterator[None]:
     if popen is None or sys.platform != "linux":
         yield
         return
-    services["ConsolePopen"] = functools.partial(popen, start_new_session=True)
+
+    def start_shielded(*arguments: Any, **options: Any) -> Any:
+        with interruption.shield_children():
+            process = popen(*arguments, start_new_session=True, **options)
+        process.terminate = process.kill  # Ray's shutdown would wait a second for each, and kill.
+        return process
+
+    services["ConsolePopen"] = start_shielded
     try:
         yield
     finally:
@@ -144,7 +156,7 @@ def isolated(address: str) -> Iterator[None]:
         **_token_variables(),
     }
     # This process has read the switch for its own address already, when it imported Ray.
-    with _own_address(address), _environment(variables):
+    with _own_address(address), environment(variables):
         _check_home_is_hidden()
         yield
 
@@ -200,7 +212,7 @@ def _random_token() -> str:
 
 
 @contextlib.contextmanager
-def _environment(variables: Mapping[str, str]) -> Iterator[None]:
+def environment(variables: Mapping[str, str]) -> Iterator[None]:
     """Sets variables for the processes that start in this context."""
     former = {name: os.environ.get(name) for name in variables}
     os.environ.update(variables)

@@ -93,7 +93,7 @@ def has_ended(process):
         return True
 
 
-def run(folder, script, number=None):
+def run(folder, script, number=None, to_each=False):
     """Runs a job and signals it once it is ready; returns its status, output and saved steps."""
     log, children = folder / "log", []
     with log.open("w") as file:
@@ -106,6 +106,9 @@ def run(folder, script, number=None):
             children = psutil.Process(job.pid).children(recursive=True)
             # The out-of-memory killer ends only one process.
             (os.kill if number == signal.SIGKILL else os.killpg)(job.pid, number)
+            for child in children if to_each else ():
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    child.send_signal(number)
         job.wait(DEADLINE_SECONDS)
         wait_until(lambda: all(map(has_ended, children)))
     finally:
@@ -136,8 +139,8 @@ def test_a_signal_to_the_process_group_saves(number, setup, workers, tmp_path):
 
 
 @pytest.mark.release
-def test_a_signal_to_the_process_group_spares_ray(tmp_path):
-    status, output, saved = run(tmp_path, RAY, signal.SIGTERM)
+def test_a_signal_to_the_group_and_to_each_process_spares_ray(tmp_path):
+    status, output, saved = run(tmp_path, RAY, signal.SIGTERM, to_each=True)
     assert (status, len(saved)) == (128 + signal.SIGTERM, 1), output
     assert "died" not in output
 
