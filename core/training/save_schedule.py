@@ -1,0 +1,54 @@
+"""Turns a checkpoint interval in seconds into a step on which all processes agree.
+
+Each host's clock would choose another step. orbax's ``ContinuousCheckpointingPolicy`` asks the
+coordinator in every step, a round trip that local steps exist to avoid. Here the first process
+announces, every few seconds, whether to save and at which step to ask again.
+"""
+
+import time
+
+import numpy as np
+from jax.experimental import multihost_utils
+
+from .. import processes
+
+_ASK_SECONDS = 5.0  # between two announcements; a round trip of 50 ms then costs 1%
+
+
+class SaveSchedule:
+    """Chooses the last multiple of `stride` steps before each `interval`, in seconds, has passed.
+
+    Attributes:
+        next_step: the step at which all processes must call `decide`.
+    """
+
+    def __init__(self, interval: float, stride: int, step: int):
+        self._interval, self._stride = interval, stride
+        self._saved_time = self._asked_time = time.monotonic()
+        self._asked_step = step
+        self.next_step = step + 1
+        self._is_first_step = True
+
+    def decide(self, step: int, is_writing: bool) -> bool:
+        """Returns whether to save this step; never while the last checkpoint `is_writing`."""
+        now = time.monotonic()
+        if self._is_first_step:  # Compiling says nothing about the speed, and is not worth saving.
+            self._saved_time = self._asked_time = now
+            self._is_first_step = False
+        strides_done = (step - self._asked_step) / self._stride
+        stride_seconds = max((now - self._asked_time) / strides_done, 1e-9)
+        seconds_left = self._saved_time + self._interval - now
+        is_due = seconds_left < stride_seconds and step % self._stride == 0 and not is_writing
+
+        # The speed may change, so cover half of the time left, and at most double the last gap.
+        horizon = min(_ASK_SECONDS, abs(self._interval if is_due else seconds_left) / 2)
+        strides_ahead = max(1, int(min(horizon / stride_seconds, 2 * strides_done)))
+        if processes.are_several():
+            decision = np.array([is_due, strides_ahead], np.int32)
+            is_due, strides_ahead = multihost_utils.broadcast_one_to_all(decision).tolist()
+
+        self._asked_time, self._asked_step = now, step
+        self.next_step = (step // self._stride + strides_ahead) * self._stride
+        if is_due:
+            self._saved_time = now
+        return bool(is_due)
