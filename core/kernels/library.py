@@ -101,7 +101,7 @@ def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
 
     `x` is ``[rows, inputs]`` float32, integers that span at most 255.
     """
-    return _project(x, weight, None, None, CODE_INPUTS)
+    return Projection(weight)(x, CODE_INPUTS)
 
 
 def project(
@@ -122,7 +122,7 @@ def project(
         rounds: whether to quantize each row to 8 bits with its own scale, which is more than twice
             as fast; otherwise the weight is dequantized.
     """
-    return _project(x, weight, scale, bias, ROUNDED_INPUTS if rounds else FLOAT_INPUTS)
+    return Projection(weight, scale, bias)(x, ROUNDED_INPUTS if rounds else FLOAT_INPUTS)
 
 
 def run_lstm(
@@ -148,69 +148,90 @@ def run_lstm(
     Returns:
         Hidden states ``[frames, rows, size]``, and the hidden and cell state after the last frame.
     """
-    if isinstance(recurrent, Packed):
-        _check_lines(recurrent)
-    else:
-        numbers = np.ascontiguousarray(recurrent, np.float32)
-        recurrent = Packed(numbers, 32, recurrent.shape)
-    library = load()
-    assert library is not None
-    frames, rows, _ = projected.shape
-    size = recurrent.shape[0]
-    _check_shape("recurrent", recurrent.shape, (size, 4 * size))
-    _check_shape("projected", projected.shape, (frames, rows, 4 * size))
-    _check_shape("hidden", np.shape(hidden), (rows, size))
-    _check_shape("cell", np.shape(cell), (rows, size))
-    projected = np.ascontiguousarray(projected, np.float32)
-    scale = np.ascontiguousarray(np.broadcast_to(scale, 4 * size), np.float32)
-    hidden, cell = (np.array(x, np.float32, order="C") for x in (hidden, cell))
-    outputs = np.empty((frames, rows, size), np.float32)
-    library.lstm(
-        _at(recurrent.lines),
-        recurrent.bits,
-        _at(scale),
-        *map(ctypes.c_float, site),
-        _at(projected),
-        frames,
-        rows,
-        size,
-        _at(hidden),
-        _at(cell),
-        _at(outputs),
-    )
-    return outputs, hidden, cell
+    return Recurrence(recurrent, site, scale)(projected, hidden, cell)
 
 
-def _project(
-    x: np.ndarray, weight: Packed, scale: np.ndarray | None, bias: np.ndarray | None, kind: int
-) -> np.ndarray:
-    """Checks all sizes, which the kernel trusts, and calls it for inputs of some `kind`."""
+class Recurrence:
+    """`run_lstm` with a fixed weight, which is checked once: a beam search makes many calls."""
+
+    def __init__(
+        self,
+        recurrent: Packed | np.ndarray,
+        site: tuple[float, float, float] = (1.0, 0.0, 0.0),
+        scale: np.ndarray | float = 1.0,
+    ):
+        if isinstance(recurrent, Packed):
+            _check_lines(recurrent)
+        else:
+            numbers = np.ascontiguousarray(recurrent, np.float32)
+            recurrent = Packed(numbers, 32, recurrent.shape)
+        self._size = size = recurrent.shape[0]
+        _check_shape("recurrent", recurrent.shape, (size, 4 * size))
+        scale = np.ascontiguousarray(np.broadcast_to(scale, 4 * size), np.float32)
+        self._arrays = recurrent.lines, scale  # keeps their addresses valid
+        self._weight = _at(recurrent.lines), recurrent.bits, _at(scale), *map(ctypes.c_float, site)
+
+    def __call__(
+        self, projected: np.ndarray, hidden: np.ndarray, cell: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """Returns the hidden states of all frames, and the last hidden and cell state."""
+        library = load()
+        assert library is not None
+        (frames, rows, _), size = projected.shape, self._size
+        projected = np.ascontiguousarray(projected, np.float32)
+        # The kernel updates these two copies in place.
+        hidden = np.array(hidden, np.float32, order="C")
+        cell = np.array(cell, np.float32, order="C")
+        _check_shape("projected", projected.shape, (frames, rows, 4 * size))
+        _check_shape("hidden", hidden.shape, (rows, size))
+        _check_shape("cell", cell.shape, (rows, size))
+        outputs = np.empty((frames, rows, size), np.float32)
+        library.lstm(
+            *self._weight, _at(projected), frames, rows, size, _at(hidden), _at(cell), _at(outputs)
+        )
+        return outputs, hidden, cell
+
+
+class Projection:
+    """`project` with a fixed weight, whose sizes are checked once; the kernel trusts them."""
+
+    def __init__(
+        self, weight: Packed, scale: np.ndarray | None = None, bias: np.ndarray | None = None
+    ):
+        _check_lines(weight)
+        self.shape = inputs, outputs = weight.shape
+        groups = 1
+        if scale is not None:
+            scale, groups = np.ascontiguousarray(scale, np.float32), max(len(scale), 1)
+            _check_shape("scale", scale.shape, (groups, outputs))
+            if groups > 1 and inputs % (4 * groups):
+                raise ValueError(
+                    f"`scale` must be for equal groups of a multiple of four of the {inputs} "
+                    f"inputs, got {groups} groups."
+                )
+        if bias is not None:
+            bias = np.ascontiguousarray(bias, np.float32)
+            _check_shape("bias", bias.shape, (outputs,))
+        sizes = weight.bits, inputs, outputs, inputs // groups
+        self.lines, self.scale, self.bias = weight.lines, scale, bias  # keeps the addresses valid
+        self.pointer = ctypes.byref(_Weight(_at(weight.lines), None, _at(scale), _at(bias), *sizes))
+        self.threads = _cores()
+
+    def __call__(self, x: np.ndarray, kind: int) -> np.ndarray:
+        """Returns ``x W + b`` for inputs of some `kind`, such as `CODE_INPUTS`."""
+        return _project(x, self, kind)
+
+
+def _project(x: np.ndarray, weight: Projection, kind: int) -> np.ndarray:
+    """Checks the size of the inputs, and calls the kernel."""
     library = load()
     assert library is not None
-    _check_lines(weight)
     inputs, outputs = weight.shape
     x = np.ascontiguousarray(x, np.float32)
     _check_shape("x", x.shape, (len(x), inputs))
-    groups = 1
-    if scale is not None:
-        scale, groups = np.ascontiguousarray(scale, np.float32), max(len(scale), 1)
-        _check_shape("scale", scale.shape, (groups, outputs))
-        if groups > 1 and inputs % (4 * groups):
-            raise ValueError(
-                f"`scale` must be for equal groups of a multiple of four of the {inputs} inputs, "
-                f"got {groups} groups."
-            )
-    if bias is not None:
-        bias = np.ascontiguousarray(bias, np.float32)
-        _check_shape("bias", bias.shape, (outputs,))
     y = np.empty((len(x), outputs), np.float32)
-    sizes = weight.bits, inputs, outputs, inputs // groups
-    library.project_alone(
-        ctypes.byref(_Weight(_at(weight.lines), None, _at(scale), _at(bias), *sizes)),
-        ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1)),
-        _at(y),
-        _cores(),
-    )
+    rows = ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1))
+    library.project_alone(weight.pointer, rows, _at(y), weight.threads)
     return y
 
 
@@ -222,9 +243,10 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
     codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
     unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
-    unsigned = unsigned.reshape(-1, lines, 4, blocks, halves, WIDE)
+    unsigned = unsigned.reshape(*leading, lines, 4, blocks, halves, WIDE)
     joined = unsigned[..., 0, :] | unsigned[..., 1, :] << 4 if bits == 4 else unsigned[..., 0, :]
-    return joined.transpose(0, 3, 1, 4, 2).reshape(*leading, blocks, lines, LINE)
+    by_block = arrays.moveaxis(joined, (-2, -3), (-4, -1))  # [..., blocks, lines, WIDE, 4]
+    return by_block.reshape(*leading, blocks, lines, LINE)
 
 
 def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:
