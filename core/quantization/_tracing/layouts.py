@@ -66,6 +66,11 @@ class Layout:
         stack, inputs, outputs = ([self.shape[axis] for axis in role] for role in self.axes)
         return *stack, math.prod(inputs), math.prod(outputs)
 
+    @property
+    def size(self) -> int:
+        """The number of elements."""
+        return math.prod(self.shape)
+
     def arrange(self, parameter: Any) -> Any:
         """A parameter as its stack of matrices ``[..., in, out]``."""
         return parameter.reshape(self.shape).transpose(sum(self.axes, ())).reshape(self.matrices)

@@ -1,5 +1,6 @@
 """Sharded weights: packing needs reshapes that explicit sharding refuses, so axes are automatic."""
 
+import dataclasses
 import math
 from collections.abc import Callable
 from typing import Any
@@ -8,39 +9,59 @@ import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ..native.packed_codes import PackedCodes
+from .layouts import Layout
 from .stored import Stored, input_clips
 from .views import View
 
 
 def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -> Stored:
-    """Quantizes a parameter; the packed output blocks are sharded over the same devices."""
+    """Quantizes a parameter; all arrays of the result are sharded as it is, where they divide."""
     sharding = jax.typeof(parameter).sharding
     if not sharding.mesh.explicit_axes:
         return function(parameter, *others)
-    mesh_axes = tuple(jax.tree.leaves(tuple(sharding.spec)))
-    devices = math.prod(sharding.mesh.shape[name] for name in mesh_axes)
-
-    def place(node: Any) -> Any:
-        spec = PartitionSpec()
-        if isinstance(node, PackedCodes) and mesh_axes and node.lines.shape[-3] % devices == 0:
-            spec = PartitionSpec(*[None] * (node.ndim - 2), mesh_axes)
-        return jax.tree.map(lambda _: NamedSharding(sharding.mesh, spec), node)
-
     unsharded = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), (parameter, *others))
     shapes = jax.eval_shape(function, *unsharded)
-    places = jax.tree.map(place, shapes, is_leaf=lambda node: isinstance(node, PackedCodes))
-    first, *later = sharding.spec
-    if first and not any(later) and is_stack(shapes) and len(shapes.codes.scale) % devices == 0:
-        places = NamedSharding(sharding.mesh, PartitionSpec(first))  # each device keeps its experts
+    *stack, inputs, outputs = _find_mesh_axes(parameter.shape, sharding.spec, shapes.layout)
+
+    def place(like: Any, *mesh_axes: tuple[Any, ...]) -> NamedSharding:
+        spec = [
+            names if size % math.prod(sharding.mesh.shape[name] for name in names) == 0 else ()
+            for size, names in zip(like.shape, mesh_axes, strict=False)
+        ]
+        return NamedSharding(sharding.mesh, PartitionSpec(*(names or None for names in spec)))
+
+    def place_node(node: Any) -> Any:
+        if isinstance(node, PackedCodes):
+            return jax.tree.map(lambda x: place(x, *stack, outputs, inputs), node)
+        return place(node, *stack, inputs, outputs)
+
+    places = jax.tree.map(place_node, shapes, is_leaf=lambda node: isinstance(node, PackedCodes))
+    if shapes.smoothing is not None:  # it is small, and multiplies the activations
+        places = dataclasses.replace(places, smoothing=place(shapes.smoothing, *stack))
     automatic: Any = auto_axes(function, out_sharding=places)
     return automatic(parameter, *others)
+
+
+def _find_mesh_axes(
+    shape: tuple[int, ...], spec: PartitionSpec, layout: Layout
+) -> list[tuple[Any, ...]]:
+    """Returns the mesh axes of a parameter for each axis of its matrices ``[..., in, out]``."""
+    # The layout may split an axis of the parameter; the outermost part takes its sharding.
+    by_start = {math.prod(shape[:n]): names for n, names in enumerate(spec) if shape[n] > 1}
+    of_layout = [
+        by_start.get(math.prod(layout.shape[:n])) if size > 1 else None
+        for n, size in enumerate(layout.shape)
+    ]
+    roles = *((axis,) for axis in layout.axes.stack), layout.axes.inputs, layout.axes.outputs
+    return [tuple(jax.tree.leaves([of_layout[axis] for axis in role])) for role in roles]
 
 
 def is_stack(stored: Stored) -> bool:
     """Whether the first axis of all arrays of a weight is, or splits, that of the parameter."""
     has_stack_first = stored.layout is not None and stored.layout.axes.stack[:1] == (0,)
-    # Only rotated weights are sure to have scales for each matrix.
-    return has_stack_first and stored.smoothing is not None and not input_clips(stored)
+    codes = stored.codes
+    has_own_scales = codes.scale.shape[:-2] == codes.shape[:-2]  # for each matrix
+    return has_stack_first and has_own_scales and not input_clips(stored)
 
 
 def type_of(stored: Stored) -> jax.ShapeDtypeStruct:

@@ -13,6 +13,7 @@ import jax
 import jax.numpy as jnp
 from jax.sharding import NamedSharding, PartitionSpec
 
+from ..native.packed_codes import PackedCodes
 from .operands import WeightView
 from .sharding import is_stack
 from .stored import Stored
@@ -52,7 +53,8 @@ def describe_shard(stored: Stored, shape: tuple[int, ...]) -> Stored:
     assert stored.layout is not None
     matrices = len(stored.codes.scale)
     packed: Any = stored.codes.codes
-    packed = dataclasses.replace(packed, shape=(matrices, *packed.shape[1:]))
+    if isinstance(packed, PackedCodes):
+        packed = dataclasses.replace(packed, shape=(matrices, *packed.shape[1:]))
     layout = dataclasses.replace(stored.layout, shape=(matrices, *stored.layout.shape[1:]))
     codes = stored.codes.replace(packed)
     return dataclasses.replace(stored, codes=codes, shape=shape, layout=layout)

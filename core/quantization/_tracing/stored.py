@@ -113,7 +113,7 @@ def rotate(x: jax.Array, size: int) -> jax.Array:
     """The unnormalized Hadamard transform of blocks of `size` elements along the last axis."""
     if size == 1:
         return x
-    blocks = x.reshape(math.prod(x.shape) // size, size)
+    blocks = x.reshape(*x.shape[:-1], x.shape[-1] // size, size)  # each axis keeps its sharding
     return jnp.matmul(blocks, hadamard(size).astype(x.dtype), precision="highest").reshape(x.shape)
 
 
@@ -140,8 +140,9 @@ def to_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: in
         return matrices
     evened = matrices * (1 / (smoothing * rotation))[..., None]
     # Multiplied from the left, the matrices need no transposition.
-    blocks = evened.reshape(-1, rotation, matrices.shape[-1])
-    signs = jnp.broadcast_to(hadamard(rotation), (len(blocks), rotation, rotation))
+    # The stack keeps its axes: merging them with the inputs would gather a sharded weight.
+    blocks = evened.reshape(*matrices.shape[:-2], -1, rotation, matrices.shape[-1])
+    signs = jnp.broadcast_to(hadamard(rotation), (*blocks.shape[:-1], rotation))
     with jax.named_scope(WEIGHT_BASIS):
         return jnp.matmul(signs, blocks, precision="highest").reshape(matrices.shape)
 
