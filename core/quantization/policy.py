@@ -19,6 +19,7 @@ References:
 """
 
 import dataclasses
+import math
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -28,10 +29,11 @@ import jax.numpy as jnp
 
 from ..trees import join, named_leaves
 from . import quantizers
+from ._gpu_formats import Int4, Mxfp4, Nvfp4
 from ._q4_0 import Q4Zero
 from ._stepped import SingleStep, Stepped
-from .granularity import CHANNEL, Granularity
-from .quantizer import Quantizer
+from .granularity import CHANNEL, Granularity, groups
+from .quantizer import Quantizer, widen_float16
 from .tensor import Quantized, dequantize
 
 Pattern = str | Callable[[str], bool]
@@ -49,6 +51,9 @@ QUANTIZER_KINDS: dict[str, type[Quantizer]] = {
         Stepped,
         SingleStep,
         Q4Zero,
+        Int4,
+        Mxfp4,
+        Nvfp4,
     )
 }
 
@@ -131,6 +136,66 @@ def q4_0(*, keep: str | None = None) -> Policy:
     return Policy((*_keep_in_float(keep), (".*", Q4Zero())))
 
 
+def int4(*, keep: str | None = None) -> Policy:
+    """Builds the policy for vLLM's int4 weights: the scheme W4A16 of compressed-tensors.
+
+    Values run from -8 to 7, and each group of 128 inputs has a bfloat16 scale. Activations,
+    convolutions and matrices whose input size is no multiple of 128 stay in float. Export the
+    result of `quantized_weights`: a converter would change the floats of `round_weights` again.
+
+    Args:
+        keep: a regular expression for the full paths of parameters that stay in float, usually the
+            embedding and the output layer.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model = gossamer.quantize(nn.Dense(32), gossamer.int4())
+    """
+    return Policy((*_keep_in_float(keep), (".*", Int4(4, groups(128)))))
+
+
+def mxfp4(*, keep: str | None = None) -> Policy:
+    """Builds the policy for MXFP4 weights, as vLLM and llama.cpp read them.
+
+    Values are 4-bit floats, and each group of 32 inputs has a power of two as its scale.
+    Activations, convolutions and matrices whose input size is no multiple of 32 stay in float.
+    `quantized_weights` returns the trained values and scales.
+
+    Args:
+        keep: a regular expression for the full paths of parameters that stay in float, usually the
+            embedding and the output layer.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model = gossamer.quantize(nn.Dense(32), gossamer.mxfp4())
+    """
+    return Policy((*_keep_in_float(keep), (".*", Mxfp4(4, groups(32)))))
+
+
+def nvfp4(*, max_weight: float | None = None, keep: str | None = None) -> Policy:
+    """Builds the policy for NVFP4 weights: the scheme NVFP4A16 of compressed-tensors.
+
+    Values are 4-bit floats. Each group of 16 inputs has an 8-bit scale, and each matrix a global
+    scale. Activations, convolutions and matrices whose input size is no multiple of 16 stay in
+    float. `quantized_weights` returns the trained values and scales.
+
+    Args:
+        max_weight: the largest magnitude to represent, which gives all matrices the same global
+            scale; by default each matrix's own. vLLM needs equal global scales for the matrices
+            that it fuses: query, key and value, and gate and up. If these are separate parameters,
+            pass about twice your model's largest weight.
+        keep: a regular expression for the full paths of parameters that stay in float, usually the
+            embedding and the output layer.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model = gossamer.quantize(nn.Dense(32), gossamer.nvfp4(max_weight=4.0))
+    """
+    if max_weight is not None and not 0 < (max_weight := float(max_weight)) < math.inf:
+        raise ValueError(f"`max_weight` must be positive and finite, or None, got {max_weight}.")
+    return Policy((*_keep_in_float(keep), (".*", Nvfp4(4, groups(16), max_weight))))
+
+
 def _keep_in_float(pattern: str | None) -> tuple[Rule, ...]:
     return () if pattern is None else ((_Required(pattern), None),)
 
@@ -185,7 +250,9 @@ def fake_quantize(policy: Policy) -> FakeQuantization:
 
         def quantize(path, leaf):
             quantizer = wanted.get(join(path))
-            return leaf if quantizer is None else quantizer.codes(clips.get(join(path), {}), leaf)
+            if quantizer is None:
+                return leaf
+            return quantizer.codes(clips.get(join(path), {}), widen_float16(leaf))
 
         return jax.tree.map_with_path(quantize, params)
 

@@ -24,7 +24,7 @@ import jax
 import jax.numpy as jnp
 
 from ..accelerators import unfused
-from .granularity import TENSOR, Granularity
+from .granularity import TENSOR, Granularity, Kind
 from .tensor import Quantized, dequantize
 
 
@@ -112,6 +112,14 @@ def _positive_jvp(primals, tangents):
     return positive(primals[0]), tangents[0]
 
 
+def widen_float16(x: jax.Array) -> jax.Array:
+    """Casts float16 to float32 before quantization; other dtypes have the range of float32.
+
+    The gradient of a code is the weight's times the scale, which underflows for small weights.
+    """
+    return x.astype(jnp.float32) if x.dtype == jnp.float16 else x
+
+
 def _dense(tangent):
     """Integer bounds have no tangent; zero, of any dtype, stands in for it."""
     return 0.0 if tangent.dtype == jax.dtypes.float0 else tangent
@@ -157,6 +165,11 @@ class Quantizer(abc.ABC):
         return self.levels
 
     @property
+    def independent_parts(self) -> Kind:
+        """The smallest parts of a tensor whose quantization depends on no other part."""
+        return self.blocks.kind
+
+    @property
     def masks_gradients(self) -> bool:
         """Whether values beyond the clip get no gradient."""
         return not self._passes()
@@ -189,7 +202,7 @@ class Quantizer(abc.ABC):
 
     def apply(self, params: Params, x: jax.Array) -> jax.Array:
         """The quantized values s q, of the shape and dtype of `x`: fake quantization."""
-        return dequantize(self.codes(params, x)).astype(x.dtype)
+        return dequantize(self.codes(params, widen_float16(x))).astype(x.dtype)
 
     @abc.abstractmethod
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:

@@ -47,7 +47,7 @@ class Shard(NamedTuple):
         """Tells whether another split of the weight has the same codes: it cuts no other inputs."""
         if isinstance(self.decision, str) or isinstance(other.decision, str):
             return isinstance(self.decision, str) and isinstance(other.decision, str)
-        has_own_scales = self.decision.quantizer.blocks.kind in ("channel", "group")
+        has_own_scales = self.decision.quantizer.independent_parts in ("channel", "group")
         inputs = {recipe.layout.matrices[-2] for recipe in (self.decision, other.decision)}
         return has_own_scales and len(inputs) == 1
 
@@ -78,7 +78,7 @@ def find_mesh_sizes() -> Shape:
 
 def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout | None:
     """Returns the layout of some shards of a shape, side by side along one of its axes."""
-    layout, blocks = recipe.layout, recipe.quantizer.blocks.kind
+    layout, blocks = recipe.layout, recipe.quantizer.independent_parts
     # The layout splits the parameter's axes further; `place` is where this one begins.
     starts = [math.prod(layout.shape[:place]) for place in range(len(layout.shape) + 1)]
     if math.prod(shape[:axis]) not in starts or blocks not in ("matrix", "channel", "group"):

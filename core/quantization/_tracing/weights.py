@@ -15,7 +15,7 @@ from jax.core import Tracer
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
 from ..policy import deploy
-from ..quantizer import Params, Quantizer
+from ..quantizer import Params, Quantizer, widen_float16
 from ..tensor import Quantized, dequantize, pack_leaf
 from . import sharding
 from .layouts import Layout
@@ -82,7 +82,7 @@ def round_weight(
 def _round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
 ) -> Stored:
-    matrices = matrices_of(parameter, layout, quantizer)
+    matrices = widen_float16(matrices_of(parameter, layout, quantizer))
 
     def fit(clip: jax.Array, like: Any) -> jax.Array:  # broadcasts a clip that layers share
         return (
