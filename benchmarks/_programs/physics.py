@@ -21,7 +21,7 @@ def _exciton(rotation: float, n: int) -> Program:
     basis, material = excitons.Basis(16, 4, rotation), excitons.find("WSe2/hBN")
 
     def function(field: jax.Array) -> Any:
-        state = excitons.solve_exciton(material, field, basis=basis, steps=2)["2p"]
+        state = excitons.solve_exciton(material, field, basis=basis)["2p"]
         return state.energy, state.width, state.oscillator_strength, state.composition
 
     return Program(

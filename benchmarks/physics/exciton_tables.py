@@ -32,9 +32,9 @@ def print_series() -> None:
     print("\nBinding energies (meV), 2s-2p distance (meV), |psi_1s(0)|^2 (nm^-2), polarizability")
     materials = stack(list(MATERIALS.values()))
     basis = Basis(radial=36, angular=3, rotation=0.0)
-    spectra = jax.vmap(
-        lambda material: solve_exciton(material, states=SERIES, steps=1, basis=basis)
-    )(materials)
+    spectra = jax.vmap(lambda material: solve_exciton(material, states=SERIES, basis=basis))(
+        materials
+    )
     alphas = jax.vmap(lambda material: polarizability(material, basis=basis))(materials)
     print_row("set", *SERIES, "2s-2p", "density", "alpha, eV (m/V)^2")
     for place, name in enumerate(MATERIALS):
@@ -110,7 +110,7 @@ def print_ionization() -> None:
         ("MoS2/vacuum", (60.0, 80.0, 100.0, 120.0, 150.0, 200.0)),
     ):
         basis = Basis(radial=32, rotation=0.45)
-        spectrum = solve_exciton(find(name), fields, states=("1s",), steps=1, basis=basis)
+        spectrum = solve_exciton(find(name), fields, states=("1s",), basis=basis)
         state = spectrum["1s"]
         for place, field in enumerate(fields):
             print_row(
@@ -127,7 +127,7 @@ def print_hydrogen() -> None:
     forces = np.array([0.25, 0.3, 0.5, 0.8, 1.0, 1.5, 2.0])
     bare, atomic = Material(1.0, 0.0, 1.0), 514220.675  # V/um
     basis = Basis(radial=24, angular=16, decay=4.0)
-    spectrum = solve_exciton(bare, forces * atomic, states=("1s",), steps=1, basis=basis)
+    spectrum = solve_exciton(bare, forces * atomic, states=("1s",), basis=basis)
     for force, energy in zip(forces, spectrum.energies[:, 0] / HARTREE, strict=True):
         print_row(f"{force:g}", f"{float(energy.real):.9f}", f"{-2 * float(energy.imag):.6e}")
     print("\nH0 - Y0:", *(f"{float(struve_difference(z)):.14f}" for z in (0.01, 0.3, 2.0, 20.0)))

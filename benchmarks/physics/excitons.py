@@ -58,7 +58,7 @@ def compare_accuracy() -> None:
     print("1s without a field: error and seconds")
 
     def ours(basis):
-        return lambda: solve_exciton(TUNGSTEN, states=("1s",), steps=1, basis=basis).energies
+        return lambda: solve_exciton(TUNGSTEN, states=("1s",), basis=basis).energies
 
     for name, basis in (
         ("12 radial functions", SMALL),
@@ -84,7 +84,7 @@ def time_fields() -> None:
     fields = np.linspace(0.0, 6.0, 100)
 
     def ours():
-        return solve_exciton(TUNGSTEN, fields, steps=1).energies
+        return solve_exciton(TUNGSTEN, fields).energies
 
     def grid():
         return cartesian_levels(TUNGSTEN, 0.1, spacing=0.1875, extent=20.0)
@@ -104,7 +104,7 @@ def time_fields() -> None:
 
 def time_fit() -> None:
     fields = (0.0, 1.0, 2.0)
-    spectrum = solve_exciton(TUNGSTEN, fields, steps=1)
+    spectrum = solve_exciton(TUNGSTEN, fields)
     lines = [
         Line(state, float(energy) + TUNGSTEN.band_gap, field, 0.1)
         for state in spectrum.states
@@ -113,7 +113,7 @@ def time_fit() -> None:
     guess = Material(0.22, 4.0, 4.2, band_gap=1894.0, p_shift=0.5)
     free = ("band_gap", "reduced_mass", "dielectric", "screening_length", "p_shift")
     start = time.perf_counter()
-    fit = fit_material(guess, lines, free, steps=1)
+    fit = fit_material(guess, lines, free)
     seconds = time.perf_counter() - start
     print(f"fit of 5 parameters to 9 lines: {seconds:.1f} s with compilation,")
     print(f"  {fit.evaluations} evaluations, residuals to {np.abs(fit.residuals).max():.1e} meV")
@@ -134,9 +134,7 @@ def time_batch(num: int = 1000) -> None:
     @jax.jit
     def series(materials):
         return jax.vmap(
-            lambda material: solve_exciton(
-                material, states=states, steps=1, basis=SMALL._replace(radial=28)
-            )
+            lambda material: solve_exciton(material, states=states, basis=SMALL._replace(radial=28))
         )(materials).energies
 
     jax.block_until_ready(series(many))

@@ -21,6 +21,7 @@ import jax
 import numpy as np
 from numpy.typing import ArrayLike
 
+from ..tracing import require_concrete
 from ._photocurrent import maps, search
 from ._photocurrent.maps import Map
 from ._photocurrent.model import RUNGS, Model, Parameters
@@ -102,6 +103,8 @@ def fit_photocurrent(
         >>> round(fit_photocurrent(material, energy, bias, current, **known).field_per_volt, 1)
         1.2
     """
+    remedy = "For a fit in JAX, differentiate a loss of `solve_exciton`."
+    require_concrete("fit_photocurrent", material, photon_energy, bias, current, remedy=remedy)
     with jax.enable_x64(True):
         basis = (Basis() if basis is None else basis).check()
     if not basis.rotation:

@@ -15,6 +15,7 @@ import jax
 import numpy as np
 from scipy.optimize import least_squares
 
+from ..tracing import require_concrete
 from .materials import LEAST_ENERGY, Material, check_energy
 from .solver import LETTERS, Basis, solve_exciton
 
@@ -77,7 +78,7 @@ def fit_material(
         free: the parameters to fit, among "band_gap", "reduced_mass", "screening_length",
             "dielectric" and "p_shift".
         basis: the `Basis` of the exciton; by default one that suits the lines.
-        steps: from zero field to the largest, along which states are followed.
+        steps: ignored, since the steps in field are adaptive.
 
     Returns:
         A `Fit` with the `material`, the `errors` of its free parameters, and the `residuals`.
@@ -92,6 +93,8 @@ def fit_material(
         >>> round(fit.material.band_gap), round(fit.material.reduced_mass, 2)
         (1890, 0.2)
     """
+    remedy = "For a fit in JAX, differentiate a loss of `solve_exciton`."
+    require_concrete("fit_material", start, lines, remedy=remedy)
     unknown = [name for name in free if name not in FREE]
     if unknown or not free:
         raise ValueError(f"`free` must name parameters of {', '.join(FREE)}; got {list(free)}.")
@@ -107,7 +110,7 @@ def fit_material(
         np.array([getattr(line, key) for line in lines]) for key in ("photon_energy", "error")
     )
     columns = [FREE.index(name) for name in free]
-    solve = _solver(start, lines, basis, steps)
+    solve = _solver(start, lines, basis)
     if not start.band_gap and np.all(measured >= LEAST_ENERGY):
         if "band_gap" not in free:
             raise ValueError(
@@ -161,7 +164,7 @@ def choose_free(
     A parameter is freed if all errors then stay within the limits of `FIXED`.  The errors are
     linearized at `start`; the arguments mean what they do in `fit_material`.
     """
-    _, slopes = _solver(start, lines, basis, steps)(start)
+    _, slopes = _solver(start, lines, basis)(start)
     slopes = slopes / np.array([line.error for line in lines])[:, None]
     free: tuple[str, ...] = ()
     for name in FIXED:
@@ -173,7 +176,7 @@ def choose_free(
 
 
 def _solver(
-    start: Material, lines: Sequence[Line], basis: Basis | None, steps: int
+    start: Material, lines: Sequence[Line], basis: Basis | None
 ) -> Callable[[Material], tuple[np.ndarray, np.ndarray]]:
     """Makes a function from a material to the photon energies of the lines and their slopes.
 
@@ -190,7 +193,7 @@ def _solver(
 
     def solve(material: Material) -> tuple[np.ndarray, np.ndarray]:
         numbers = np.array([float(getattr(material, name)) for name in FREE])
-        computed, slopes = jax.device_get(_linearize(numbers, states, fields, basis, steps))
+        computed, slopes = jax.device_get(_linearize(numbers, states, fields, basis))
         chosen = rows, columns
         factors = [_slope(material, name) for name in FREE]
         return computed[chosen], slopes[chosen] * np.array(factors)
@@ -198,19 +201,18 @@ def _solver(
     return solve
 
 
-@functools.partial(jax.jit, static_argnums=(1, 2, 3, 4))
+@functools.partial(jax.jit, static_argnums=(1, 2, 3))
 def _linearize(
     numbers: jax.Array,
     states: tuple[str, ...],
     fields: tuple[float, ...],
     basis: Basis | None,
-    steps: int,
 ) -> tuple[jax.Array, jax.Array]:
     """Photon energies ``[num_fields, num_states]`` and their derivatives, with another axis."""
 
     def solve(numbers: jax.Array) -> tuple[jax.Array, jax.Array]:
         material = Material(**dict(zip(FREE, numbers, strict=True)))
-        spectrum = solve_exciton(material, fields, states=states, basis=basis, steps=steps)
+        spectrum = solve_exciton(material, fields, states=states, basis=basis)
         energies = spectrum.energies.real + material.band_gap
         return energies, energies
 

@@ -25,10 +25,10 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.core import Tracer
 from jax.typing import ArrayLike
 
 from ...core.accelerators import precise
+from ..tracing import is_traced
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances
 from .hamiltonian import Basis
@@ -53,7 +53,7 @@ class State(NamedTuple):
     character: jax.Array  # [..., M]: weights of the angular momenta 0, 1, ...; their sum is 1
     composition: jax.Array  # [..., num_states]: Re <followed state without a field|this one>^2
     convergence: jax.Array  # meV: estimated error of the basis
-    continuity: jax.Array  # smallest squared overlap of the state across a step in field, 0 to 1
+    continuity: jax.Array  # smallest squared overlap across any step from zero field, 0 to 1
 
     @property
     def lifetime(self) -> jax.Array:
@@ -121,10 +121,20 @@ class Spectrum:
                 f"`wavefunction` takes a spectrum of one field, got fields of shape "
                 f"{np.shape(self.field)}; take one, `jax.tree.map(lambda leaf: leaf[0], spectrum)`."
             )
-        coefficients, decay = self.coefficients[self._place(name)], self.decay
-        if not isinstance(self.field, Tracer) and self.field == 0:
-            coefficients, decay = self.bound[self._place(name)], jnp.abs(decay)
-        return _wavefunction(coefficients, decay, x, y)
+        place = self._place(name)
+        rotated = _wavefunction(self.coefficients[place], self.decay, x, y)
+        if not is_traced(self.field) and self.field != 0:
+            return rotated
+        # Without a field, functions that are not rotated resolve the state further out.
+        bound = _wavefunction(self.bound[place], jnp.abs(self.decay), x, y)
+        if not is_traced(self.field):
+            return bound
+        # These do not depend on the field, so that derivative comes from the rotated functions.
+        induced = rotated - _wavefunction(self.origins[place], self.decay, x, y)
+        induced *= jnp.where(jnp.sum(bound * rotated).real < 0, -1, 1)  # signs are arbitrary
+        return jnp.where(
+            self.field == 0, bound + (induced - jax.lax.stop_gradient(induced)), rotated
+        )
 
     def _place(self, name: str) -> int:
         if name not in self.states:
@@ -147,22 +157,22 @@ def solve_exciton(
 
     A field mixes the states, so they are named at zero field and *followed* from there: at each
     step in field a name passes to the state with the largest overlap, and the steps shrink where
-    that is ambiguous.  Traced values, as under `jax.vmap` or `jax.grad`, cannot adapt the steps;
-    then there are `steps` equal ones.
+    that is ambiguous.  The steps are the same under `jax.jit`, `jax.vmap` and `jax.grad`.
 
     Args:
         material: parameters; scalars, or traced scalars.
         field: F along x, V/um, any shape.
         states: names of the states to follow, as 1s, 2p, 3d.
         basis: functions, rotation and decay; see `Basis`.  Rotated ones need float64.
-        steps: fields in between, from zero to the largest, where values are traced.
+        steps: ignored, since the steps in field are adaptive.
 
     Returns:
         A `Spectrum` of the shape of `field`.
 
     Warns:
         UserWarning: if a followed state is not converged to 0.1 meV, or could not be followed, so
-            that its name means little.
+            that its name means little.  Under a transformation, check its `convergence` and
+            `continuity` instead.
 
     Example:
         >>> from gossamer.physics.excitons import find, solve_exciton
@@ -178,32 +188,22 @@ def solve_exciton(
         raise ValueError(f"`steps` must be at least 1, got {steps}.")
     field = jnp.asarray(field, jnp.result_type(float))
     shape = field.shape
-    if isinstance(field, Tracer):
-
-        def alone(strength):
-            path = strength * jnp.linspace(0.0, 1.0, steps + 1)[1:]
-            return jax.tree.map(lambda leaf: leaf[-1], _solve(material, path, labels, basis))
-
-        solved = jax.vmap(alone)(field.reshape(-1))
-        sign = jnp.ones(field.size, field.dtype)
+    if not is_traced(field) and not np.isfinite(field).all():
+        raise ValueError(f"`field` must be finite, got {field}.")
+    sign = jnp.where(field.reshape(-1) < 0, -1.0, 1.0).astype(field.dtype)
+    # Inside `jax.jit`, `sign` is traced even if the field is a constant.
+    if is_traced(material, field, sign) or not field.size:
+        solved = _solve(material, sign * field.reshape(-1), labels, basis)
     else:
+
+        def solve(strength: float, below: jax.Array) -> ladder.Found:
+            return _solve(material, jnp.asarray([strength], field.dtype), labels, basis, below)
+
+        unit = float(scales(material).to_reduced_field(jnp.ones(())))
+        dtype = jnp.result_type(field, 1j) if basis.rotation else field.dtype
+        no_states = jnp.zeros((1, len(labels), basis.angular, basis.radial), dtype)
         magnitudes = np.abs(np.asarray(field).reshape(-1))
-        if not np.isfinite(magnitudes).all():
-            raise ValueError(f"`field` must be finite, got {field}.")
-        if any(isinstance(number, Tracer) for number in material.numbers()) or not magnitudes.size:
-            path = np.union1d(magnitudes, np.linspace(0.0, magnitudes.max(initial=0.0), steps + 1))
-            solved = _solve(material, jnp.asarray(path, field.dtype), labels, basis)
-            solved = jax.tree.map(lambda leaf: leaf[np.searchsorted(path, magnitudes)], solved)
-        else:
-
-            def solve(strength: float, below: jax.Array) -> ladder.Found:
-                return _solve(material, jnp.asarray([strength], field.dtype), labels, basis, below)
-
-            unit = float(scales(material).to_reduced_field(jnp.ones(())))
-            dtype = jnp.result_type(field, 1j) if basis.rotation else field.dtype
-            no_states = jnp.zeros((1, len(labels), basis.angular, basis.radial), dtype)
-            solved = ladder.climb(solve, no_states, magnitudes, FIRST_STEP / unit)
-        sign = jnp.where(field.reshape(-1) < 0, -1.0, 1.0).astype(field.dtype)
+        solved = ladder.climb(solve, no_states, magnitudes, FIRST_STEP / unit)
     solved = jax.tree.map(lambda leaf: leaf.reshape(shape + leaf.shape[1:]), _mirror(solved, sign))
     gap = jnp.broadcast_to(jnp.asarray(material.band_gap, field.dtype), shape)
     spectrum = Spectrum(field=field, band_gap=gap, **solved, states=states, basis=basis)
@@ -263,11 +263,7 @@ def _wavefunction(
 def _solve(
     material: Material, path: jax.Array, labels, basis: Basis, below: jax.Array | None = None
 ) -> dict[str, jax.Array]:
-    """Solves along a `path` of fields; returns the arrays of a `Spectrum`, ``[num_fields, ...]``.
-
-    States are followed from zero field, or from their coefficients `below` at a lower field if
-    these are given and not zero.
-    """
+    """Solves at the fields of a `path`; see `_solve_rotated`."""
     shared = basis._replace(rotation=float(basis.rotation > 0))  # one program for all angles
     return _solve_rotated(material, path, labels, shared, float(basis.rotation), below)
 
@@ -284,9 +280,10 @@ def _solve_rotated(
 ) -> dict[str, jax.Array]:
     """Follows states along a `path` of fields (V/um) in a basis rotated by one complex angle.
 
-    `labels` are the states' pairs (channel, radial nodes). They are followed from the coefficients
-    `below`, or from the states without a field if those are None or zero. Returns the arrays of a
-    `Spectrum` by name, ``[num_fields, ...]``, in meV and nm.
+    `labels` are the states' pairs (channel, radial nodes). Without `below`, they are followed up
+    the whole ladder to each field. Otherwise they step directly from these coefficients, or from
+    the states without a field if `below` is zero. Returns the arrays of a `Spectrum` by name,
+    ``[num_fields, ...]``, in meV and nm.
     """
     units = scales(material)
     unrotated = hamiltonian.build(
@@ -299,18 +296,20 @@ def _solve_rotated(
     rotated = rotated._replace(channels=resonances.after(bound, rotated.channels))
     # 1s comes first, whether it is followed or not: it is the unit of the strengths.
     start = resonances.field_free(rotated, ((0, 0), *labels))
-    begin = start[1:]
-    if below is not None:
-        below = below.reshape(begin.shape)
-        begin = jnp.where(jnp.any(below != 0), below, begin)
-    followed = resonances.follow(rotated, units.to_reduced_field(path), begin, start[1:])
+    forces = units.to_reduced_field(path)
+    if below is None:
+        followed = _follow_ladder(rotated, forces, start[1:])
+    else:
+        begin = jnp.where(jnp.any(below != 0), below.reshape(start[1:].shape), start[1:])
+        followed = resonances.follow(rotated, forces, begin, start[1:])
     num_channels, num_radial, _ = rotated.channels.shape
     tile = functools.partial(jnp.broadcast_to, shape=path.shape)
     grid = (len(path), len(labels), num_channels, num_radial)
     take = functools.partial(jnp.take_along_axis, indices=followed.places, axis=1)
     ground = start[0, :num_radial]
     ground_energy = jnp.real(ground @ rotated.channels[0] @ ground)
-    tilt = jnp.cbrt(units.to_reduced_field(path) ** 2 / 2)  # the electro-optical energy
+    # The electro-optical energy. The inner `where` keeps its derivative finite at zero field.
+    tilt = jnp.where(forces != 0, jnp.cbrt(jnp.where(forces != 0, forces, 1.0) ** 2 / 2), 0.0)
     vectors = followed.vectors
     return dict(
         poles=followed.energies * units.energy,
@@ -328,8 +327,28 @@ def _solve_rotated(
         ground_energy=tile(ground_energy * units.energy),
         bound=jnp.broadcast_to(bound.reshape(grid[1:])[None], grid),
         attraction=tile(units.energy * units.length),
-        dark_below=jax.lax.stop_gradient((3.0 * ground_energy - 8.0 * tilt) * units.energy),
+        dark_below=(3.0 * ground_energy - 8.0 * tilt) * units.energy,
     )
+
+
+def _follow_ladder(
+    exciton: hamiltonian.Hamiltonian, forces: jax.Array, start: jax.Array
+) -> resonances.Followed:
+    """Follows the field-free states `start` to each of the `forces` ``[num]``, in E* / a*."""
+    # The ladder only identifies the states. Derivatives flow through the last step alone.
+    frozen, start, targets = jax.lax.stop_gradient((exciton, start, forces))
+
+    def advance(force: jax.Array, below: jax.Array) -> tuple[jax.Array, jax.Array]:
+        followed = resonances.follow(frozen, force[None], below, start)
+        return followed.vectors[0], followed.continuity[0]
+
+    def last_step(target: tuple[jax.Array, ladder.Rung]) -> resonances.Followed:
+        force, rung = target
+        followed = resonances.follow(exciton, force[None], rung.vectors, start)
+        followed = jax.tree.map(lambda leaf: leaf[0], followed)
+        return followed._replace(continuity=jnp.minimum(followed.continuity, rung.continuity))
+
+    return jax.lax.map(last_step, (forces, ladder.find_rungs(advance, start, targets, FIRST_STEP)))
 
 
 @jax.jit
@@ -346,7 +365,7 @@ def _mirror(solved: dict[str, jax.Array], sign: jax.Array) -> dict[str, jax.Arra
 def _warn(spectrum: Spectrum) -> None:
     """Warns of states that are not converged or could not be followed; silent while tracing."""
     leaves = (spectrum.field, spectrum.convergence, spectrum.continuity)
-    if any(isinstance(leaf, Tracer) for leaf in leaves) or not np.size(spectrum.field):
+    if is_traced(leaves) or not np.size(spectrum.field):
         return
     fields = np.asarray(spectrum.field).reshape(-1)
     for place, name in enumerate(spectrum.states):

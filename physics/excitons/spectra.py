@@ -156,11 +156,16 @@ def _sum_poles(
     poles = jax.lax.complex(jnp.real(spectrum.poles), jnp.minimum(jnp.imag(spectrum.poles), 0.0))
     detuning = (energy + 1j * jnp.asarray(broadening))[..., None] - poles[..., None, :]
     dark = _background(spectrum, strengths, energy)
+    sharp = -dark - jnp.imag(jnp.sum(strengths[..., None, :] / detuning, axis=-1)) / np.pi
     if disorder is None:
-        return -dark - jnp.imag(jnp.sum(strengths[..., None, :] / detuning, axis=-1)) / np.pi
+        return sharp
+    # A traced disorder may turn out to be zero, by which the profile must not divide.
+    is_sharp = jnp.all(jnp.asarray(disorder) == 0)
+    sigma = jnp.where(is_sharp, 1.0, disorder)
     # int N(g) / (z - g) dg = -i sqrt(pi/2) w(z / (sqrt 2 sigma)) / sigma.
-    profile = jnp.sqrt(np.pi / 2) / disorder * wofz(detuning / (np.sqrt(2.0) * disorder))
-    return -dark + jnp.real(jnp.sum(strengths[..., None, :] * profile, axis=-1)) / np.pi
+    profile = jnp.sqrt(np.pi / 2) / sigma * wofz(detuning / (np.sqrt(2.0) * sigma))
+    blurred = -dark + jnp.real(jnp.sum(strengths[..., None, :] * profile, axis=-1)) / np.pi
+    return jnp.where(is_sharp, sharp, blurred)
 
 
 def _background(spectrum: Spectrum, strengths: jax.Array, energy: jax.Array) -> jax.Array:
@@ -252,7 +257,10 @@ def _cut_below_barrier(
     in meV.
     """
     # The potential -a / r - F r peaks at 2 sqrt(a F) below the gap.
-    barrier = 2 * jnp.sqrt(spectrum.attraction * jnp.abs(spectrum.field))
+    # The root has no derivative at zero field, where it would turn all gradients into NaN.
+    has_field = spectrum.field != 0
+    strength = jnp.where(has_field, jnp.abs(spectrum.field), 1.0)
+    barrier = jnp.where(has_field, 2 * jnp.sqrt(spectrum.attraction * strength), 0.0)
     energy = photon_energy.reshape((1,) * spectrum.field.ndim + (-1,))
     above = energy - (spectrum.band_gap - DEEP * barrier)[..., None]
     return current * jax.nn.sigmoid(2 * (above / broadening + 1))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from ....core.files import page, whole_file
+from ...tracing import require_concrete
 from ..fitting import FREE, Fit, Line, choose_free, fit_material
 from ..materials import Material
 from . import fit_figure
@@ -94,6 +95,8 @@ def study_spectra(
         >>> [(line.state, round(line.photon_energy)) for line in study.lines]
         [('1s', 1725), ('2s', 1850)]
     """
+    remedy = "For a fit in JAX, differentiate a loss of `solve_exciton`."
+    require_concrete("study_spectra", start, spectra, remedy=remedy)
     readings = _read(spectra, start, setup or Setup())
     lines = [line for reading in readings for line in reading.namings[0]]
     fit, notes = _fit(start, lines, free)

@@ -4,7 +4,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.physics.excitons.ladder import climb
+from gossamer.physics.excitons.ladder import climb, find_rungs
 
 
 def turning(angle):
@@ -36,3 +36,18 @@ def test_what_is_lost_costs_few_steps():
     found = climb(solve, jnp.zeros((1, 2)), np.array([50.0]), 1.0)
     assert found["continuity"][0, 0] < 0.8
     assert len(asked) < 80
+
+
+@pytest.mark.slow
+def test_the_compiled_ladder_takes_the_same_steps(float64):
+    solve, _ = turning(lambda field: 3 * field**2 + (field > 1.2))
+
+    def advance(field, below):
+        solved = solve(field, below)
+        return solved["coefficients"], solved["continuity"][0]
+
+    fields = np.array([2.0, 0.25, 0.0, 0.6, 1.1])
+    expected = climb(solve, jnp.zeros((1, 2)), fields, 0.25)["continuity"]
+    rungs = find_rungs(advance, jnp.eye(1, 2), jnp.asarray(fields), 0.25)
+    last = [advance(*pair)[1] for pair in zip(fields, rungs.vectors, strict=True)]
+    np.testing.assert_allclose(np.minimum(rungs.continuity, last), expected, rtol=1e-10)

@@ -371,3 +371,15 @@ def test_a_lifetime_is_hbar_over_the_width():
     state = State(*[None] * len(State._fields))._replace(width=jnp.array([1.0, 0.0, -1e-9]))
     # Hbar is 0.6582 meV ps.
     np.testing.assert_allclose(state.lifetime, [0.6582119569, np.inf, np.inf], rtol=1e-6)
+
+
+@pytest.mark.release
+def test_crossing_states_keep_their_names_under_transformations(float64):
+    def solve(field):
+        spectrum = solve_exciton(TUNGSTEN, field, states=("2p", "2s", "3p", "3s", "3d"))
+        return spectrum["3s"].energy, jnp.stack([spectrum.energies.real, spectrum.continuity])
+
+    energy, plain = solve(2.0)
+    assert energy == pytest.approx(-41.6, abs=0.05)
+    _, traced = jax.jit(jax.vmap(jax.grad(solve, has_aux=True)))(jnp.array([2.0]))
+    np.testing.assert_allclose(traced[0], plain)
