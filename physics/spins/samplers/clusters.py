@@ -30,6 +30,7 @@ import numpy as np
 from ..model.halo import exists, look, surround
 from ..model.lattice import Bond, Lattice
 from ..model.model import SpinModel, is_zero
+from ._gradients import forbid_gradient
 from .sampler import (
     Info,
     Sampler,
@@ -78,7 +79,7 @@ def wolff(model: SpinModel, *, clusters: int = 1, axis: Axis = "z") -> Sampler:
             sites = np.flatnonzero(_occupied(model))
             chosen = jnp.asarray(sites)[jax.random.randint(place, (), 0, len(sites))]
             inside = labels == labels.ravel()[chosen]
-            return _reflect(model, carry, mirrored, inside)
+            return _reflect("wolff", model, carry, mirrored, inside)
 
         state, infos = jax.lax.scan(reflect_one, state, jax.random.split(key, clusters))
         return state, jax.tree.map(jnp.sum, infos)
@@ -112,7 +113,7 @@ def swendsen_wang(model: SpinModel, *, axis: Axis = "z") -> Sampler:
         labels, mirrored = draw_clusters(draw, state)
         seed = words(flips)
         bits, _ = threefry(seed, labels.astype(jnp.uint32), jnp.zeros_like(labels, jnp.uint32))
-        return _reflect(model, state, mirrored, (bits >> np.uint32(31)) == 1)
+        return _reflect("swendsen_wang", model, state, mirrored, (bits >> np.uint32(31)) == 1)
 
     return Sampler(make_init(model), step, model, _ergodic(model, axis))
 
@@ -187,10 +188,11 @@ def label_clusters(lattice: Lattice, set_bonds: list[list[jax.Array]]) -> jax.Ar
     return jax.lax.while_loop(lambda carry: carry[1], grow, (start, jnp.asarray(True)))[0]
 
 
-def _reflect(model, state, mirrored, inside) -> tuple[State, Info]:
+def _reflect(name, model, state, mirrored, inside) -> tuple[State, Info]:
     """Takes the `mirrored` spins where `inside`; the acceptance is the share of those sites."""
     spins = jnp.where(inside[None], mirrored, state.spins)
     part = jnp.sum(inside & jnp.asarray(_occupied(model)), dtype=jnp.float32)
+    spins, part = forbid_gradient(name, (spins, part), (model, state))
     return state._replace(spins=spins), Info(part / model.lattice.num_sites)
 
 
@@ -245,7 +247,8 @@ def _check(model: SpinModel, axis: Axis, name: str) -> None:
     if not (is_zero(model.field) and is_zero(model.dmi)):
         raise ValueError(
             f"`{name}` needs a model without `field` and `dmi`, whose energy a reflection changes; "
-            "take `heat_bath`."
+            "take `heat_bath`. A traced value counts as nonzero, so keep both out of the arguments "
+            "of `jax.jit`."
         )
     isotropic = is_zero(model.anisotropy) and is_zero(model.exchange_anisotropy - 1)
     if axis == "any" and not isotropic:

@@ -44,7 +44,7 @@ def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sam
     """
     if model.spin == "ising":
         raise ValueError("`llg` needs vector spins; Ising spins have no precession.")
-    if not time_step > 0:
+    if not isinstance(time_step, Tracer) and not time_step > 0:
         raise ValueError(f"`time_step` must be positive, in ps, got {time_step}.")
     if not isinstance(damping, Tracer) and not damping >= 0:
         raise ValueError(f"`damping` must be at least 0, got {damping}.")

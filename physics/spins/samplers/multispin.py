@@ -16,16 +16,17 @@ References:
     N. Ito, Y. Kanada, "Monte Carlo simulation of the Ising model on multi-spin coding", 1988.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.core import Tracer
 
+from ...tracing import as_floats, reject_if
 from ...units import BOLTZMANN
 from ..model.halo import look, surround
 from ..model.model import SpinModel, is_zero
+from ._gradients import warn_of_gradient
 from .sampler import Info, Sampler, check_temperature, rotate, threefry, words
 
 REPLICAS = 32
@@ -58,7 +59,7 @@ def multispin_metropolis(model: SpinModel) -> Sampler:
         >>> len(unpack(state.bits))
         32
     """
-    _check(model)
+    exchange = _check(model)
     lattice = model.lattice
 
     def init(key: jax.Array, temperature, start: str = "random") -> PackedState:
@@ -77,7 +78,7 @@ def multispin_metropolis(model: SpinModel) -> Sampler:
             old = bits[color]
             same = [~(old ^ look(around, bond, lattice)) for bond in bonds]
             costs = range(len(bonds) // 2 + 1, len(bonds) + 1)  # m of the flips that cost energy
-            thresholds = [_threshold(model, state, 2 * m - len(bonds)) for m in costs]
+            thresholds = [_threshold(exchange, state, 2 * m - len(bonds)) for m in costs]
             draws = _draw(seed, color, old.shape)
             chances = _decide(draws, thresholds)
             count = _count(same)
@@ -105,9 +106,10 @@ def magnetization(bits: jax.Array) -> jax.Array:
     return 2.0 * ups / bits.size - 1.0
 
 
-def _threshold(model: SpinModel, state: PackedState, excess: int) -> jax.Array:
+def _threshold(exchange: Any, state: PackedState, excess: int) -> jax.Array:
     """exp(-2 J excess / kT) as an integer of `BITS` bits."""
-    cost = 2 * model.exchange * excess / (BOLTZMANN * state.temperature)
+    cost = 2 * exchange * excess / (BOLTZMANN * state.temperature)
+    cost = warn_of_gradient("multispin_metropolis", cost)
     return jnp.round(jnp.exp(-cost) * 2.0**BITS).astype(jnp.uint32)
 
 
@@ -168,26 +170,26 @@ def _at_most(digits: list[jax.Array], number: int) -> jax.Array:
     return result
 
 
-def _check(model: SpinModel) -> None:
+def _check(model: SpinModel) -> Any:
     """Refuses all but periodic Ising ferromagnets with one coupling and no field.
 
-    Only there does a flip depend on nothing but the number of aligned neighbors.
+    Only there does a flip depend on nothing but the number of aligned neighbors. Returns the
+    exchange, which carries the checks of traced couplings.
     """
     lattice = model.lattice
     stacked = lattice.layers > 1
-    traced = isinstance(model.exchange, Tracer)
-    exchange = None if traced else np.unique(np.asarray(model.exchange, np.float64))
+    exchange = as_floats(model.exchange)
     violations = {
         "Ising spins": model.spin != "ising",
         "no field": not is_zero(model.field),
-        "one ferromagnetic exchange": exchange is not None
-        and (len(exchange) > 1 or exchange[0] <= 0),
+        "one ferromagnetic exchange": (exchange.min() != exchange.max()) | (exchange.min() <= 0),
         "isotropic `exchange_anisotropy`": not is_zero(model.exchange_anisotropy - 1),
         "periodic edges": not all(lattice.periodic[: 3 if stacked else 2]),
         "an `interlayer` equal to `exchange`": stacked
-        and not traced
-        and not is_zero(np.asarray(model.interlayer) - np.asarray(model.exchange)),
+        and (as_floats(model.interlayer) != exchange.max()).any(),
     }
+    checked = model.exchange
     for need, broken in violations.items():
-        if broken:
-            raise ValueError(f"`multispin_metropolis` needs {need}; take `metropolis`.")
+        message = f"`multispin_metropolis` needs {need}; take `metropolis`."
+        checked = reject_if(broken, message, checked)
+    return checked

@@ -20,9 +20,11 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...tracing import require_concrete
 from ..model.fields import local_field
 from ..model.halo import surround
-from ..model.model import SpinModel
+from ..model.model import SpinModel, is_zero
+from ._gradients import forbid_gradient
 from .sampler import (
     Info,
     Sampler,
@@ -61,6 +63,7 @@ def metropolis(
         >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
         >>> info.acceptance  # the share of the proposals that were taken
     """
+    require_concrete("metropolis", width, remedy="The model can be traced, but not `width`.")
     if width is not None and not width > 0:
         raise ValueError(f"`width` must be positive, got {width}.")
     if model.spin == "ising":
@@ -158,6 +161,10 @@ def _sweep(model: SpinModel, rule: Rule, name: str, axis_name: str | None) -> Sa
     """A sampler that applies a rule to one color after the other."""
     check_local(model, name)
     lattice = model.lattice
+    # Without anisotropy, heat bath and over-relaxation accept every move of a vector spin.
+    is_differentiable = (
+        name != "metropolis" and model.spin == "vector" and is_zero(model.anisotropy)
+    )
 
     def step(key: jax.Array, state: State) -> tuple[State, Info]:
         seed = words(key)
@@ -179,6 +186,8 @@ def _sweep(model: SpinModel, rule: Rule, name: str, axis_name: str | None) -> Sa
             taken += jnp.sum(accepted, dtype=jnp.float32)
         if axis_name is not None:
             taken = jax.lax.psum(taken, axis_name)
+        if not is_differentiable:
+            spins, taken = forbid_gradient(name, (spins, taken), (model, state), axis_name)
         return state._replace(spins=spins), Info(taken / lattice.num_sites)
 
     return Sampler(make_init(model), step, model)

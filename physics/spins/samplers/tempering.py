@@ -18,8 +18,10 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..model.fields import energy
+from ._gradients import forbid_gradient
 from .sampler import Info, Sampler, State, check_temperature, require_ergodic
 
 
@@ -51,6 +53,7 @@ def tempering(sampler: Sampler) -> Sampler:
     require_ergodic(sampler)
 
     def init(key: jax.Array, temperature, start: str = "random") -> TemperedState:
+        require_concrete("tempering.init", temperature, remedy="Its `step` can be traced.")
         check_temperature(temperature)
         temperatures = np.asarray(temperature, np.float32)
         if temperatures.ndim != 1 or (np.diff(temperatures) <= 0).any() or len(temperatures) < 2:
@@ -78,8 +81,10 @@ def tempering(sampler: Sampler) -> Sampler:
         place = place + jnp.append(taken, False) - jnp.insert(taken, 0, False)
         order = state.order[place]
         temperature = jnp.zeros_like(ladder).at[order].set(ladder)
-        state = TemperedState(replicas._replace(temperature=temperature), order, state.turn + 1)
-        return state, Info(jnp.sum(taken) / jnp.maximum(jnp.sum(paired), 1))
+        acceptance = jnp.sum(taken) / jnp.maximum(jnp.sum(paired), 1)
+        results = replicas._replace(temperature=temperature), Info(acceptance)
+        replicas, info = forbid_gradient("tempering", results, gain)
+        return TemperedState(replicas, order, state.turn + 1), info
 
     return Sampler(init, step, sampler.model)
 

@@ -1,0 +1,90 @@
+"""Guards against derivatives through the discrete choices of a Monte Carlo step.
+
+Automatic differentiation holds each choice to accept or reject fixed. It misses how their
+probabilities change, so the derivative of an average comes out wrong, often as exactly zero.
+
+The error is raised only once a cotangent reaches the step. Estimators that apply `stop_gradient` to
+their samples are right, and keep working. Forward mode cannot know whether a tangent will be used,
+so it gives NaN tangents and a warning.
+"""
+
+import functools
+import warnings
+from typing import Any, NoReturn, TypeVar
+
+import jax
+import jax.numpy as jnp
+from jax.extend.core import Primitive
+from jax.interpreters import ad, batching, mlir
+
+from ...tracing import is_traced
+
+_Tree = TypeVar("_Tree")
+_MESSAGE = (
+    "`{}` makes discrete random choices, so automatic differentiation through it does not give the "
+    "derivative of an average. Apply `jax.lax.stop_gradient` to the sampler's parameters, and use "
+    "d<A>/dx = -Cov(A, d(E / kT)/dx) with `jax.grad` of `energy`; or use finite differences."
+)
+
+
+def forbid_gradient(name: str, results: _Tree, inputs: Any, axis_name: str | None = None) -> _Tree:
+    """Returns `results`, whose derivatives with respect to `inputs` then raise a `ValueError`.
+
+    Args:
+        name: the sampler, for the message.
+        results: a pytree of float arrays.
+        inputs: a pytree of all that the random choices depend on.
+        axis_name: the mesh axis over which the lattice is sharded, if any.
+    """
+    return _guard(name, axis_name, results, _traced_floats(inputs))
+
+
+def _traced_floats(tree: Any) -> list[jax.Array]:
+    traced = filter(is_traced, jax.tree.leaves(tree))
+    return [leaf for leaf in traced if jnp.issubdtype(leaf.dtype, jnp.floating)]
+
+
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0, 1))
+def _guard(name: str, axis_name: str | None, results: Any, inputs: list[jax.Array]) -> Any:
+    return results
+
+
+@_guard.defjvp
+def _guard_jvp(name, axis_name, primals, tangents):
+    # A scalar that depends on all inputs links each result to them through the primitive.
+    total = sum(map(jnp.sum, tangents[1]))
+    if axis_name is not None:
+        total = jax.lax.psum(total, axis_name)
+    undefined = _undefined_tangent.bind(total, sampler=name)
+    return primals[0], jax.tree.map(lambda dot: dot + undefined.astype(dot.dtype), tangents[0])
+
+
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
+def warn_of_gradient(name: str, value: jax.Array) -> jax.Array:
+    """Returns `value`, and warns if it is differentiated.
+
+    This serves samplers whose spins are integers, which no cotangent ever reaches.
+    """
+    return value
+
+
+@warn_of_gradient.defjvp
+def _warn_of_gradient_jvp(name, primals, tangents):
+    return primals[0], _warn_and_give_nan(tangents[0], sampler=name)
+
+
+def _warn_and_give_nan(tangent: jax.Array, *, sampler: str) -> jax.Array:
+    warnings.warn(_MESSAGE.format(sampler), stacklevel=2)
+    return tangent * jnp.nan
+
+
+def _transpose(cotangent: Any, tangent: Any, *, sampler: str) -> NoReturn:
+    raise ValueError(_MESSAGE.format(sampler))
+
+
+_undefined_tangent = Primitive("undefined_tangent")
+_undefined_tangent.def_abstract_eval(lambda tangent, *, sampler: tangent)
+_undefined_tangent.def_impl(_warn_and_give_nan)
+mlir.register_lowering(_undefined_tangent, mlir.lower_fun(_warn_and_give_nan, False))
+batching.defvectorized(_undefined_tangent)
+ad.deflinear2(_undefined_tangent, _transpose)
