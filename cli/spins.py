@@ -130,6 +130,7 @@ def _simulate(
     """Runs the parts that a folder lacks, and writes the report; returns the exit status."""
     from ..core import interruption
     from ..core.runs import progress, run_folder
+    from ..physics.spins.model.applicability import as_scale
     from ..physics.spins.observables import estimates
     from ..physics.spins.study import report, study, textures
 
@@ -143,7 +144,7 @@ def _simulate(
     finished = study.read_parts(folder)
     failed: dict[str, ValueError] = {}
     if magnet.anisotropy > 0:
-        estimate = estimates.random_phase(magnet.model(settings.sizes[0]))
+        estimate = as_scale(estimates.random_phase, magnet.model(settings.sizes[0]))
         show(f"First estimate for one layer: {estimate:.0f} K (random phase)", file=sys.stderr)
     with (
         interruption.Interruption() as stop,

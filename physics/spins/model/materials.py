@@ -42,7 +42,7 @@ from typing import Literal
 
 from ...units import BOHR_MAGNETON
 from .lattice import Kind, Lattice, Stacking
-from .model import SpinModel
+from .model import DEFAULT_MOMENT, SpinModel
 
 Law = Literal["constant", "surface"]
 LAWS: tuple[Law, ...] = ("constant", "surface")
@@ -65,7 +65,7 @@ class Magnet:
     anisotropy: float  # K of the monolayer, meV
     bulk_anisotropy: float | None = None  # K of the bulk, meV; None for that of the monolayer
     interlayer: float = 0.0  # J_perp, meV
-    moment: float = 1.0  # Bohr magnetons
+    moment: float = DEFAULT_MOMENT  # Bohr magnetons
     kind: Kind = "triangular"
     stacking: Stacking = "AA"
     constant: float = 0.33  # nm
@@ -146,6 +146,7 @@ MAGNETS = {
         anisotropy=3.61,
         bulk_anisotropy=0.036,
         interlayer=3.61,
+        moment=1.0,
         name="VSe2",
         source="moment and monolayer Tc: Fuh et al. 2016; anisotropy and interlayer: chosen",
         tag="illustrative",
@@ -154,6 +155,7 @@ MAGNETS = {
         exchange=36.1,
         anisotropy=-3.61,
         interlayer=3.61,
+        moment=1.0,
         name="VSe2/plane",
         source="as VSe2, with an easy plane as theory has it for the monolayer",
         tag="illustrative",

@@ -27,12 +27,15 @@ from typing import Any, Literal, NamedTuple
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.core import Tracer
 
+from ...tracing import is_traced
 from ...units import BOHR_MAGNETON
 from .lattice import Lattice
 
 SpinKind = Literal["ising", "vector"]
+# Bohr magnetons. It is recognized by identity, since only a moment that was passed explicitly says
+# that the material has spin 1/2.
+DEFAULT_MOMENT = float("1")
 _NUMBERS = (
     "exchange",
     "anisotropy",
@@ -75,7 +78,7 @@ class SpinModel:
     anisotropy: Any = 0.0
     exchange_anisotropy: Any = 1.0
     interlayer: Any = 0.0
-    moment: Any = 1.0
+    moment: Any = DEFAULT_MOMENT
     field: Any = 0.0
     dmi: Any = 0.0
     spin: SpinKind = "vector"
@@ -90,7 +93,7 @@ class SpinModel:
         shapes["field"] = (3,)
         for name in _NUMBERS:
             value = getattr(self, name)
-            if isinstance(value, Tracer):
+            if is_traced(value):
                 continue
             if not np.isfinite(np.asarray(value, np.float64)).all():
                 raise ValueError(f"`{name}` of a model must be finite, got {value}.")
@@ -107,7 +110,7 @@ class SpinModel:
         """Refuses terms that need components in the plane, which Ising spins do not have."""
         if not is_zero(self.dmi) or self.dipolar:
             raise ValueError("Ising spins have no `dmi` and no `dipolar`; take spin='vector'.")
-        if isinstance(self.field, Tracer):
+        if is_traced(self.field):
             return
         if np.shape(self.field) == (3,) and np.any(np.asarray(self.field)[:2]):
             raise ValueError(
@@ -169,7 +172,7 @@ jax.tree_util.register_pytree_node(SpinModel, _flatten, _restore)
 
 def is_zero(value: Any) -> bool:
     """Whether a number is known to be zero, so that its term may be left out."""
-    return not isinstance(value, Tracer) and not np.any(np.asarray(value))
+    return not is_traced(value) and not np.any(np.asarray(value))
 
 
 def warn_if_disordered(model: SpinModel) -> None:

@@ -6,11 +6,14 @@ the order parameter of ferromagnets, of layers that point up and down by turns, 
 sublattices alike.
 """
 
-from typing import Literal
+from typing import Any, Literal
 
+import jax
+import jax.numpy as jnp
 import numpy as np
-from jax.core import Tracer
 
+from ...tracing import array_module, as_floats, is_traced, reject_if
+from .lattice import Lattice
 from .model import SpinModel
 
 Component = Literal["z", "plane", "all"]
@@ -21,6 +24,7 @@ def find_pattern(model: SpinModel, component: Component = "z") -> np.ndarray | N
 
     Args:
         model: its couplings count, not field, anisotropy and Dzyaloshinskii-Moriya interaction.
+            They must not be traced.
         component: of the spins that order.
 
     Returns:
@@ -29,17 +33,15 @@ def find_pattern(model: SpinModel, component: Component = "z") -> np.ndarray | N
     """
     lattice = model.lattice
     signs = np.zeros(lattice.layer_index.shape, int)
-    numbers = model.exchange, model.interlayer, model.exchange_anisotropy
-    if any(isinstance(number, Tracer) for number in numbers):
-        return lattice.occupied.astype(int)
+    couplings = _list_couplings(model, component)
     for start in zip(*np.nonzero(lattice.occupied), strict=True):
         if signs[start]:
             continue
         signs[start], waiting = 1, [start]
         while waiting:
             here = waiting.pop()
-            for there, coupling in _neighbors(model, component, *here):
-                wanted = int(np.sign(coupling)) * signs[here]
+            for there, index in _neighbors(lattice, *here):
+                wanted = int(np.sign(couplings[index])) * signs[here]
                 if wanted and not signs[there]:
                     signs[there] = wanted
                     waiting.append(there)
@@ -48,11 +50,11 @@ def find_pattern(model: SpinModel, component: Component = "z") -> np.ndarray | N
     return signs
 
 
-def stagger(model: SpinModel) -> np.ndarray:
+def stagger(model: SpinModel) -> Any:
     """The signs for Sx, Sy and Sz, ``[3, colors, depth, 1, 1]``; 1 where couplings compete."""
-    patterns = [find_pattern(model, "plane"), find_pattern(model, "z")]
-    plane, axis = (model.lattice.occupied * 1 if signs is None else signs for signs in patterns)
-    return np.stack([plane, plane, axis])[..., None, None]
+    plane, _ = _find_signs(model, "plane")
+    axis, _ = _find_signs(model, "z")
+    return array_module(plane, axis).stack([plane, plane, axis])[..., None, None]
 
 
 def mirror(model: SpinModel, component: Component = "z") -> SpinModel:
@@ -61,30 +63,73 @@ def mirror(model: SpinModel, component: Component = "z") -> SpinModel:
     Raises:
         ValueError: if couplings compete.
     """
-    if find_pattern(model, component) is None:
-        raise ValueError(
-            "`model` has couplings that compete, as antiferromagnetic ones on a triangle do, and "
-            "no collinear order."
-        )
+    _, is_frustrated = _find_signs(model, component)
+    message = (
+        "`model` has couplings that compete, as antiferromagnetic ones on a triangle do, and no "
+        "collinear order."
+    )
     return model.replace(
-        exchange=np.abs(model.exchange),
-        interlayer=np.abs(model.interlayer),
-        exchange_anisotropy=np.abs(model.exchange_anisotropy),
+        exchange=reject_if(is_frustrated, message, abs(as_floats(model.exchange))),
+        interlayer=abs(as_floats(model.interlayer)),
+        exchange_anisotropy=abs(as_floats(model.exchange_anisotropy)),
     )
 
 
-def _neighbors(model: SpinModel, component: Component, color: int, depth: int):
-    """Yields (color, depth) of each neighbor of a site, and the coupling to it in meV.
+def _find_signs(model: SpinModel, component: Component) -> tuple[Any, Any]:
+    """Returns the signs ``[colors, depth]``, and whether couplings compete; then all are 1."""
+    lattice, couplings = model.lattice, _list_couplings(model, component)
+    if is_traced(couplings):
+        return _propagate_signs(lattice, jax.lax.stop_gradient(couplings))
+    signs = find_pattern(model, component)
+    return (lattice.occupied.astype(int), True) if signs is None else (signs, False)
 
-    The coupling is that of the spins' `component`. Neighbors beyond an open surface, or in the
-    empty layer of the storage, are left out.
+
+def _propagate_signs(lattice: Lattice, couplings: jax.Array) -> tuple[jax.Array, jax.Array]:
+    """Does what `_find_signs` does, for traced couplings.
+
+    A site's label is twice the index of the first site that it is known to be connected to, plus
+    one if their spins are opposite. The smallest labels spread along the bonds.
     """
-    lattice = model.lattice
-    layer = lattice.layer_index[color, depth]
-    exchange = np.broadcast_to(model.exchange, lattice.layers)[layer]
+    sites = np.arange(lattice.occupied.size, dtype=np.int32).reshape(lattice.occupied.shape)
+    bonds = [
+        (sites[here], sites[there], index)
+        for here in zip(*np.nonzero(lattice.occupied), strict=True)
+        for there, index in _neighbors(lattice, *here)
+    ]
+    sources, targets, indices = np.transpose(bonds)
+    is_coupled, flips = couplings[indices] != 0, (couplings[indices] < 0).astype(jnp.int32)
+
+    def offered(labels: jax.Array) -> jax.Array:
+        """The label that each bond asks of its target."""
+        return jnp.where(is_coupled, labels[sources] ^ flips, labels[targets])
+
+    def spread(_: Any, labels: jax.Array) -> jax.Array:
+        return labels.at[targets].min(offered(labels))
+
+    # The first pass stands outside the loop, so that under `shard_map` the carry has its type.
+    labels = jax.lax.fori_loop(1, sites.size, spread, spread(0, jnp.asarray(2 * sites.ravel())))
+    is_frustrated = jnp.any(offered(labels) != labels[targets])
+    signs = jnp.where(is_frustrated, 1, 1 - 2 * (labels % 2))
+    return signs.reshape(sites.shape) * lattice.occupied, is_frustrated
+
+
+def _list_couplings(model: SpinModel, component: Component) -> Any:
+    """The exchange of a spin `component` in each layer, and then across each gap, meV."""
+    xp = array_module(model.exchange, model.interlayer, model.exchange_anisotropy)
+    layers = model.lattice.layers
+    exchange = xp.broadcast_to(as_floats(model.exchange), (layers,))
     if component == "z":
-        exchange = exchange * np.asarray(model.exchange_anisotropy)
-    gaps = np.broadcast_to(model.interlayer, max(lattice.layers - 1, 1))
+        exchange = exchange * as_floats(model.exchange_anisotropy)
+    gaps = xp.broadcast_to(as_floats(model.interlayer), (max(layers - 1, 1),))
+    return xp.concatenate([exchange, gaps])
+
+
+def _neighbors(lattice: Lattice, color: int, depth: int):
+    """Yields (color, depth) of each neighbor of a site, and the bond's index in `_list_couplings`.
+
+    Neighbors beyond an open surface, or in the empty layer of the storage, are left out.
+    """
+    layer = lattice.layer_index[color, depth]
     for bond in lattice.bonds[color]:
         there = depth + bond.offset[0]
         if lattice.periodic[2]:
@@ -93,5 +138,5 @@ def _neighbors(model: SpinModel, component: Component, color: int, depth: int):
             continue
         up = bond.direction[2] > 0
         # Gap l lies above layer l.
-        gap = gaps[np.clip(layer if up else layer - 1, 0, len(gaps) - 1)]
-        yield (bond.color, there), gap if bond.across else exchange
+        gap = np.clip(layer if up else layer - 1, 0, max(lattice.layers - 2, 0))
+        yield (bond.color, there), lattice.layers + gap if bond.across else layer

@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
+from ...tracing import require_concrete
+from ..model.applicability import as_scale
 from ..model.model import SpinModel, is_zero, warn_if_disordered
 from ..model.pattern import mirror
 from ..samplers.clusters import swendsen_wang
@@ -115,6 +117,8 @@ def scan(
         >>> bool(cold > 0.9 > hot)
         True
     """
+    remedy = "To trace a simulation, build it from a sampler's `step` and `snapshot`."
+    require_concrete("scan", model, temperatures, key, remedy=remedy)
     run = _compile(model, make, discard + measurements, sweeps)
     return _scan(make(model), run, temperatures, key, discard, replicas, start)
 
@@ -237,6 +241,8 @@ def curie_temperature(
         >>> curie = curie_temperature(model, key=jax.random.key(0), **quick)
         >>> curie.temperature, curie.error  # K; Onsager's exact value is 26.3 K
     """
+    remedy = "`random_phase` is an estimate that can be traced and differentiated."
+    require_concrete("curie_temperature", model, temperatures, width, key, remedy=remedy)
     if len(sizes) < 2 or list(sizes) != sorted(set(sizes)):
         raise ValueError(f"`sizes` must be at least two rising numbers, got {list(sizes)}.")
     warn_if_disordered(model)
@@ -280,7 +286,7 @@ def locate(
     model: SpinModel, *, key: jax.Array, make: MakeSampler = default_sampler, level: float = 0.72
 ) -> float:
     """Estimates in K, to about 5%, where a small lattice's Binder cumulant is `level` of 2/3."""
-    top = mean_field(model)
+    top = as_scale(mean_field, model)
     low, high = 0.2 * top, 1.05 * top
     for stage in jax.random.split(key):  # of the shape of the later scans, whose program it shares
         grid = np.linspace(low, high, 9)

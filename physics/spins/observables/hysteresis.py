@@ -13,6 +13,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...tracing import require_concrete
 from ..model.model import SpinModel
 from ..samplers.sampler import Sampler, check_temperature
 from ..samplers.sweeps import metropolis
@@ -74,6 +75,8 @@ def hysteresis(
         >>> loop = hysteresis(model, 10.0, key=jax.random.key(0), amplitude=60.0, steps=5)
         >>> loop.coercivity, loop.remanence  # T, and the share of the full magnetization
     """
+    remedy = "To trace a simulation, build it from a sampler's `step` and `snapshot`."
+    require_concrete("hysteresis", model, temperature, amplitude, direction, key, remedy=remedy)
     if not amplitude > 0:
         raise ValueError(f"`amplitude` must be positive, in T, got {amplitude}.")
     if num < 3 or steps < 1 or replicas < 1:

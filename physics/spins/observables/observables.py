@@ -40,6 +40,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ....core.accelerators import precise
+from ...tracing import array_module, is_traced, require_concrete
 from ...units import BOHR_MAGNETON, BOLTZMANN
 from ..model.fields import energy
 from ..model.halo import exists, look, surround
@@ -149,6 +150,8 @@ def average(
         >>> _, series = jax.lax.scan(measure, state, jax.random.split(jax.random.key(1), 200))
         >>> average(model, series, 20.0).magnetization  # with its error
     """
+    remedy = "Return the snapshots from the transformed function, and average them afterwards."
+    require_concrete("average", model, series, temperature, remedy=remedy)
     component = ordered_component(model) if component is None else component
     kept = {"z": (2,), "plane": (0, 1), "all": (0, 1, 2)}[component]
     numbers = jax.tree.map(lambda leaf: np.asarray(leaf, np.float64), series)
@@ -231,6 +234,7 @@ def _twist(model: SpinModel, spins: jax.Array) -> tuple[jax.Array, jax.Array]:
     return jnp.sum(jnp.stack(first)), jnp.sum(jnp.stack(second))
 
 
+@precise
 def dichroism(
     layers: np.ndarray, *, spacing: float = 0.61, depth: float = np.inf, full: float = 1.0
 ) -> np.ndarray:
@@ -249,8 +253,9 @@ def dichroism(
         >>> round(float(dichroism(np.array([1.0, -1.0]), depth=10.0)), 3)  # opposite layers
         0.061
     """
-    if not (depth > 0 and spacing > 0):
+    if not is_traced(depth, spacing) and not (depth > 0 and spacing > 0):
         raise ValueError(f"`depth` and `spacing` must be positive, in nm, got {depth}, {spacing}.")
-    layers = np.asarray(layers)
-    weights = np.exp(-2 * spacing * np.arange(layers.shape[-1]) / depth)
+    xp = array_module(layers, spacing, depth, full)
+    layers = xp.asarray(layers)
+    weights = xp.exp(-2 * spacing * np.arange(layers.shape[-1]) / depth)
     return full * layers @ (weights / weights.sum())

@@ -19,6 +19,7 @@ import numpy as np
 
 from ....core.files import whole_file
 from ....core.trees import run_once
+from ..model.applicability import as_scale
 from ..model.materials import LAWS, Law, Magnet
 from ..model.model import SpinModel
 from ..model.pattern import find_pattern, mirror
@@ -160,7 +161,7 @@ def loop_temperature(magnet: Magnet, settings: Settings) -> float:
         return settings.temperature
     model = magnet.model(settings.sizes[0])
     has_axis = ordered_component(model) == "z"
-    estimate = random_phase(model) if has_axis else mean_field(model)
+    estimate = as_scale(random_phase, model) if has_axis else as_scale(mean_field, model)
     return min(ROOM, float(f"{0.6 * estimate:.2g}"))
 
 
@@ -196,11 +197,14 @@ def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Ar
         "binder_at_crossing": curie.binder,
         "temperatures": curie.scans[0].temperatures.tolist(),
         "sizes": list(settings.sizes),
-        "estimates": {"mean field": mean_field(model), "random phase": random_phase(model)},
+        "estimates": {
+            "mean field": as_scale(mean_field, model),
+            "random phase": as_scale(random_phase, model),
+        },
     }
     # This formula is for monolayers.
     if count == 1:
-        part["estimates"]["Torelli and Olsen"] = torelli_olsen(model)
+        part["estimates"]["Torelli and Olsen"] = as_scale(torelli_olsen, model)
     for name in ("binder", "magnetization"):
         pairs = [lattice_scan.values(name) for lattice_scan in curie.scans]
         part[name] = [value.tolist() for value, _ in pairs]
@@ -211,7 +215,7 @@ def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Ar
 def _order(magnet: Magnet, settings: Settings, sign: int, key: jax.Array) -> Part:
     """Order, fluctuations and stiffness of the monolayer over a wide range of temperatures."""
     model = _signed(magnet, settings.sizes[-1], sign)
-    top = mean_field(model.replace(anisotropy=abs(float(model.anisotropy))))
+    top = as_scale(mean_field, model.replace(anisotropy=abs(float(model.anisotropy))))
     temperatures = top * np.linspace(0.08, 0.98, 14)
     run = partial(
         scan,
@@ -282,7 +286,7 @@ def _closes(loop: Loop) -> bool:
 def _quench(model: SpinModel, shares: Sequence[float], key: jax.Array) -> Part:
     """Spins after a quench from random directions, at shares of the mean-field temperature."""
     sampler = heat_bath(model)
-    top = mean_field(model.replace(anisotropy=abs(float(model.anisotropy))))
+    top = as_scale(mean_field, model.replace(anisotropy=abs(float(model.anisotropy))))
 
     def quench(key: jax.Array, temperature: jax.Array) -> jax.Array:
         start, steps = jax.random.split(key)

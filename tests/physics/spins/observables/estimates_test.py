@@ -1,11 +1,13 @@
 """Estimates against their closed forms and tabulated values."""
 
+import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
 
 from gossamer.physics.spins.model.fields import energy
 from gossamer.physics.spins.model.lattice import Lattice
+from gossamer.physics.spins.model.materials import find
 from gossamer.physics.spins.model.model import Convention, SpinModel, to_model_energies
 from gossamer.physics.spins.observables.estimates import (
     ISING,
@@ -81,3 +83,59 @@ def test_signs_of_couplings_do_not_change_estimates():
         assert estimate(model) == pytest.approx(estimate(model.replace(exchange=2.0)))
     with pytest.raises(ValueError, match="takes a ferromagnet"):
         magnon_energy(model, np.zeros(2))
+
+
+def zone_boundary(model):
+    return magnon_energy(model, np.array([np.pi, 0.0]))
+
+
+@pytest.mark.parametrize(
+    "terms",
+    [
+        {"anisotropy": -0.1},
+        {"exchange_anisotropy": 0.9},
+        {"field": -1.0},
+        {"field": [1, 0, 0]},
+        {"dipolar": True},
+    ],
+)
+def test_an_unstable_state_warns_at_a_stable_wave_vector(terms):
+    with pytest.warns(UserWarning, match="stable.*magnon_bands") as caught:
+        assert zone_boundary(SpinModel(TRIANGULAR, **terms)) > 0
+    assert caught[0].filename == __file__
+
+
+def test_a_field_stabilizes_the_state_along_z():
+    assert magnon_energy(SpinModel(TRIANGULAR, anisotropy=-0.1, field=4.0), np.zeros(2)) > 0
+
+
+@pytest.mark.slow
+def test_checks_run_in_a_compiled_gradient():
+    def energy_of(exchange, anisotropy):
+        return zone_boundary(SpinModel(TRIANGULAR, exchange, anisotropy))
+
+    slopes = jax.jit(jax.vmap(jax.grad(energy_of)))
+    positive, mixed = np.ones(2), np.array([1.0, -1.0])
+    np.testing.assert_allclose(slopes(positive, positive), 8.0, rtol=1e-6)
+    with pytest.warns(UserWarning, match="not stable"):
+        slopes(positive, mixed).block_until_ready()
+    with pytest.warns(UserWarning, match="takes a ferromagnet"):
+        np.testing.assert_allclose(slopes(mixed, positive), [8.0, np.nan], rtol=1e-6)
+
+
+@pytest.mark.parametrize("estimate", [mean_field, torelli_olsen])
+def test_an_easy_plane_warns_in_a_film_but_not_in_the_bulk(estimate):
+    with pytest.warns(UserWarning, match="easy plane in two dimensions"):
+        estimate(SpinModel(TRIANGULAR, anisotropy=-0.1))
+    bulk = Lattice("square", (4, 4), 4, periodic=(True, True, True))
+    estimate(SpinModel(bulk, anisotropy=-0.1, interlayer=1.0))
+
+
+@pytest.mark.parametrize("estimate", [mean_field, random_phase, torelli_olsen, zone_boundary])
+def test_single_ion_anisotropy_warns_for_spin_half(estimate):
+    model = find("VSe2").model(6)
+    with pytest.warns(UserWarning, match="spin 1/2") as caught:
+        estimate(model)
+    assert caught[0].filename == __file__
+    estimate(model.replace(moment=3.0))
+    estimate(model.replace(anisotropy=0.0, exchange_anisotropy=1.1))
