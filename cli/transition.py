@@ -127,13 +127,14 @@ def main(words: list[str]) -> int:
     from ..core.runs import folder_lock
     from ..physics.spins import crystals
     from ..physics.spins.crystals import hamiltonian
+    from ..physics.spins.model.applicability import as_scale
 
     # Warnings (`notes`) and results (`facts`) are printed as they come, and kept for the report.
     notes: list[str] = []
     with _noting(notes):
         crystal = _change(crystals.read(arguments.file, materials=arguments.materials), arguments)
     show(hamiltonian.describe(crystal) + "\n")
-    facts = {"Mean field": f"{crystals.mean_field(crystal):.4g} K"}
+    facts = {"Mean field": f"{as_scale(crystals.mean_field, crystal):.4g} K"}
     show(f"mean field: {facts['Mean field']}")
     config, folder = _name_run(crystal, arguments)
     with folder_lock.hold(folder):

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ...tracing import array_module, as_floats, is_traced, reject_if, require_concrete
 from ..model.lattice import BASIS, Kind
 
 SHELL = 1e-3  # relative width of a shell of neighbors
@@ -99,6 +100,10 @@ class Crystal:
 
     def __post_init__(self):
         """Checks the cell, the bonds and all shapes, and stores the terms as float64 arrays."""
+        remedy = "The couplings can be traced, but not `cell` and `positions`."
+        require_concrete("Crystal", self.cell, self.positions, remedy=remedy)
+        if is_traced(vars(self)):  # `_derivatives.differentiable` checks the values, once known.
+            return
         sites = len(self.positions)
         if not self.bonds:
             raise ValueError("a crystal needs at least one pair of sites that are coupled.")
@@ -178,23 +183,25 @@ def join_ends(bonds: Sequence[Bond]) -> tuple[Bond, ...]:
         if source == target and not any(cell):
             raise ValueError(f"site {source} is coupled to itself; give it as an anisotropy.")
         key = (source, target, tuple(int(step) for step in cell))
-        summed[key] = summed.get(key, 0.0) + np.asarray(exchange, np.float64)
-    largest = max((float(np.abs(matrix).max()) for matrix in summed.values()), default=0.0)
+        summed[key] = summed.get(key, 0.0) + as_floats(exchange)
+    magnitudes = [abs(matrix).max() for matrix in summed.values()]
+    largest = as_floats(magnitudes).max(initial=0.0)
     joined = {}
     for (source, target, cell), exchange in summed.items():
         back = (target, source, tuple(-step for step in cell))
         there = summed.get(back, exchange.T).T
-        if np.abs(there - exchange).max() > ROUNDING * (1 + largest):
-            raise ValueError(
-                f"the coupling of sites {source} and {target} in cell {cell} is not that of the "
-                f"way back: {exchange.tolist()} and {there.tolist()}."
-            )
-        joined[source, target, cell] = (exchange + there) / 2
+        ends_differ = abs(there - exchange).max() > ROUNDING * (1 + largest)
+        values = "" if is_traced(exchange, there) else f": {exchange.tolist()} and {there.tolist()}"
+        message = (
+            f"the coupling of sites {source} and {target} in cell {cell} is not that of the way "
+            f"back{values}."
+        )
+        joined[source, target, cell] = reject_if(ends_differ, message, (exchange + there) / 2)
         joined[back] = joined[source, target, cell].T
     return tuple(
         Bond(source, target, cell, exchange)
         for (source, target, cell), exchange in joined.items()
-        if exchange.any()
+        if is_traced(exchange) or exchange.any()  # a coupling of zero still has a derivative
     )
 
 
@@ -219,28 +226,31 @@ def with_shells(
         >>> layer.shells()  # distance in nm, bonds of a cell, J in meV
         [(0.3, 2, 6.0), (0.4243, 2, -1.0)]
     """
+    remedy = "The couplings can be traced, but not the lattice `constant`."
+    require_concrete("with_shells", constant, remedy=remedy)
     if kind not in BASIS:
         raise ValueError(f"`kind` must be one of {', '.join(BASIS)}; got {kind!r}.")
     cell = np.diag([0.0, 0.0, 1.0])
     cell[:2, :2] = constant * BASIS[kind]
     positions = np.zeros((2 if kind == "honeycomb" else 1, 3))
     positions[1:, :2] = 1 / 3
+    xp = array_module(shells, axis)
     bonds = []
     for source, target, steps, across, rank in _neighbors(cell, positions, len(shells)):
         shell = shells[rank]
         direction = np.cross([0.0, 0.0, 1.0], across / np.linalg.norm(across))
-        exchange = np.diag([shell.exchange] * 3) - cross_matrix(shell.dmi * direction)
-        exchange[2, 2] += shell.axis
+        diagonal = as_floats([shell.exchange] * 3) + as_floats([0.0, 0.0, shell.axis])
+        exchange = xp.diag(diagonal) - cross_matrix(shell.dmi * direction)
         bonds.append(Bond(source, target, steps, exchange))
-    anisotropy = np.zeros((len(positions), 3, 3))
-    anisotropy[:, 2, 2] = axis
+    diagonals = as_floats([[0.0, 0.0, value] for value in xp.broadcast_to(axis, len(positions))])
+    anisotropy = xp.stack([xp.diag(diagonal) for diagonal in diagonals])
     return Crystal(cell, positions, join_ends(bonds), anisotropy)
 
 
 def cross_matrix(vector: np.ndarray) -> np.ndarray:
     """The matrix M of a vector D with S M S' = D . (S x S')."""
     x, y, z = vector
-    return np.array([[0.0, z, -y], [-z, 0.0, x], [y, -x, 0.0]])
+    return as_floats([[0.0, z, -y], [-z, 0.0, x], [y, -x, 0.0]])
 
 
 def _neighbors(cell: np.ndarray, positions: np.ndarray, number: int):

@@ -15,18 +15,22 @@ References:
 """
 
 import dataclasses
+import functools
 import itertools
 import warnings
 
 import numpy as np
 
-from . import _ground
+from ...tracing import require_concrete
+from ..model.applicability import SPIN_HALF, is_spin_half
+from ._derivatives import Expectation, differentiable, drop_zero_bonds
+from ._magnon_derivatives import expect_energies
+from ._spin_waves import expand_ground_state
 from ._symmetry import isolate
 from .crystal import Crystal
-from .order import find_period, reduce_cell
+from .order import reduce_cell
 
 _CLOSE = 2e-3  # relative lengths and cosines of lattice vectors that count as equal
-_UNSTABLE = 1e-4  # of the largest curvature of the energy, by which another may be negative
 _POINTS = 240  # of a path, about
 
 _G = "\N{GREEK CAPITAL LETTER GAMMA}"
@@ -77,6 +81,10 @@ def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
 
     Spins have the length S = moment / 2, or S = 1 if the crystal has no `moments`.
 
+    `jax.grad` and `jax.jacfwd` give first derivatives of the energies by all couplings, the moments
+    and the field. Degenerate bands share their mean derivative, and that of a Goldstone mode is 0.
+    `jax.jit` and `jax.vmap` are not supported, since the couplings decide the number of bands.
+
     Args:
         crystal: the spins and their couplings.
         vectors: ``[num, 3]``, q in reciprocal lattice vectors; by default the usual path of the
@@ -86,7 +94,8 @@ def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
         ValueError: for Ising spins, and if the order repeats only after more than 128 spins.
 
     Warns:
-        UserWarning: if the state is unstable, as a spiral whose period is not a whole number.
+        UserWarning: if the state is unstable anywhere in the Brillouin zone, as an incommensurate
+            spiral is; and for single-ion anisotropy with spin 1/2.
 
     Example:
         >>> from gossamer.physics.spins.crystals import Shell, magnon_bands, with_shells
@@ -94,62 +103,54 @@ def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
         >>> round(float(bands.energies.min()), 3)  # the gap, 2 K / S, meV
         1.0
     """
+    remedy = "It can be differentiated by the couplings, but not by the wave `vectors`."
+    require_concrete("magnon_bands", vectors, remedy=remedy)
     if crystal.ising:
         raise ValueError("Ising spins do not tilt, and have no magnons.")
-    if crystal.moments is not None and not crystal.moments.all():
-        raise ValueError(f"magnons need `moments` above zero, got {crystal.moments.tolist()}.")
     labels = {}
     if vectors is None:
-        waves, labels = _walk(isolate(crystal))
+        waves, labels = _walk(isolate(drop_zero_bonds(crystal)))
         vectors = waves @ crystal.cell.T
     vectors = np.asarray(vectors, np.float64)
     if vectors.ndim != 2 or vectors.shape[1] != 3 or not np.isfinite(vectors).all():
         raise ValueError(f"`vectors` must be finite, of the shape [num, 3], got {vectors.shape}.")
     waves = vectors @ np.linalg.inv(crystal.cell).T  # Cartesian, over 2 pi
-    reduced, _ = reduce_cell(crystal)
     steps = 2 * np.pi * np.linalg.norm(np.diff(waves, axis=0, prepend=waves[:1]), axis=1)
-    return Bands(vectors, np.cumsum(steps), _solve(reduced, waves @ reduced.cell.T), labels)
+    energies = differentiable("magnon_bands", functools.partial(_solve, waves), crystal)
+    return Bands(vectors, np.cumsum(steps), energies, labels)
 
 
-def _solve(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
-    """Magnon energies ``[num, bands]``, meV, rising, at q ``[num, 3]`` in reciprocal vectors.
+def _solve(waves: np.ndarray, crystal: Crystal) -> tuple[np.ndarray, Expectation]:
+    """Returns magnon energies ``[num, bands]`` in meV, and the function with their derivatives.
 
-    The energy is expanded to second order in the tilts of the spins from their ground state.
+    `waves` are the Cartesian q over 2 pi, ``[num, 3]``.
     """
-    period = find_period(crystal)
-    if not _ground.fits(crystal, period):
-        raise ValueError(
-            f"magnons need an order that repeats within {_ground.MOST_SPINS} spins; this one "
-            f"does after {np.prod(period) * len(crystal.positions)}."
-        )
-    cell = _ground.MagneticCell(crystal, period)
-    spins = _ground.find_ground_states(cell)[0]
-    num_spins = len(spins)
-    lengths = np.ones(num_spins) if crystal.moments is None else cell.repeat(crystal.moments) / 2
-    # Two directions in which each spin can tilt, from the axis that is least parallel to it.
-    first = np.cross(spins, np.eye(3)[np.argmin(np.abs(spins), 1)])
-    first /= np.linalg.norm(first, axis=1, keepdims=True)
-    frames = np.stack([first, np.cross(spins, first)], 1)  # [spins, 2, 3]
-    # A tilted spin of fixed length loses some of its component along its local field.
-    pressure = np.diag(np.repeat(-np.sum(spins * cell.energy(spins)[1], 1), 2))  # of the spheres
-    # The precession turns one tilt into the other, at a rate of 1 / S.
-    turn = np.kron(np.diag(1 / lengths), [[0, -1j], [1j, 0]])
-    energies, curvatures = [], []
-    for vector in vectors:
-        blocks = frames[:, None] @ cell.hessian(spins, vector) @ frames.swapaxes(1, 2)[None]
-        values, states = np.linalg.eigh(blocks.swapaxes(1, 2).reshape(2 * num_spins, -1) + pressure)
-        # Colpa's method: with H = R R^+, the eigenvalues of the Hermitian R^+ turn R are the
-        # frequencies, of which the upper half are positive.
-        root = states * np.sqrt(np.maximum(values, 0))
-        energies.append(np.linalg.eigvalsh(root.conj().T @ turn @ root)[num_spins:])
-        curvatures.append(values)
-    if np.min(curvatures) < -_UNSTABLE * np.max(curvatures):
+    if crystal.moments is not None and not crystal.moments.all():
+        raise ValueError(f"magnons need `moments` above zero, got {crystal.moments.tolist()}.")
+    reduced, _ = reduce_cell(crystal)
+    spin_waves = expand_ground_state(reduced)
+    vectors = waves @ reduced.cell.T
+    if not spin_waves.is_stable(vectors):
+        period = " x ".join(map(str, spin_waves.cell.period))
         warnings.warn(
-            f"the lowest state that repeats after {' x '.join(map(str, period))} cells is not "
-            "stable: the ground state has another period, and magnons at 0 meV point to it.",
-            stacklevel=3,
+            f"the lowest state that repeats after {period} cells is not stable: the ground state "
+            "has another period, so these magnons are approximate. Unstable modes appear at 0 meV.",
+            stacklevel=4,
         )
-    return np.maximum(energies, 0)
+    if _has_anisotropic_spin_half(crystal):
+        warnings.warn(SPIN_HALF, stacklevel=4)
+    energies = np.array([spin_waves.energies(vector) for vector in vectors])
+    return energies, functools.partial(expect_energies, spin_waves, vectors, energies)
+
+
+def _has_anisotropic_spin_half(crystal: Crystal) -> bool:
+    """Tells whether a site of spin 1/2 has a single-ion anisotropy, uniaxial or cubic."""
+    if crystal.moments is None:
+        return False
+    is_anisotropic = np.ptp(np.linalg.eigvalsh(crystal.anisotropy), axis=1) > 0
+    if crystal.cubic is not None:
+        is_anisotropic |= crystal.cubic != 0
+    return bool(np.any(is_anisotropic & is_spin_half(crystal.moments)))
 
 
 def _walk(crystal: Crystal) -> tuple[np.ndarray, dict[int, str]]:

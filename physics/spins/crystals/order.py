@@ -19,21 +19,27 @@ References:
 
 import dataclasses
 import itertools
+import math
+import warnings
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
+from ...tracing import require_concrete
 from ...units import BOLTZMANN
-from . import _stiffness
+from ..model.applicability import EASY_PLANE
+from . import _derivatives, _stiffness
 from ._fourier import transform
 from ._stiffness import FLAT as FLAT
 from ._stiffness import STEP as STEP
-from ._symmetry import change_cell, isolate
+from ._symmetry import change_cell, free_axes, has_field, isolate
 from .crystal import Crystal
 
 EQUAL = 1e-4  # relative difference up to which eigenvalues count as equal
 FINEST = 12  # cells of the longest period that is looked for
+_ALL_PERIODS = math.lcm(*range(1, FINEST + 1))  # cells that hold each of these periods
+ROUNDING = 1e-9  # relative difference of eigenvalues that is safely above float64's error
 MOST_MODES = 48  # of an order parameter that has to be cut: the largest star of a wave vector
 # Modes times spins that a block may hold.  At 48 bytes each, a few copies stay below 1 GB.
 _MOST_AMPLITUDES = 4_000_000
@@ -70,6 +76,8 @@ def find_order(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) 
         >>> find_order(antiferromagnet, (4, 4, 1)).vectors.tolist()  # a checkerboard
         [[0.5, 0.5, 0.0]]
     """
+    remedy = "`mean_field` and `magnon_bands` can be differentiated."
+    require_concrete("find_order", vars(crystal), within, remedy=remedy)
     vectors = list_cells(size) / np.array(size)
     matrices = transform(crystal, vectors)
     # Eigenvectors take most of the time, and are needed only for the few q of the lowest energy.
@@ -131,8 +139,24 @@ def list_periods(order: Order, size: Sequence[int]) -> np.ndarray:
     return np.array(size) // np.gcd(steps, size)
 
 
-def find_period(crystal: Crystal) -> tuple[int, int, int]:
-    """Finds the cells along each lattice vector after which the order repeats, 12 at most."""
+def find_period(crystal: Crystal, *, within: float = EQUAL) -> tuple[int, int, int]:
+    """Finds the cells along each lattice vector after which the order repeats, 12 at most.
+
+    Among the modes whose energy is relatively `within` the lowest one, periods that divide 12 are
+    preferred, and then small cells.
+    """
+    steps, leading = _search_waves(crystal)
+    is_lowest = leading >= leading.max() - within * abs(leading.max())
+    periods = _ALL_PERIODS // np.gcd(steps[is_lowest], _ALL_PERIODS)
+    divides = (FINEST % periods == 0).all(1)
+    if divides.any() and within >= EQUAL:
+        return find_coarse_period(crystal)
+    i, j, k = periods[np.lexsort((periods.prod(1), ~divides))[0]].tolist()
+    return i, j, k
+
+
+def find_coarse_period(crystal: Crystal) -> tuple[int, int, int]:
+    """Finds the shortest period of the best order among those that fit into 12 cells."""
     size = _finest_size(crystal)
     periods = list_periods(find_order(crystal, size), size)
     shortest = periods[np.argmin(periods.prod(1))]
@@ -168,21 +192,90 @@ def reduce_cell(crystal: Crystal) -> tuple[Crystal, np.ndarray]:
     return reduced, np.array([length(row) for row in rows])
 
 
-def mean_field(crystal: Crystal) -> float:
+def mean_field(crystal: Crystal) -> Any:
     """Computes the ordering temperature of a crystal in the mean-field approximation, K.
 
     It counts the exchange J and the dipoles, but no anisotropy of single sites.  Fluctuations make
     the true temperature lower, most of all in a layer.
+
+    Returns:
+        A float, or a JAX scalar under `jax.grad`.  `jax.jit` and `jax.vmap` are not supported.
+
+    Warns:
+        UserWarning: for a layer with an easy plane, which has no long-range order.
 
     Example:
         >>> from gossamer.physics.spins.crystals import Shell, mean_field, with_shells
         >>> round(mean_field(with_shells("square", [Shell(10.0)])), 1)  # 4 J / 3 k
         154.7
     """
+    return _derivatives.differentiable("mean_field", _solve_mean_field, crystal)
+
+
+def coarse_mean_field(crystal: Crystal) -> float:
+    """Computes `mean_field` among the orders that fit into 12 cells, as a temperature scale; K."""
     size = _finest_size(crystal)
     vectors = list_cells(size) / np.array(size)
     couplings = transform(crystal, vectors, on_site=False)
     return float(np.linalg.eigvalsh(couplings).max()) / ((1 if crystal.ising else 3) * BOLTZMANN)
+
+
+def _solve_mean_field(crystal: Crystal) -> tuple[float, _derivatives.Expectation]:
+    """Returns the mean-field temperature in K, and the function that has its derivatives."""
+    if _is_easy_plane_layer(isolate(crystal)):
+        warnings.warn(EASY_PLANE, stacklevel=4)
+    steps, leading = _search_waves(crystal, on_site=False)
+    vector = steps[np.argmax(leading)] / _ALL_PERIODS
+    values, states = np.linalg.eigh(transform(crystal, vector[None], on_site=False)[0])
+    is_leading = values >= values[-1] - ROUNDING * abs(values[-1])
+    modes = states.T[is_leading].reshape(-1, len(crystal.positions), 3)
+    per_kelvin = (1 if crystal.ising else 3) * BOLTZMANN
+
+    def expectation(traced: Crystal) -> Any:
+        return _derivatives.expect_exchange(traced, vector, modes) / per_kelvin
+
+    return float(leading.max()) / per_kelvin, expectation
+
+
+def _is_easy_plane_layer(crystal: Crystal) -> bool:
+    """Tells whether a crystal is a layer whose order lies across its one axis of symmetry."""
+    axes = free_axes(crystal)
+    if sum(crystal.dimensions) != 2 or len(axes) != 1 or has_field(crystal):
+        return False
+    shapes = find_order(crystal, _finest_size(crystal), within=ROUNDING).shapes
+    return bool(np.sum(np.abs(shapes @ axes[0]) ** 2) < len(shapes) / 2)
+
+
+def _search_waves(crystal: Crystal, *, on_site: bool = True) -> tuple[np.ndarray, np.ndarray]:
+    """Evaluates J(q) at wave vectors with periods of up to `FINEST` cells.
+
+    There are 46^3 of them in the bulk. So the whole zone is searched with one period for all axes,
+    and mixed periods only around the best wave vector of that search.
+
+    Returns:
+        The q ``[num, 3]`` in units of 1 / `_ALL_PERIODS`, and their leading eigenvalues in meV.
+    """
+
+    def combine(choices: Sequence[np.ndarray]) -> np.ndarray:
+        """All wave vectors with these components along the axes on which couplings go on."""
+        pairs = zip(choices, crystal.dimensions, strict=True)
+        return np.array(list(itertools.product(*(row if used else [0] for row, used in pairs))))
+
+    def evaluate(steps: np.ndarray) -> np.ndarray:
+        batches = np.array_split(steps / _ALL_PERIODS, len(steps) // FINEST**3 + 1)  # for memory
+        matrices = (transform(crystal, batch, on_site=on_site) for batch in batches)
+        return np.concatenate([np.linalg.eigvalsh(batch)[:, -1] for batch in matrices])
+
+    grids = [np.arange(0, _ALL_PERIODS, _ALL_PERIODS // n) for n in range(1, FINEST + 1)]
+    uniform = np.unique(np.concatenate([combine([grid] * 3) for grid in grids]), axis=0)
+    uniform = uniform[uniform[:, 0] <= _ALL_PERIODS // 2]  # q and -q have the same eigenvalues
+    leading = evaluate(uniform)
+
+    components = np.unique(np.concatenate(grids))
+    offsets = np.abs(components - uniform[np.argmax(leading), :, None])
+    is_near = np.minimum(offsets, _ALL_PERIODS - offsets) <= _ALL_PERIODS // FINEST
+    mixed = combine([components[row] for row in is_near])
+    return np.concatenate([uniform, mixed]), np.concatenate([leading, evaluate(mixed)])
 
 
 def _finest_size(crystal: Crystal) -> list[int]:

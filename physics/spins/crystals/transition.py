@@ -32,6 +32,7 @@ import jax
 import numpy as np
 
 from ....core.files import locks
+from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..observables.curie import INDEPENDENT
 from ._analysis import cooling, expectations, frustration, searches
@@ -41,6 +42,7 @@ from .crystal import Crystal
 from .order import (
     EQUAL,
     Order,
+    find_coarse_period,
     find_order,
     find_period,
     has_flat_band,
@@ -179,6 +181,8 @@ def transition_temperature(
         >>> transition = transition_temperature(layer, key=jax.random.key(0), **quick)
         >>> transition.temperature, transition.error  # K; Onsager's exact value is 26.3 K
     """
+    remedy = "`mean_field` is an estimate that can be differentiated."
+    require_concrete("transition_temperature", vars(crystal), width, key, remedy=remedy)
     scan = scan_transition(
         crystal, key=key, sites=sites, measurements=measurements, replicas=replicas, num=num,
         width=width,
@@ -237,6 +241,8 @@ def scan_transition(
         >>> print(scan.reason)
         isotropic spins of a layer have no magnetic order at any temperature above zero ...
     """
+    remedy = "`mean_field` is an estimate that can be differentiated."
+    require_concrete("scan_transition", vars(crystal), width, key, remedy=remedy)
     check_counts(sites=sites, measurements=measurements, replicas=replicas, num=num)
     if not 0 < width < 1:
         raise ValueError(f"`width` must be between 0 and 1, got {width}.")
@@ -248,11 +254,8 @@ def scan_transition(
 
     given_cell = crystal.cell
     crystal, lengths = reduce_cell(crystal)
-    period = find_period(crystal)
     folder = None if folder is None else Path(folder)
-    small = choose_size(crystal, period, sites, lengths)
-    if not has_begun(folder, "survey", small):  # which keeps its blocks
-        small = choose_size(crystal, period, sites, lengths, nearest=True)
+    period, small = _choose_block(crystal, sites, lengths, folder)
     large = _double(crystal, small)
 
     # An anisotropy holds the order of a block only if it exceeds kT for all its spins together.
@@ -372,6 +375,32 @@ def choose_size(
         is_nearer = size.prod() * smaller.prod() * len(crystal.positions) ** 2 > sites**2
         size = smaller if is_nearer else size
     return int(size[0]), int(size[1]), int(size[2])
+
+
+def _choose_block(
+    crystal: Crystal, sites: int, lengths: np.ndarray, folder: Path | None
+) -> tuple[tuple[int, int, int], tuple[int, int, int]]:
+    """Chooses the period of the order and the size of the smaller block, in cells.
+
+    A run in `folder` that an earlier release has begun keeps its blocks.
+    """
+    period = find_period(crystal)
+    size = choose_size(crystal, period, sites, lengths, nearest=True)
+    if folder is None or has_begun(folder, "survey", size):
+        return period, size
+    earlier_period = find_coarse_period(crystal)
+    for nearest in False, True:
+        earlier_size = choose_size(crystal, earlier_period, sites, lengths, nearest=nearest)
+        if not has_begun(folder, "survey", earlier_size):
+            continue
+        if np.any(np.mod(earlier_size, period)):
+            warnings.warn(
+                f"the run in {folder} continues with blocks of {earlier_size} cells, which do not "
+                f"fit the order's period of {period}. Use a new folder for blocks that do.",
+                stacklevel=4,
+            )
+        return earlier_period, earlier_size
+    return period, size
 
 
 def _double(crystal: Crystal, size: Sequence[int]) -> tuple[int, int, int]:

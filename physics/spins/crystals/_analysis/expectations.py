@@ -9,7 +9,7 @@ from ....units import BOLTZMANN
 from .._ground import zeeman
 from .._symmetry import free_axes, has_field
 from ..crystal import Crystal
-from ..order import find_order, has_flat_band, mean_field
+from ..order import coarse_mean_field, find_order, has_flat_band
 from ..saved_runs import Supercell
 from .frustration import FLAT_BAND, is_spin_liquid
 
@@ -84,4 +84,4 @@ def upper_bound(crystal: Crystal) -> float:
     biquadratic = sum(abs(float(bond.exchange)) for bond in crystal.biquadratic)
     biquadratic /= len(crystal.positions)  # for each spin
     further = (biquadratic + np.linalg.norm(zeeman(crystal), axis=1).max()) / BOLTZMANN
-    return (1 if crystal.ising else 3) * mean_field(crystal) + float(further)
+    return (1 if crystal.ising else 3) * coarse_mean_field(crystal) + float(further)

@@ -25,7 +25,7 @@ from .._fourier import transform
 from .._stiffness import as_ferromagnet
 from .._symmetry import EXACT, free_axes
 from ..crystal import Crystal
-from ..order import count_frustrated_directions, has_flat_band, has_flat_plane, mean_field
+from ..order import coarse_mean_field, count_frustrated_directions, has_flat_band, has_flat_plane
 
 # The share of the bonds' energy below which frustration is named.  It is chosen by hand, above the
 # 1/2 of triangles and the 0.6 of a square lattice with J2 = J1 / 4.
@@ -48,7 +48,7 @@ def satisfied_share(crystal: Crystal) -> float:
     """Computes the energy of the best mode over that of all bonds satisfied; 1 if none compete."""
     exchange_only = dataclasses.replace(crystal, dipoles=False)
     # Mean-field temperatures stand for the largest eigenvalues of J(q).
-    return mean_field(exchange_only) / mean_field(as_ferromagnet(crystal))
+    return coarse_mean_field(exchange_only) / coarse_mean_field(as_ferromagnet(crystal))
 
 
 def is_spin_liquid(crystal: Crystal) -> bool:

@@ -140,3 +140,12 @@ def with_bonds(crystal, exchange, *steps, sites=None):
     pairs = itertools.product(sites or range(len(crystal.positions)), steps)
     bonds = [Bond(site, site, step, exchange * np.eye(3)) for site, step in pairs]
     return dataclasses.replace(crystal, bonds=join_ends([*crystal.bonds, *bonds]))
+
+
+def spiral(*pitches, **terms):
+    """Couples first and second neighbors along each axis for a pitch, in turns per cell."""
+    couplings = {}
+    for step, pitch in zip(np.eye(3, dtype=int), pitches, strict=False):
+        couplings[tuple(step)] = 4 * np.cos(2 * np.pi * pitch)
+        couplings[tuple(2 * step)] = -1.0
+    return bravais(np.eye(3), couplings, **terms)

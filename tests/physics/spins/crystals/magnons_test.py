@@ -9,7 +9,7 @@ from scipy.spatial.transform import Rotation
 from gossamer.physics.spins.crystals import Shell, _ground, magnon_bands, with_shells
 from gossamer.physics.units import BOHR_MAGNETON, DIPOLE
 
-from .magnets import bravais, cubic, everything, layer, sum_energy, with_biquadratic
+from .magnets import bravais, cubic, everything, layer, spiral, sum_energy, with_biquadratic
 
 Q = np.array([[0.0, 0.0, 0.0], [0.1, 0.0, 0.0], [0.13, 0.31, 0.0], [0.5, 0.25, 0.0]])
 GAMMA = np.cos(2 * np.pi * Q[:, :2]).mean(1)  # of the square lattice
@@ -146,3 +146,42 @@ def test_refusals():
         magnon_bands(cubic(1.0, moments=np.zeros(1)))
     with pytest.raises(ValueError, match="shape"):
         magnon_bands(cubic(1.0), np.zeros(3))
+
+
+@pytest.mark.parametrize(
+    "period",
+    [
+        pytest.param(n, marks=pytest.mark.slow if n == 5 else pytest.mark.release)
+        for n in range(3, 13)
+    ],
+)
+def test_spirals_of_every_period(period):
+    def cost(wave):
+        """J(pitch) - J(wave)."""
+        return 4 * (np.cos(2 * np.pi * wave) - np.cos(2 * np.pi / period)) ** 2
+
+    waves = 0.037 + np.arange(period) / period
+    exact = np.sqrt(cost(waves) * (cost(waves + 1 / period) + cost(waves - 1 / period)) / 2)
+    found = magnon_bands(spiral(1 / period), [[0.037, 0, 0]]).energies[0]
+    np.testing.assert_allclose(found, np.sort(exact), **CLOSE)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pitch", [0.02, 1 / 13, 0.202])
+def test_an_instability_warns_at_any_wave_vector(pitch):
+    with pytest.warns(UserWarning, match="not stable") as caught:
+        magnon_bands(spiral(pitch), Q[:1])
+    assert caught[0].filename == __file__
+
+
+@pytest.mark.release
+def test_a_strong_axis_locks_a_spiral_into_four_cells():
+    chain = spiral(2 / 9, anisotropy=np.diag([0.0, 0.0, 3.0])[None])
+    assert magnon_bands(chain, Q).energies.shape == (4, 4)
+
+
+@pytest.mark.slow
+def test_single_ion_anisotropy_warns_for_spin_half():
+    with pytest.warns(UserWarning, match="spin 1/2"):
+        magnon_bands(layer("square", 1.0, axis=0.1, moments=[1.0]), Q)
+    magnon_bands(layer("square", 1.0, moments=[1.0]), Q)

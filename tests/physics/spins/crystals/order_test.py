@@ -13,6 +13,8 @@ from gossamer.physics.spins.crystals import (
 from gossamer.physics.spins.crystals.order import find_period, reduce_cell
 from gossamer.physics.units import BOLTZMANN
 
+from .magnets import spiral
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -60,3 +62,18 @@ def test_layers_are_found_in_a_cell_that_leads_across_them():
     assert sorted(find_period(reduced)) == [1, 1, 2]
     assert reduced.shells() == crystal.shells()
     assert mean_field(reduced) == pytest.approx(mean_field(crystal))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("periods", [*((n, 1, 1) for n in range(2, 13)), (5, 7, 1), (7, 3, 5)])
+def test_spirals_of_every_period(periods):
+    pitches = np.array([1 / period for period in periods if period > 1])
+    assert find_period(spiral(*pitches)) == periods
+    largest = np.sum(4 * np.cos(2 * np.pi * pitches) ** 2 + 2)
+    assert mean_field(spiral(*pitches)) == pytest.approx(largest / 3 / BOLTZMANN, rel=1e-10)
+
+
+def test_the_mean_field_warns_of_an_easy_plane():
+    with pytest.warns(UserWarning, match="easy plane in two dimensions"):
+        mean_field(with_shells("square", [Shell(1.0)], axis=-0.1))
+    mean_field(with_shells("square", [Shell(1.0)], axis=0.1))
