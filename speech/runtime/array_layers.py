@@ -80,7 +80,9 @@ class Layers:
     def site(self, name: str) -> Site | None:
         """The activation quantizer of that name; None if there is none."""
         if name not in self._sites:
-            self._sites[name] = self._read_site(name)
+            site = self._read_site(name)
+            # With a single scale, scalars spare each call the broadcasting.
+            self._sites[name] = site.of_row(0) if site and site.scale.size == 1 else site
         return self._sites[name]
 
     def _read_site(self, name: str) -> Site | None:
@@ -145,7 +147,8 @@ class Layers:
         sites = [] if site is None else [site.of_row(direction) for direction in range(directions)]
         outputs, states = [], []
         for direction, step in enumerate((1, -1)[:directions]):
-            z = self.weight(f"{name}/kernel", direction).multiply(x) + bias[direction]
+            z = self.weight(f"{name}/kernel", direction).multiply(x)
+            z += bias[direction]
             before = State(*(part[direction : direction + 1] for part in state))
             recurrent = self.weight(f"{name}/recurrent", direction)
             hidden, after = recurrent.recur(
@@ -182,15 +185,14 @@ class Layers:
         """
         site = self.site(f"{name}/hidden")
         recurrent = self.weight(f"{name}/recurrent", 0)
-        # A step is a sequence of one frame; index 0 selects the only direction.
-        return recurrent.recur(z[None], site and site.of_row(0), state)[1]
+        return recurrent.recur(z[None], site, state)[1]  # a sequence of one frame
 
     def _round(self, name: str, x: Value) -> Value:
         """Quantizes float values at a site, if there is one."""
         site = self.site(name)
         if site is None or isinstance(x, Codes):
             return x
-        return Codes(site.codes(x), np.ravel(site.scale))
+        return Codes(site.codes(x), site.scale.ravel())
 
     def look_ahead(
         self, name: str, x: Value, past: np.ndarray, padding: int

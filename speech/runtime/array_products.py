@@ -29,7 +29,8 @@ class Site(NamedTuple):
 
     def codes(self, x: np.ndarray) -> np.ndarray:
         """Integer codes of float values ``[..., size]``."""
-        return np.clip(np.rint(x * (1 / self.scale)), self.low, self.high)
+        # On the few rows of a search step, `np.clip` spends most of its time in Python.
+        return np.minimum(np.maximum(np.rint(x * (1 / self.scale)), self.low), self.high)
 
     def __call__(self, x: np.ndarray) -> np.ndarray:
         """Fake-quantizes float values ``[..., size]``."""
@@ -65,6 +66,9 @@ class Weight:
         if isinstance(stored, Coded) and self._groups > 1:
             self._is_native &= len(stored.codes) % (4 * self._groups) == 0
         self._packed: dict[int, list[native.Packed]] = {}  # by the number of parts
+        # Prepared kernel calls, by the input's quantizer. A layer always passes the same one.
+        self._projections: dict[bytes, list[native.Projection]] = {}
+        self._recurrences: dict[tuple[float, ...], native.Recurrence] = {}
 
     def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
         """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
@@ -84,13 +88,12 @@ class Weight:
                 return product(numbers, self._numbers)
             return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
         # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
-        packed, scale = self._pack(len(x.scale)), self._scale[0]
-        parts = np.split(x.whole, len(packed), axis=1)
-        sums = (
-            native.multiply(part, codes) * (part_scale * scale)
-            for part, codes, part_scale in zip(parts, packed, x.scale, strict=True)
-        )
-        return functools.reduce(np.add, sums)
+        first, *others = self._prepare_projections(x.scale)
+        width = x.whole.shape[1] // len(x.scale)
+        total = first(x.whole[:, :width], native.CODE_INPUTS)
+        for part, project in enumerate(others, start=1):
+            total += project(x.whole[:, part * width : (part + 1) * width], native.CODE_INPUTS)
+        return total
 
     def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
         """Runs an LSTM with this recurrent weight.
@@ -107,9 +110,7 @@ class Weight:
             outputs, *last = native.run_lstm(z, self._numbers, *state)
             return outputs, State(*last)
         if site is not None and self._is_native and self._groups == 1:
-            (packed,), scale = self._pack(1), self._scale[0]
-            ends = float(1 / site.scale), float(site.low), float(site.high)
-            outputs, *last = native.run_lstm(z, packed, *state, site=ends, scale=site.scale * scale)
+            outputs, *last = self._prepare_recurrence(site)(z, *state)
             return outputs, State(*last)
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
         for frame, incoming in enumerate(z):
@@ -117,6 +118,25 @@ class Weight:
             state = advance(incoming + self.multiply(seen), state.cell)
             outputs[frame] = state.hidden
         return outputs, state
+
+    def _prepare_projections(self, scales: np.ndarray) -> list[native.Projection]:
+        """Returns a kernel call for each part of an input row, given the parts' scales."""
+        key = scales.tobytes()
+        if key not in self._projections:
+            parts = zip(self._pack(len(scales)), scales, strict=True)
+            self._projections[key] = [
+                native.Projection(codes, scale * self._scale) for codes, scale in parts
+            ]
+        return self._projections[key]
+
+    def _prepare_recurrence(self, site: Site) -> native.Recurrence:
+        """Returns the LSTM kernel call for a quantizer of the hidden state."""
+        key = tuple(map(float, site))
+        if key not in self._recurrences:
+            (packed,), scale = self._pack(1), site.scale * self._scale[0]
+            ends = float(1 / site.scale), float(site.low), float(site.high)
+            self._recurrences[key] = native.Recurrence(packed, ends, scale)
+        return self._recurrences[key]
 
     @functools.cached_property
     def _numbers(self) -> np.ndarray:
