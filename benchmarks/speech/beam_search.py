@@ -98,7 +98,7 @@ def read_one(params, language_models, frames: np.ndarray, beam: int) -> tuple[in
     hypotheses: dict = {(): (0.0, ())}
     best, best_score = (), -np.inf
     pending: dict = {(): (0, start)}
-    for step in range(2 * len(frames)):
+    for step in range((1 + MAX_SYMBOLS) * len(frames)):
         if pending:
             tokens, states = zip(*_padded(list(pending.values()), beam), strict=True)
             state = jax.tree.map(lambda *rows: np.stack(rows), *states)
@@ -114,7 +114,7 @@ def read_one(params, language_models, frames: np.ndarray, beam: int) -> tuple[in
         extended: dict = {}
         for row, (labels, (score, times)) in enumerate(hypotheses.items()):
             t = step - len(labels)
-            is_full = times.count(t) == MAX_SYMBOLS or len(labels) == len(frames)
+            is_full = times.count(t) == MAX_SYMBOLS
             for token in range(1 if is_full else VOCABULARY):
                 new_score = score + float(log_probs[row, token] + memory[labels][1][token])
                 if token == 0 and t == len(frames) - 1:
