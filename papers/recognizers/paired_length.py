@@ -14,8 +14,9 @@ import functools
 from collections.abc import Mapping
 from typing import Any
 
+from ...speech.features import drop_and_insert
 from .. import claims
-from ..claims import Estimate, Verdict
+from ..claims import Claim, Control, Estimate, Verdict
 from ..trials import Trials, by_key
 from .comparison import TRAINING_SAMPLE, reduction
 from .plan import Plan
@@ -54,6 +55,23 @@ def measure(sizes: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
         if verdict != Verdict.TOO_SMALL:
             break
     return results
+
+
+def judge_pairs(results: Mapping[str, Any]) -> Claim:
+    """Judges the results of `measure`."""
+    control = None
+    if "reseeded" in results:
+        control = Control("The baseline with another seed", wer_reduction(results, "reseeded"))
+    return Claim(
+        "a",
+        "Length perturbation lowers the WER with the paper's settings.",
+        drop_and_insert,
+        f"Relative WER reduction in {len(results['baseline']['test'])} paired runs",
+        wer_reduction(results),
+        RULE,
+        "%",
+        control=control,
+    )
 
 
 def wer_reduction(results: Mapping[str, Any], name: str = "length") -> Estimate:
