@@ -21,6 +21,7 @@ class Paper(NamedTuple):
 
 
 _RECORDINGS = "a manifest of short English recordings, with their speakers"
+_RECORDINGS_AND_TEXT = "such a manifest, or a folder with recordings.tsv and a large text.txt"
 _IMAGES = "a folder of images, or the name of a data set of `gossamer train vision`"
 _ASPECTS = "a folder with train.xml and test.xml, as MAMS and SemEval-2014 have them"
 
@@ -30,7 +31,7 @@ PAPERS = (
         "2206.07882",
         "A transducer and its language models in four bits",
         "recognizers.four_bit_fusion",
-        _RECORDINGS,
+        _RECORDINGS_AND_TEXT,
     ),
     Paper(
         "2203.15176",

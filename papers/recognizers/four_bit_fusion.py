@@ -30,22 +30,16 @@ from .. import claims, figures
 from ..claims import Claim, Control, over_seeds
 from ..trials import Trials, by_key
 from . import fusion_trials, plan, retraining
-from .read_speech import TEXT, Budget, ReadSpeech
+from .read_speech import MANIFEST, TEXT, Budget, ReadSpeech
 from .transducers import Transducers
 
 SHORT, FULL = plan.SHORT, plan.FULL
-CAPTION = (
-    "Word errors with a beam of 16, less those of the float transducer without language models. A "
-    "gray dot is a fold of speakers."
-)
+CAPTION = "WER with a beam of 16, minus that of the float transducer without language models."
 CHANGED_RULES = (
-    "Three parts were first shown, and are now not testable. A real-time factor of 0.06 is one "
-    "that our small networks cannot miss. "
-    "The ratio of bytes is of sizes that we could not verify. "
-    "The cost of training was held against twice that of float, a bar that naive clips meet too.",
-    "Each system first chose its own weights of the language models. Now all three share one "
-    "choice, since the chance in three choices would pass for a difference. On one processor, "
-    "that turned (b) from shown to undecided.",
+    "All three systems share one choice of fusion weights, since the noise in three choices would "
+    "pass for a difference. On one processor, (b) is shown only with separate choices.",
+    "Speed, size and training cost get no verdict, since we know neither the paper's hardware nor "
+    "its networks.",
 )
 
 # We have not read which quantizers the paper has. Only a policy that rounds nearly every weight
@@ -59,6 +53,8 @@ BEAM = 16
 # Of the external model, of the source model, and the reward for each label.
 WEIGHTS = ((0.3, 0.0, 0.0), (0.3, 0.0, 0.5), (0.6, 0.2, 0.5), (0.6, 0.4, 0.0), (1.0, 0.5, 0.5))
 
+_SYSTEMS = {"float": "float", "naive": "4-bit, naive", "tailored": "4-bit, tailored"}
+_SEARCHES = {"alone": "Without language models", "fused": "With density-ratio fusion"}
 _NO_MODELS = (0.0, 0.0, 0.0)
 _PAPERS_LABELS = 46
 _SHORT_BUDGET = Budget(
@@ -72,7 +68,7 @@ _SHORT_BUDGET = Budget(
 
 def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures errors as ``[system][search]``, and the compression ratio of large networks."""
-    if data is not None and (Path(data) / TEXT).exists():
+    if data is not None and any((Path(data) / name).exists() for name in (MANIFEST, TEXT)):
         study = ReadSpeech(Budget() if sizes == FULL else _SHORT_BUDGET, Path(data), trials)
         results = fusion_trials.measure(study, POLICIES, BEAM)
     else:
@@ -182,17 +178,17 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "a",
             "A transducer and its language models are nearly as accurate in four bits as in float.",
             sawb_plus,
-            "More word errors than in float",
+            "WER increase over float",
             excess(tailored, floats),
             claims.at_most(1.3),  # what the transducer of arXiv:2108.12074 loses
             " points",
-            control=Control("Naive clips", excess(naive, floats)),
+            control=Control("Naive clipping", excess(naive, floats)),
         ),
         Claim(
             "b",
             "That needs quantizers that are tailored to each place.",
             named_policy,
-            "More word errors with every clip at the maximum",
+            "WER increase with every clipping threshold at the maximum",
             excess(naive, tailored),
             claims.gain(1.0),
             " points",
@@ -215,7 +211,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "d",
             "With a wide beam and density ratio it runs at a real-time factor of 0.06.",
             None,
-            "That figure is of simulated hardware, and networks as small as ours cannot miss it",
+            "That figure is of simulated hardware; `gossamer bench fusion_speed` measures a CPU",
         ),
         Claim(
             "d",
@@ -227,7 +223,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "e",
             "Most of the gain of the language models stays, over 1.5 points.",
             density_ratio,
-            "Fewer word errors with language models, in four bits",
+            "WER reduction by the language models, all in 4 bits",
             gain,
             claims.at_least(1.5),
             " points",
@@ -238,25 +234,47 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    alone, fused = (np.mean(results["float"][name]) for name in ("alone", "fused"))
     external, source, reward = results["weights"]
-    return [
-        f"In float, with a beam of {BEAM}, the transducer gets {alone:.1f}% of the words of new "
-        f"speakers wrong, and {fused:.1f}% with language models.",
+    notes = [
         "The naive policy is `int4_max`, and the tailored one `int4_paper`.",
         f"The search weights the external model by {external:g} and the source model by "
         f"{source:g}, and adds {reward:g} for each label. These values suit the three systems best "
-        "on development speakers.",
+        "on the validation speakers.",
+    ]
+    if "words" in results:
+        return [
+            *notes,
+            "Intervals come from a paired bootstrap over the test recordings. They do not cover "
+            "other training seeds or other speakers.",
+            "All systems, the float one too, read features from the frozen encoder of `english`, "
+            "which has 4-bit weights.",
+        ]
+    return [
+        *notes,
+        "Intervals are over folds of speakers.",
         "For generated recordings the external model reads ten times as many texts. For those of "
         "a manifest it is only larger than the source model, and reads the same transcripts.",
     ]
 
 
+def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
+    """Lists the WER of each system with and without language models."""
+    rows = [["System", *_SEARCHES.values()]]
+    for system, label in _SYSTEMS.items():
+        estimates = [_estimate(results, results[system][search]) for search in _SEARCHES]
+        rows.append([label, *(x.describe("%", 1) for x in estimates)])
+    return {f"WER on the test speakers, with a beam of {BEAM}:": rows}
+
+
 def draw(results: dict[str, Any]) -> Any:
-    """Draws the word errors of the three systems."""
-    titles = {"alone": "Without language models", "fused": "With density ratio"}
-    figure, panels = figures.row_of_panels(*titles.values(), sharey=True)
-    for panel, name in zip(panels, titles, strict=True):
-        changes = {x: np.subtract(results[x][name], results["float"]["alone"]) for x in POLICIES}
-        figures.plot_differences(panel, changes, "points")
+    """Draws each system's difference in WER from the float transducer alone."""
+    figure, panels = figures.row_of_panels(*_SEARCHES.values(), sharey=True)
+    for panel, search in zip(panels, _SEARCHES, strict=True):
+        panel.axhline(0.0, color=figures.INK, linewidth=0.8)
+        for place, system in enumerate(_SYSTEMS):
+            change = _estimate(results, results[system][search], results["float"]["alone"])
+            panel.vlines(place, change.low, change.high, color=figures.COOL)
+            panel.plot(place, change.value, "o", color=figures.COOL)
+        panel.set_xticks(range(len(_SYSTEMS)), list(_SYSTEMS.values()))
+        panel.set(xlim=(-0.6, len(_SYSTEMS) - 0.4), ylabel="WER difference, points")
     return figure

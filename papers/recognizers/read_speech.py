@@ -67,7 +67,7 @@ _CTC_SHARE = 0.1  # of the float steps use only CTC, whose alignment places the 
 
 @dataclasses.dataclass(frozen=True)
 class Budget:
-    """How much data and how many steps the study uses; the defaults fit an hour of one core."""
+    """How much data and how many steps the study uses."""
 
     train_stride: int = 2  # every n-th training recording is used
     validation_stride: int = 3
