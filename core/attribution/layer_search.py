@@ -146,13 +146,27 @@ def _trace_inlined(function: Callable[..., Any], *arguments: Any) -> Any:
     """Traces a function to a jaxpr in which calls are replaced by their equations."""
 
     def inline(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-        if equation.primitive.name in jaxprs.PLAIN_CALLS | jaxprs.CHECKPOINTS:
+        is_call = equation.primitive.name in jaxprs.PLAIN_CALLS | jaxprs.CHECKPOINTS
+        if is_call or _is_tuned_product(equation):
             return jaxprs.interpret(jaxprs.called_jaxpr(equation), operands, inline)
+        platforms = equation.params.get("branches_platforms") or ()
+        if None in platforms and _contains_product(equation):
+            # The branches of `lax.platform_dependent` are equivalent; the default runs anywhere.
+            default = equation.params["branches"][platforms.index(None)]
+            return jaxprs.interpret(default, operands[1:], inline)
         return jaxprs.bind(equation, operands)
 
     nested = jax.make_jaxpr(functools.partial(function))(*arguments)
     trace = jax.make_jaxpr(lambda leaves: jaxprs.interpret(nested, leaves, inline))
     return trace(jax.tree.leaves(arguments))
+
+
+def _is_tuned_product(equation: JaxprEqn) -> bool:
+    """Recognizes a `custom_jvp` around a single product, which gossamer's layers use for speed."""
+    if equation.primitive.name != "custom_jvp_call":
+        return False
+    body = list(jaxprs.walk(jaxprs.called_jaxpr(equation)))
+    return len(body) == 1 and body[0].primitive.name in _PRODUCTS
 
 
 def _read_rearrangement(equation: Any) -> Layout:

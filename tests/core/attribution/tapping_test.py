@@ -11,6 +11,7 @@ from flax import nnx
 
 from gossamer.core import attribution
 from gossamer.core.attribution import layer_search, tapping
+from gossamer.core.quantization import convolution, tensor
 from gossamer.core.trees import named_leaves
 
 pytestmark = pytest.mark.newest
@@ -45,7 +46,18 @@ def called_twice():
     return lambda p, x: layer(p, layer(p, x)), {"w": draw(3, 3), "b": draw(3)}, draw(2, 3)
 
 
+def of_gossamer():
+    params = {"conv": draw(3, 3, 2, 3), "shift": draw(1, 1, 1, 3), "w": draw(3, 2), "b": draw(1, 2)}
+
+    def apply(p, x):
+        x = convolution.convolve(x, p["conv"], stride=1, padding=1) + p["shift"]
+        return tensor.matmul(x.mean((1, 2)), p["w"]) + p["b"]
+
+    return apply, params, draw(1, 4, 4, 2)
+
+
 NETWORKS = {
+    "gossamer": of_gossamer,
     "attention": lambda: of_linen(nn.MultiHeadDotProductAttention(2), 5, 4),
     "conv 1D": lambda: of_linen(nn.Conv(4, (3,), kernel_dilation=2, padding="CAUSAL"), 5, 4),
     "conv 2D": lambda: of_linen(nn.Conv(3, (3, 2), strides=2), 5, 6, 2),
