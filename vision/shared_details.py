@@ -22,9 +22,10 @@ _MIN_CONTRAST = 0.1  # gray levels; flatter regions are not amplified further
 _TOLERANCE = 1.5  # pixels by which a match may miss the transform, for rounding and parallax
 _MAX_DISTORTION = 0.35  # |factor - 1|; beyond a third of zoom or 20 degrees, patches do not match
 # Chosen on magnetic tiles (github.com/abin24) and the Grocery Store Dataset's vegetables. Different
-# surfaces had up to 5 consistent matches, and images with a fifth cropped off at least 10.
+# surfaces had up to 6 consistent matches, and images with a fifth cropped off at least 10.
 _MIN_MATCHES = 8
-_MIN_CORRELATION = 0.5  # halfway between unrelated and equal details
+# Different tiles correlated by up to 0.84, through their edges; small JPEG copies by at least 0.97.
+_MIN_CORRELATION = 0.93
 
 
 class Details(NamedTuple):

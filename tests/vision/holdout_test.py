@@ -169,6 +169,16 @@ def test_different_surfaces_that_look_alike_are_no_copies(embed, shading, tmp_pa
     assert (len(drawn.keys), drawn.groups) == (4, ())  # Look-alikes still stay on one side.
 
 
+def test_a_common_edge_makes_no_copies(tmp_path):
+    files = write_surfaces(tmp_path, 12)
+    for file in files:
+        with Image.open(file) as image:
+            pixels = np.array(image)
+        pixels[:8] -= 40
+        Image.fromarray(pixels).save(file)
+    assert holdout.inspect({"a": files[:6]}, {"a": files[6:]}, embed_grain) == ((), set(), ())
+
+
 def test_cropped_and_turned_copies_are_found_among_similar_surfaces(tmp_path):
     files = write_surfaces(tmp_path, 12)
     copied = [tmp_path / name for name in ("cropped.png", "turned.png")]
