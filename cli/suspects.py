@@ -21,7 +21,8 @@ DESCRIPTION = """Find the texts of a table whose labels look wrong.
 Every row is checked by cross-validation. The most suspect texts are printed with a suggested class
 and with texts that speak for it. `--output` writes all rows, the most suspect first, as a table to
 correct and train on. If the judging models do little better than always guessing the commonest
-label, the command says so, and neither counts wrong labels nor changes any.
+label, and do not find the rarer classes either, the command says so, and neither counts wrong
+labels nor changes any.
 
 examples:
   gossamer suspects reviews.xlsx
@@ -142,6 +143,12 @@ def _tell_verdict(verdict: "Verdict", *, words_only: bool) -> None:
         f"always guessing the commonest gives {agreement.of_commonest / agreement.total:.1%}.",
         file=sys.stderr,
     )
+    if agreement.finds_rare_classes and not agreement.beats_commonest:
+        show(
+            "The classes are unbalanced. Where the models predict a rarer class, they agree with "
+            f"{agreement.rare_hits:,} of {agreement.rare_predictions:,} labels.",
+            file=sys.stderr,
+        )
     if agreement.is_enough:
         count = f"about {verdict.num_wrong:,} of {len(texts):,}" if verdict.num_wrong else "none"
         show(f"Labels that are probably wrong: {count}.", file=sys.stderr)

@@ -153,8 +153,8 @@ def _judge_sets(
     review = review._replace(classes=[*map(given.spell, numbers)], texts=texts)
     suspicions = Suspicions(np.array([numbers[labels] for labels in suggested]), doubts.max(1))
     num_wrong = int(np.any(is_wrong, axis=0).sum())
-    of_commonest = np.maximum(has_label.sum(0), (~has_label).sum(0)).sum()
-    agreement = Agreement(int(np.sum(doubts <= 0)), int(of_commonest), has_label.size)
+    predicted = has_label ^ (doubts > 0)
+    agreement = suspects.count_agreement(predicted, has_label, commonest=has_label.mean(0) > 0.5)
     return Verdict(review, suspicions, num_wrong, as_rows(numbers), agreement)
 
 

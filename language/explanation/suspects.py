@@ -2,7 +2,7 @@
 
 A model that has memorized a text repeats its label, so labels are checked by `cross_validation`.
 Suspicion is p(best other class) - p(label). It means little unless the judging models do clearly
-better than the commonest label, which `Agreement` tells.
+better than the commonest label, or reliably find the rarer classes; `Agreement` tells.
 
 The evidence for a suspect is the training texts whose gradients oppose its own most.
 
@@ -32,6 +32,13 @@ from .evidence import raise_norms
 # mistakes outnumber a tenth of wrong labels, and relabeling spoils more than it mends; see
 # docs/experiments/language.md.
 _MIN_SKILL = 1 / 3
+# With one dominant class, most errors of the commonest label may be wrong labels, which no judge
+# can predict. Judges then qualify by their precision on the rarer classes. These limits were chosen
+# on unbalanced subsets of TREC and SST-2 with 3% and 10% of wrong labels.
+_DOMINANT_SHARE = 2 / 3  # of all labels
+_MIN_AGREEMENT = 3 / 4  # with all labels
+_MIN_RARE_PREDICTIONS = 10  # texts
+_MIN_RARE_PRECISION = 1 / 2  # by chance it is below 1 - _DOMINANT_SHARE
 
 
 class Suspicions(NamedTuple):
@@ -52,21 +59,54 @@ class Agreement:
     of_judges: int
     of_commonest: int
     total: int
+    rare_predictions: int = 0  # how often the judges predict another class than the commonest
+    rare_hits: int = 0  # how many of these predictions equal the label
 
     @property
     def is_enough(self) -> bool:
         """Whether the judges are good enough to count wrong labels, and to change them."""
-        from scipy import stats
+        return self.beats_commonest or self.finds_rare_classes
 
-        # The lower end of the 95% interval, since a small table may be predicted well by luck.
-        interval = stats.binomtest(self.of_judges, self.total).proportion_ci(method="wilson")
+    @property
+    def beats_commonest(self) -> bool:
+        """Whether the judges predict clearly more labels than always guessing the commonest."""
         baseline = self.of_commonest / self.total
-        return bool(interval.low - baseline >= _MIN_SKILL * (1 - baseline))
+        return _lower_bound(self.of_judges, self.total) - baseline >= _MIN_SKILL * (1 - baseline)
+
+    @property
+    def finds_rare_classes(self) -> bool:
+        """Whether one class dominates, and the judges are mostly right if they predict another."""
+        return (
+            self.of_commonest >= _DOMINANT_SHARE * self.total
+            and self.of_judges >= _MIN_AGREEMENT * self.total
+            and self.rare_predictions >= _MIN_RARE_PREDICTIONS
+            and _lower_bound(self.rare_hits, self.rare_predictions) > _MIN_RARE_PRECISION
+        )
+
+
+def _lower_bound(hits: int, total: int) -> float:
+    """The lower end of a share's 95% interval; a small table may be predicted well by luck."""
+    from scipy import stats
+
+    return float(stats.binomtest(hits, total).proportion_ci(method="wilson").low)
 
 
 def measure_agreement(found: Suspicions, labels: np.ndarray) -> Agreement:
     """Counts the labels [N] than which no other class is more probable."""
-    return Agreement(int(np.sum(found.scores <= 0)), int(np.bincount(labels).max()), len(labels))
+    predicted = np.where(found.scores <= 0, labels, found.suggested)
+    return count_agreement(predicted, labels, commonest=np.bincount(labels).argmax())
+
+
+def count_agreement(predicted: np.ndarray, labels: np.ndarray, commonest: Any) -> Agreement:
+    """Compares predictions with labels of the same shape; `commonest` broadcasts against them."""
+    is_hit, is_rare = predicted == labels, predicted != commonest
+    return Agreement(
+        of_judges=int(is_hit.sum()),
+        of_commonest=int(np.sum(labels == commonest)),
+        total=labels.size,
+        rare_predictions=int(is_rare.sum()),
+        rare_hits=int(np.sum(is_hit & is_rare)),
+    )
 
 
 def judge_labels(

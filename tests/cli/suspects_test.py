@@ -158,3 +158,29 @@ def test_labels_that_words_do_not_tell_are_neither_counted_nor_changed(tmp_path,
     told = capsys.readouterr().err
     assert "Leave out `--words-only`" in told
     assert told.endswith("Labels that are probably wrong: unknown.\nLabels changed: 0.\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("classes", [("other", "complaint"), ("mail", "mail, complaint")])
+@pytest.mark.parametrize("num_cues", [2, 0])
+def test_unbalanced_classes_get_an_estimate_unless_judged_by_chance(
+    tmp_path, capsys, classes, num_cues
+):
+    draw = random.Random(0)
+    fillers = ["".join(draw.choices("abcdefghiklmnop", k=6)) for _ in range(60)]
+    cues = ["thanks", "hello", "price"], ["broken", "refund", "late"]
+    rows, num_flipped = [], 0
+    for _ in range(1000):
+        is_complaint, is_flipped = draw.random() < 0.06, draw.random() < 0.1
+        words = draw.sample(fillers, 6) + draw.sample(cues[is_complaint], num_cues)
+        rows.append([" ".join(words), classes[is_complaint ^ is_flipped]])
+        num_flipped += is_flipped
+    review(tmp_path, ["text", "label"], rows)
+    told = capsys.readouterr().err
+    if num_cues:
+        assert "The classes are unbalanced" in told
+        # Confident learning counts the texts above a mean probability, so at least about half.
+        estimate = int(re.search(r"probably wrong: about (\d+)", told)[1])
+        assert num_flipped / 2 <= estimate <= num_flipped
+    else:
+        assert "probably wrong: unknown" in told
