@@ -19,6 +19,7 @@ single seed, over the queries:
 
 "TracIn++" explains the most important span of a test text, and a training text has the score of its
 clause with the largest one; Sag of the spans themselves stands in rows of their own.
+"mixed spans" ranks likewise, with the logit instead of the loss for the test text's span.
 
 Solvers that do not converge are left out, and say why.  Each seed's results are a line in the file
 given by --results, and the losses after training on halves lie beside it; the same command goes on

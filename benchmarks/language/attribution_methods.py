@@ -85,7 +85,7 @@ def representer(problem: Problem, which: int = 1) -> np.ndarray:
 
 
 class SpanScores(NamedTuple):
-    """TracIn++ between the most important span of each query and clauses of training texts."""
+    """Scores between the most important span of each query and clauses of training texts."""
 
     scores: np.ndarray  # [Q, S]
     owners: np.ndarray  # [S] training text of each clause
@@ -93,7 +93,7 @@ class SpanScores(NamedTuple):
     clauses: list[str]
 
 
-def span_scores(problem: Problem) -> SpanScores:
+def span_scores(problem: Problem, formula: spans.Formula = "loss") -> SpanScores:
     hidden, queries, clauses, owners = ([], []), [], [], []
     for text in problem.queries:
         encoded, text_spans, rows = hide(problem, text, spans.enumerate_spans)
@@ -108,7 +108,7 @@ def span_scores(problem: Problem) -> SpanScores:
             clauses += [cut(text, encoded, span) for span in text_spans]
             owners += [number] * len(text_spans)
     train, test = (spans.Hidden(*map(np.concatenate, zip(*part, strict=True))) for part in hidden)
-    scores = spans.span_influence(problem.model, variants(problem), train, test)
+    scores = spans.span_influence(problem.model, variants(problem), train, test, formula=formula)
     return SpanScores(scores, np.array(owners), queries, clauses)
 
 
@@ -157,6 +157,7 @@ METHODS = {  # scores [Q, N]
     "TracIn": lambda p: attribution.tracin(p.loss, p.checkpoints, *p.rows),
     "TracInF": lambda p: attribution.tracin_f(p.loss, variants(p), *p.rows),
     "TracIn++": lambda p: largest_of_texts(span_scores(p), len(p.train)),
+    "mixed spans": lambda p: largest_of_texts(span_scores(p, "mixed"), len(p.train)),
     **{name: functools.partial(influence, solver=make) for name, make in SOLVERS.items()},
     "representer": representer,
     "metagradient": lambda p: attribution.metagradient_scores(

@@ -6,7 +6,7 @@
 For the most important span of random test texts, every training text is scored by the product of
 its gradient with that of the query, over its length, at the final parameters. The queries:
 
-    importance  the logit of the text less that without the span (TracIn++)
+    importance  the logit of the text less that without the span
     alone       the margin of the class with all other words hidden (`gossamer explain`)
 
 It prints, for texts of which the model is sure (probability over 0.9) and for the others, how many

@@ -55,6 +55,8 @@ CHANGED_RULES = (
     "network had not learned the first one. The long form on MAMS is not affected.",
 )
 
+_WITHOUT_MASKS = {"TracIn++": "TracInF", "logit spans": "whole logits"}
+
 TOP = 10
 ROWS = 16  # of a batch
 _PEAK = 3e-4  # of AdamW's rate
@@ -238,8 +240,15 @@ def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
     return bert.logits_of_ids(model, [np.trim_zeros(ids, "b") for ids in texts.ids])
 
 
+def _judged_score(results: dict[str, Any]) -> str:
+    """Names the span score that the verdicts are about: TracIn++, if the run has measured it."""
+    return "TracIn++" if "TracIn++" in results["agreement"] else "logit spans"
+
+
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """Judges the abstract's claims, and whether a lead is due to spans."""
+    """Judges the abstract's claims, and whether a lead is due to spans or to gradients at all."""
+    score = _judged_score(results)
+    unmasked = _WITHOUT_MASKS[score]
     by_chance = "Random scores for the texts of the same class"
     unfaithful = results["faithfulness"]["chance"]
 
@@ -248,15 +257,19 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
     def agrees_more(letter: str, text: str, rival: str, than: str) -> Claim:
         quantity, function = f"More agreement than {than}", sketched_scores.score_spans
-        estimate = lead("agreement", "TracIn++", rival)
+        estimate = lead("agreement", score, rival)
         if rival == "chance":  # a score that knows no spans must not beat it too
-            case, stand_in = "The same score without masks", "whole logits"
+            case, stand_in = "The same score without masks", unmasked
         else:
             case, stand_in = by_chance, "chance"
         control = Control(case, lead("agreement", stand_in, rival))
         rule = claims.gain(0.02)
         return Claim(letter, text, function, quantity, estimate, rule, digits=3, control=control)
 
+    against_retrieval = []
+    if "retrieval" in results["agreement"]:
+        text = "It beats plain retrieval (our question)."
+        against_retrieval.append(agrees_more("d", text, "retrieval", "retrieval by shared words"))
     return [
         agrees_more(
             "a",
@@ -285,23 +298,37 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         agrees_more(
             "d",
             "Its lead is due to spans (our question).",
-            "whole logits",
+            unmasked,
             "the same score without masks",
         ),
+        *against_retrieval,
         Claim("d", "That holds on several real data sets.", None, "A run has one data set"),
     ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
+    if _judged_score(results) == "TracIn++":
+        judged = (
+            "Claims (a) and (d) judge TracIn++ with loss differences, as in the authors' code. "
+            "Retrieval ranks the spans of the predicted class by their TF-IDF cosine."
+        )
+    else:
+        judged = (
+            "Claims (a) and (d) judge only our logit score. This run measured neither TracIn++ nor "
+            "retrieval."
+        )
+    means = ", ".join(f"{name} {np.mean(x):.3f}" for name, x in results["agreement"].items())
     return [
-        "The verdicts judge our reading of the paper's abstract, not the authors' own method.",
+        judged,
+        "The verdicts hold for this small model and data set; others may rank the methods "
+        "differently.",
+        f"Mean semantic agreement: {means}.",
         f"The lower layers of MiniLM learn the sentiment towards an aspect, and get "
         f"{np.mean(results['accuracy']):.0f}% of the queries right. A text's span is the clause "
         "with its aspect.",
-        "TracIn++ multiplies the gradients of the drop of the logit, when the span is masked in "
-        "the query and in the training text. Each variant is one gradient step from the final "
-        "weights. TracIn has three checkpoints, and influence functions the curvature of K-FAC.",
+        "Each variant is one gradient step from the final weights. TracIn has three checkpoints, "
+        "and influence functions the curvature of K-FAC.",
         "For faithfulness the final model takes two more steps of AdamW on random texts. The sum "
         "of their scores should tell how the loss of a query changes.",
     ]
@@ -313,4 +340,7 @@ def draw(results: dict[str, Any]) -> Any:
     figure, (left, right) = figures.row_of_panels(*titles, width_ratios=(2, 1))
     figures.plot_estimates(left, results["agreement"], "cosine")
     figures.plot_differences(right, results["faithfulness"], "rank correlation")
+    for panel in left, right:
+        for label in panel.get_xticklabels():
+            label.set(rotation=30, horizontalalignment="right")
     return figure
