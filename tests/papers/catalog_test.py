@@ -90,7 +90,7 @@ def scalecom(s, steps=40_000):
 
 
 def spans(s):
-    rivals = dict.fromkeys(("chance", "TracIn", "influence", "whole logits"), seeds(0.3))
+    rivals = dict.fromkeys(("chance", "TracIn", "influence", "TracInF", "retrieval"), seeds(0.3))
     agreement = rivals | {"TracIn++": seeds(0.3 + 0.1 * s)}
     faithfulness = {"TracInF": seeds(0.5 + 0.2 * s), "chance": seeds(0.1)}
     return {"agreement": agreement, "faithfulness": faithfulness}
