@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import math
 import os
 import sys
 import threading
@@ -28,10 +29,12 @@ class _Arguments:
     host: str = _ray_cluster.LOOPBACK
     """The address of this machine in your network; by default only its own programs can join."""
     cpus: int = 0
-    """Learners (replicas) of `gossamer train --engine ray` that this machine takes."""
+    """Workers of `run_elastic` or `gossamer train --engine ray` that this machine takes."""
     show_every: float = 60.0
     """Seconds between two tables of the peers, which standard error also gets whenever one comes
     or goes; 0 shows none."""
+    node_timeout: float | None = None
+    """Seconds after which a silent machine counts as dead; by default about 60."""
 
 
 def main(words: list[str]) -> int:
@@ -39,9 +42,13 @@ def main(words: list[str]) -> int:
     arguments = parse(_Arguments, words, "head", DESCRIPTION)
     if not arguments.show_every >= 0:
         raise ValueError(f"`--show-every` must be at least 0 seconds, got {arguments.show_every}.")
+    timeout = arguments.node_timeout
+    if timeout is not None and not 1 <= timeout < math.inf:
+        raise ValueError(f"`--node-timeout` must be at least 1 second, and finite, got {timeout}.")
     with (
         exit_on_sigterm(),
-        _ray_nodes.open_head(arguments.host, arguments.port, arguments.cpus) as head,
+        _ray_nodes.open_head(arguments.host, arguments.port, arguments.cpus, timeout) as head,
+        _ray_nodes.saving_on_signal(),
     ):
         show("The head runs until Ctrl-C. Before you start a peer, type in its terminal:\n")
         show(f"    export RAY_ADDRESS={head.address}\n")

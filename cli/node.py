@@ -12,7 +12,8 @@ from ._parsing import parse
 
 DESCRIPTION = """Add this machine to the cluster of `gossamer head`, until Ctrl-C. A run of
 `gossamer train --engine ray` that has fewer learners than it wants starts more of them here, and
-goes on without them when the machine leaves. Peers of `gossamer.join` do not need this command.
+goes on without them when the machine leaves. So does `run_elastic`. Peers of `gossamer.join` do
+not need this command.
 
 example:
   gossamer node 192.168.0.7:6379 --cpus 2"""
@@ -33,6 +34,7 @@ def main(words: list[str]) -> int:
         exit_on_sigterm(),
         _ray_nodes.make_folder() as folder,
         _ray_nodes.open_node(arguments.head, folder, arguments.cpus) as node,
+        _ray_nodes.saving_on_signal(),
     ):
         show(f"This machine has room for {arguments.cpus} learners, until Ctrl-C.")
         _ray_nodes.watch(node)

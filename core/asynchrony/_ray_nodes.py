@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from ..guards.texts import show
-from ._ray_cluster import LOOPBACK, find_own_address, import_ray, isolated, token_path
+from ._ray_cluster import LOOPBACK, SAVE_SECONDS, find_own_address, import_ray, isolated, token_path
 
 # Ray sends a message of more than 100 kB through its object store, which takes several round
 # trips. Up to this size, in bytes, messages travel inside the call.
@@ -29,6 +29,7 @@ _OBJECT_STORE_BYTES = 2**28  # Ray puts what does not fit on the disk.
 # A wrong token or version shows sooner.
 SLOW_START_SECONDS = 15.0
 START_TRIES = 5  # not more, since a firewall also makes each start fail late
+_HEALTH_CHECKS = 5  # that a dead node has failed in a row, as by default in Ray
 _NO_PORT = -1  # Ray's word for a service that an agent does not offer
 _LISTEN_PORT = "dashboard_agent_listen_port"  # names an option of Ray, and a file of its session
 
@@ -40,8 +41,13 @@ def make_folder() -> tempfile.TemporaryDirectory[str]:
 
 
 @contextlib.contextmanager
-def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
-    """Opens the head of a cluster, as Ray's ``Node``. It stores a token if there is none."""
+def open_head(
+    host: str, port: int, num_cpus: int, node_timeout: float | None = None
+) -> Iterator[Any]:
+    """Opens the head of a cluster, as Ray's ``Node``. It stores a token if there is none.
+
+    A node that is silent for about `node_timeout` seconds counts as dead; None keeps Ray's minute.
+    """
     _import_quietly()
     address = _check_free(host, port)
     if _needs_token(address) and not _has_token():
@@ -51,6 +57,12 @@ def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
         "task_rpc_inlined_bytes_limit": _LARGEST_INLINE,
         "worker_niceness": 0,  # or a busy training would starve its own mailbox
     }
+    if node_timeout is not None:
+        # Each check waits for its answer, and then pauses for the period.
+        check_milliseconds = 1000 * node_timeout / _HEALTH_CHECKS
+        config["health_check_failure_threshold"] = _HEALTH_CHECKS
+        config["health_check_timeout_ms"] = round(0.8 * check_milliseconds)
+        config["health_check_period_ms"] = round(0.2 * check_milliseconds)
     options = {"gcs_server_port": port, "include_dashboard": False, "no_monitor": True}
     with (
         make_folder() as folder,
@@ -96,6 +108,25 @@ def watch(node: Any) -> NoReturn:
 
 
 @contextlib.contextmanager
+def saving_on_signal() -> Iterator[None]:
+    """Gives this node's Ray Train workers notice, and time to save, before a signal ends it."""
+    try:
+        yield
+    except (SystemExit, KeyboardInterrupt):
+        psutil = importlib.import_module("psutil")  # Ray brings a copy.
+        workers = []
+        for child in psutil.Process().children(recursive=True):
+            with contextlib.suppress(psutil.Error):
+                # A data loader's forked processes have the worker's title, but another parent.
+                is_worker = "".join(child.cmdline()).startswith("ray::RayTrainWorker")
+                if is_worker and child.parent().name() == "raylet":
+                    child.terminate()
+                    workers.append(child)
+        psutil.wait_procs(workers, timeout=SAVE_SECONDS)
+        raise
+
+
+@contextlib.contextmanager
 def drive(node: Any, namespace: str) -> Iterator[None]:
     """Makes this process a driver of Ray on a node that it has opened."""
     ray = import_ray()
@@ -116,7 +147,8 @@ def _open(address: str, folder: str, num_cpus: int, tries: int, **options: Any) 
         "temp_dir": folder,
         "num_cpus": num_cpus,
         "object_store_memory": _OBJECT_STORE_BYTES,
-        "include_log_monitor": False,
+        # It forwards what workers print. Peers' nodes have no CPUs, and do without this process.
+        "include_log_monitor": num_cpus > 0 or "gcs_address" not in options,
         "env_vars": {"HOME": str(Path.home())},  # Actors get back the home that `isolated` hides.
     }
     node = _start_patiently(address, tries, options)

@@ -1,0 +1,95 @@
+"""Errors of `run_elastic`; tests/benchmarks/learners/unattended_test.py has its recoveries."""
+
+import os
+import secrets
+import subprocess
+import sys
+
+import pytest
+
+from gossamer.core.training import run_elastic
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"num_workers": 0},
+        {"num_workers": (3, 2)},
+        {"num_workers": (1, 2, 3)},
+        {"num_workers": "2"},
+        {"gpus_per_worker": 0.5},
+        {"max_failures": -2},
+    ],
+)
+def test_bad_options_raise_before_ray_starts(options):
+    with pytest.raises(ValueError, match=f"`{next(iter(options))}` must"):
+        run_elastic(print, **({"num_workers": 2} | options))
+
+
+def test_a_missing_package_names_the_extra(monkeypatch):
+    monkeypatch.setitem(sys.modules, "pandas", None)
+    with pytest.raises(ValueError, match=r"pip install '.\[elastic\]'"):
+        run_elastic(print, 2)
+
+
+FAILING = """
+import pytest
+from gossamer.core.runs.shared_folder import NotSharedError
+from gossamer.core.training import run_elastic
+
+def train():
+    with open("starts", "a") as file:
+        file.write("x")
+    raise {raised}("no such batch")
+
+with pytest.raises({expected}, match="no such batch"):
+    run_elastic(train, 1, max_failures=1)
+"""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("raised", "expected", "starts"),
+    [("KeyError", "RuntimeError", 2), ("NotSharedError", "ValueError", 1)],
+)
+def test_a_lasting_error_reaches_the_caller(raised, expected, starts, tmp_path):
+    pytest.importorskip("pandas")
+    command = [sys.executable, "-c", FAILING.format(raised=raised, expected=expected)]
+    variables = os.environ | {"RAY_ADDRESS": ""}
+    subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=900)
+    assert len((tmp_path / "starts").read_text()) == starts
+
+
+LOSING_A_HOST = """
+import contextlib, os, sys, threading, time
+import jax, psutil, ray
+from gossamer.core.asynchrony import _ray_cluster, _ray_nodes as nodes
+from gossamer.core.training import run_elastic
+
+def leave_once_reserved(node):
+    raylet = psutil.Process(node.all_processes["raylet"][0].process.pid)
+    agents = raylet.children()
+    for agent in agents:
+        agent.suspend()  # Without them, the node cannot start a worker.
+    while not any(x["state"] == "CREATED" for x in ray.util.placement_group_table().values()):
+        time.sleep(0.1)
+    time.sleep(5)  # until Ray Train has seen the reservation too
+    for process in raylet, *agents:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.kill()
+
+with nodes.open_head("localhost", int(sys.argv[1]), 1, 15) as head, nodes.make_folder() as folder:
+    os.environ["RAY_ADDRESS"] = head.address
+    with nodes.open_node(head.address, folder, 1) as node, _ray_cluster.cluster(0):
+        threading.Thread(target=leave_once_reserved, args=[node], daemon=True).start()
+        assert run_elastic(lambda: jax.process_count(), (1, 2)) == 1
+"""
+
+
+@pytest.mark.release
+def test_a_host_that_is_lost_while_its_worker_starts_blocks_nobody(tmp_path, free_address, capfd):
+    pytest.importorskip("pandas")
+    command = [sys.executable, "-c", LOSING_A_HOST, free_address().rpartition(":")[2]]
+    variables = os.environ | {"RAY_ADDRESS": "", "RAY_AUTH_TOKEN": secrets.token_hex(32)}
+    subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=900)
+    assert "A host was lost while the workers started" in capfd.readouterr().err
