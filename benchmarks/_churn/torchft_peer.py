@@ -75,7 +75,7 @@ def train(machine: Machine) -> None:
             common_step = manager.batches_committed() * run.period // run.number
             if common_step >= run.steps:
                 break
-            machine.compute()
+            machine.compute(workers=manager.num_participants())
             batch = machine.draw_batch(rows, number)
             rate = rates[min(common_step + number % run.period, run.steps - 1)]
             optimizer.param_groups[0]["lr"] = rate

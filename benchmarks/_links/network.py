@@ -14,11 +14,15 @@ from pathlib import Path
 from typing import Any
 
 DEVICE = "net"
+_KILL_SECONDS = 30.0  # the longest wait for killed processes to disappear
 
 
 @contextlib.contextmanager
-def open_hosts(number: int) -> Iterator[list[str]]:
-    """The names of namespaces that reach each other and nothing else."""
+def open_hosts(number: int, *, like_debian: bool = False) -> Iterator[list[str]]:
+    """The names of namespaces that reach each other and nothing else.
+
+    With `like_debian`, a host's own name resolves to 127.0.1.1. The first one is also "first".
+    """
     if os.geteuid() or not (shutil.which("ip") and shutil.which("tc")):
         raise ValueError("hosts need root and the programs `ip` and `tc` (Debian: iproute2).")
     *hosts, switch = (f"slow{os.getpid()}-{i}" for i in range(number + 1))
@@ -33,7 +37,9 @@ def open_hosts(number: int) -> Iterator[list[str]]:
             folder = Path("/etc/netns") / name
             folder.mkdir(parents=True)
             stack.callback(shutil.rmtree, folder)
-            lines = f"127.0.0.1 localhost\n{address(i)} {socket.gethostname()}\n"
+            own_address = "127.0.1.1" if like_debian else address(i)
+            lines = f"127.0.0.1 localhost\n{own_address} {socket.gethostname()}\n"
+            lines += f"{address(0) if i else own_address} first\n"
             lines += "".join(f"::ffff:{address(j)} {other}\n" for j, other in enumerate(hosts))
             (folder / "hosts").write_text(lines)
             _run(f"ip -n {name} link add {DEVICE} type veth peer name port{i} netns {switch}")
@@ -47,6 +53,11 @@ def open_hosts(number: int) -> Iterator[list[str]]:
 def address(index: int) -> str:
     """Of a host."""
     return f"10.77.0.{index + 1}"
+
+
+def plug(hosts: Sequence[str], index: int, *, is_connected: bool) -> None:
+    """Connects a host to the switch, or pulls its cable."""
+    _run(f"ip -n {_switch_of(hosts)} link set port{index} {'up' if is_connected else 'down'}")
 
 
 def limit(host: str, megabits: float) -> None:
@@ -82,7 +93,7 @@ def delay(hosts: Sequence[str], milliseconds: float, loss: float = 0.0) -> Itera
                 _run(f"ip -n {switch} {line}")
             plug = sockets / str(i)
             hub = ["vde_switch", "--hub", "--tap", f"near{i}", "--sock", str(plug)]
-            running = stack.enter_context(_start(switch, hub, **quiet))
+            running = stack.enter_context(start_unpinned(switch, hub, **quiet))
             while not (plug / "ctl").exists():
                 if running.poll() is not None:
                     raise ValueError("vde_switch failed; it needs /dev/net/tun.")
@@ -90,7 +101,7 @@ def delay(hosts: Sequence[str], milliseconds: float, loss: float = 0.0) -> Itera
             # A round trip passes two filters in each direction.
             wire = ["wirefilter", "-v", f"{plug}:tap://far{i}", "-d", str(milliseconds / 4)]
             wire += ["-l", str(100 * (1 - math.sqrt(1 - loss)))] if loss else []
-            stack.enter_context(_start(switch, wire, **quiet))
+            stack.enter_context(start_unpinned(switch, wire, **quiet))
         time.sleep(2)  # until the bridges see their ports' carriers
         yield
 
@@ -116,7 +127,7 @@ def start(
     """A process on a host and on one core; it ends with the context, and so do its children."""
     cores = sorted(os.sched_getaffinity(0))
     pinned = ["taskset", "-c", str(cores[index % len(cores)]), *command]
-    return _start(hosts[index], pinned, **options)
+    return start_unpinned(hosts[index], pinned, **options)
 
 
 def list_processes(host: str) -> list[int]:
@@ -126,13 +137,22 @@ def list_processes(host: str) -> list[int]:
 
 def kill_all(host: str) -> None:
     """Kills the processes of a host, also those that have left the group of their parent."""
+    deadline = time.monotonic() + _KILL_SECONDS
+    while list_processes(host) and time.monotonic() < deadline:  # One may just have forked.
+        signal_all(host, signal.SIGKILL)
+        time.sleep(0.05)
+
+
+def signal_all(host: str, number: signal.Signals) -> None:
+    """Sends a signal to all processes of a host."""
     for process in list_processes(host):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(process, signal.SIGKILL)
+            os.kill(process, number)
 
 
 @contextlib.contextmanager
-def _start(host: str, command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen]:
+def start_unpinned(host: str, command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen]:
+    """A process on a host; it ends with the context, and so do its children."""
     whole = ["ip", "netns", "exec", host, *command]
     with subprocess.Popen(whole, start_new_session=True, **options) as process:
         try:

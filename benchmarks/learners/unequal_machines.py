@@ -1,6 +1,6 @@
 """Wall time to a target loss on eight machines that are unequal, or come and go.
 
-    pip install '.[ray]' 'torch>=2.13' torchft
+    pip install '.[ray]' 'torch>=2.13' torchft 'opentelemetry-sdk<1.40'
     sudo "$(command -v python)" benchmarks/learners/unequal_machines.py books.txt
 
 A perceptron learns from scratch to predict the next letter of a plain text. Each machine is a
