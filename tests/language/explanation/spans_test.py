@@ -114,3 +114,24 @@ def test_scores_are_those_of_the_definition(phrases):
     found = spans.span_importance(trained.model, trained.params, test)
     expected = [importance(trained.params, row) for row in range(2)]
     np.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)
+
+
+class BagOfWords:
+    def apply(self, variables, ids):
+        return variables["params"][ids].sum(-2)
+
+
+@pytest.mark.slow
+def test_tracin_plus_plus_has_loss_differences_on_both_sides():
+    table = np.random.default_rng(0).normal(size=(6, 3)).astype("f4")
+    texts = spans.hide(np.array([2, 3, 4, 5]), [Span(0, 1), Span(1, 3)], 2, mask_id=1)
+
+    def gradient(ids):
+        odds = np.exp(table[ids].sum(0))
+        return np.outer(np.bincount(ids, minlength=6), odds / odds.sum() - [0, 0, 1]).ravel()
+
+    differences = np.array([gradient(texts.ids[0]) - gradient(ids) for ids in texts.masked])
+    found = spans.span_influence(BagOfWords(), [table], texts, texts, formula="loss")
+    np.testing.assert_allclose(found, differences @ differences.T, rtol=1e-6, atol=1e-6)
+    with pytest.raises(ValueError, match='`formula` must be "loss"'):
+        spans.span_influence(BagOfWords(), [table], texts, texts, formula="TracIn++")
