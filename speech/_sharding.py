@@ -5,13 +5,15 @@ JAX records in an array's type how it is sharded over explicit mesh axes, and ov
 its type, and `jax.vmap` needs equally sharded arguments. On one device the casts here do nothing.
 """
 
+import functools
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import jax
 import jax.numpy as jnp
 
 Tree = TypeVar("Tree")
+Arguments = ParamSpec("Arguments")
 
 
 def is_partitioned(x: jax.Array) -> bool:
@@ -35,6 +37,37 @@ def shard_like(tree: Tree, *batches: jax.Array) -> Tree:
         return jax.sharding.reshard(leaf, jax.NamedSharding(sharding.mesh, spec))
 
     return jax.tree.map(shard, tree)
+
+
+def on_automatic_axes(function: Callable[Arguments, Tree]) -> Callable[Arguments, Tree]:
+    """Lets the compiler partition `function`, whose indexing explicit mesh axes would reject.
+
+    The first axis of each result, and of each sharded argument, must be the batch. The function
+    must not call a user's networks, since the weights in their closures would stay explicit.
+    """
+
+    @functools.wraps(function)
+    def wrapper(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Tree:
+        leaves, structure = jax.tree.flatten((args, kwargs))
+        arrays = {index: leaf for index, leaf in enumerate(leaves) if isinstance(leaf, jax.Array)}
+        shardings = [jax.typeof(array).sharding for array in arrays.values()]
+        explicit = [sharding for sharding in shardings if any(sharding.spec)]
+        if not explicit:
+            return function(*args, **kwargs)
+
+        def call(arrays: dict[int, jax.Array]) -> Tree:
+            merged = [arrays.get(index, leaf) for index, leaf in enumerate(leaves)]
+            args, kwargs = jax.tree.unflatten(structure, merged)
+            return function(*args, **kwargs)
+
+        mesh = explicit[0].mesh
+        by_batch = jax.NamedSharding(mesh, jax.P(explicit[0].spec[0]))
+        automatic: Any = jax.sharding.auto_axes(
+            call, axes=mesh.explicit_axes, out_sharding=by_batch
+        )
+        return automatic(arrays)
+
+    return wrapper
 
 
 def per_example(function: Callable[..., Tree], *batches: jax.Array) -> Tree:
@@ -100,6 +133,18 @@ def _reshape(x: jax.Array, shape: tuple[int, ...], spec: jax.P) -> jax.Array:
 def while_loop(condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], carry: Tree) -> Tree:
     """`jax.lax.while_loop` for a carry that starts out equal on the devices of `jax.shard_map`."""
     return jax.lax.while_loop(condition, body, vary_carry(body, carry))
+
+
+def scan(
+    body: Callable[[Tree, Any], tuple[Tree, Any]], carry: Tree, inputs: Any
+) -> tuple[Tree, Any]:
+    """`jax.lax.scan` for a carry that starts out equal on the devices of `jax.shard_map`."""
+
+    def one_step(carry: Tree) -> Tree:
+        # Only types matter here. A sum has that of one element, even if there is none.
+        return body(carry, jax.tree.map(lambda x: x.sum(0).astype(x.dtype), inputs))[0]
+
+    return jax.lax.scan(body, vary_carry(one_step, carry), inputs)
 
 
 def vary_carry(body: Callable[[Tree], Tree], carry: Tree) -> Tree:

@@ -37,6 +37,7 @@ import jax.numpy as jnp
 import numpy as np
 import soxr
 
+from .._sharding import on_automatic_axes
 from .length_perturbation import length_perturb as length_perturb
 
 HOP_SECONDS = 0.015  # H; frames are twice as long
@@ -103,6 +104,7 @@ def speed_perturb(waveform: np.ndarray, sample_rate: int, *, speed: float) -> np
 
 
 @jax.jit
+@on_automatic_axes
 def sequence_noise(
     key: jax.Array,
     log_mel: jax.Array,
@@ -150,6 +152,7 @@ def sequence_noise(
 
 
 @partial(jax.jit, static_argnames=("num_time_masks", "num_frequency_masks"))
+@on_automatic_axes
 def spec_augment(
     key: jax.Array,
     features: jax.Array,

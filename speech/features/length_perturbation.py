@@ -26,6 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .._sharding import on_automatic_axes, per_example
 from .random_subsets import draw_subset, draw_uniform
 
 
@@ -36,6 +37,7 @@ from .random_subsets import draw_subset, draw_uniform
         "drawn_runs",
     ),
 )  # fmt: skip
+@on_automatic_axes
 def length_perturb(
     key: jax.Array,
     features: jax.Array,
@@ -207,8 +209,10 @@ def _draw(
     ranks = jnp.minimum(jnp.floor(uniforms * lengths[:, None]), lengths[:, None] - 1)
     is_used = jnp.arange(uniforms.shape[1])[None] < counts[:, None]
     # Count the draws of each rank, then look them up for each candidate.
-    rows = jnp.arange(len(lengths))[:, None]
-    times = jnp.zeros(candidates.shape, jnp.int32).at[rows, ranks.astype(jnp.int32)].add(is_used)
+    zeros = jnp.zeros(candidates.shape[1], jnp.int32)
+    times = per_example(
+        lambda rank, used: zeros.at[rank].add(used), ranks.astype(jnp.int32), is_used
+    )
     rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
     return jnp.where(candidates, jnp.take_along_axis(times, rank, axis=1), 0)
 

@@ -189,7 +189,7 @@ def log_mel(
     features = jnp.log(jnp.maximum(energies, ENERGY_FLOOR))
 
     if waveform_paddings is None:
-        return features, jnp.zeros(features.shape[:-1], features.dtype)
+        return features, jnp.zeros_like(features[..., 0])
     # Right padding: a frame is valid when its last sample is.
     last_samples = slice(window - 1, window + (num_frames - 1) * hop, hop)
     paddings = waveform_paddings[..., last_samples].astype(features.dtype)
@@ -243,8 +243,9 @@ def add_deltas(features: jax.Array, paddings: jax.Array | None = None) -> jax.Ar
         ``[..., frames, 3 * size]``: features, differences, second differences.
     """
     extended = features if paddings is None else repeat_last(features, paddings)
-    edges = [(0, 0)] * (features.ndim - 2) + [(REACH, REACH), (0, 0)]
-    result = deltas_inside(jnp.pad(extended, edges, mode="edge"))
+    # `jnp.pad(mode="edge")` slices every axis, which an explicitly sharded batch does not allow.
+    before, after = [extended[..., :1, :]] * REACH, [extended[..., -1:, :]] * REACH
+    result = deltas_inside(jnp.concatenate([*before, extended, *after], axis=-2))
     return result if paddings is None else _silence_padding(result, paddings)
 
 

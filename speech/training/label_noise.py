@@ -41,14 +41,17 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from .. import _sharding
+from .._sharding import on_automatic_axes, shard_like, take
 from ..config.run import Ramp
 from ..features.random_subsets import draw_subset, draw_uniform
-from ..text import BLANK_ID
+from ..text import BLANK_ID, resolve_blank_id
 
 STEEPNESS = 5.0  # of the curved ramps: they come within exp(-5) of their ends
 
 
-@partial(jax.jit, static_argnames=("vocabulary_size", "temperature", "exact"))
+@partial(jax.jit, static_argnames=("vocabulary_size", "temperature", "exact", "blank_id"))
+@on_automatic_axes
 def switchout(
     key: jax.Array,
     labels: jax.Array,
@@ -57,6 +60,7 @@ def switchout(
     vocabulary_size: int,
     temperature: float,
     exact: bool = False,
+    blank_id: int = BLANK_ID,
 ) -> jax.Array:
     """Replaces a random number of labels by others.
 
@@ -71,12 +75,13 @@ def switchout(
 
     Args:
         key: random key.
-        labels: ``[batch, U]``, from 1 to ``vocabulary_size - 1`` where not padded.
+        labels: ``[batch, U]``, any symbols but the blank where not padded.
         label_paddings: ``[batch, U]``, 1 at padded labels.
         vocabulary_size: number of labels, the blank included, which is never drawn.
         temperature: over 0; the larger, the more is replaced.  (Some implementations multiply by
             what they call temperature.)
         exact: whether to use the exact distribution.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         ``[batch, U]`` input labels of the predictor.
@@ -94,10 +99,11 @@ def switchout(
     valid = label_paddings == 0
     numbers = _draw_numbers(number_key, valid, vocabulary_size - 1, temperature, exact)
     chosen = draw_subset(position_key, valid, numbers)
-    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size - 1), labels)
+    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size, blank_id), labels)
 
 
-@partial(jax.jit, static_argnames=("vocabulary_size", "temperature"))
+@partial(jax.jit, static_argnames=("vocabulary_size", "temperature", "blank_id"))
+@on_automatic_axes
 def bernoulli_switchout(
     key: jax.Array,
     labels: jax.Array,
@@ -105,6 +111,7 @@ def bernoulli_switchout(
     *,
     vocabulary_size: int,
     temperature: float,
+    blank_id: int = BLANK_ID,
 ) -> jax.Array:
     """Replaces labels by random others: SwitchOut as in arXiv:2108.10803, section 3.1.
 
@@ -114,11 +121,12 @@ def bernoulli_switchout(
 
     Args:
         key: random key.
-        labels: ``[batch, U]``, from 1 to ``vocabulary_size - 1`` where not padded.
+        labels: ``[batch, U]``, any symbols but the blank where not padded.
         label_paddings: ``[batch, U]``, 1 at padded labels.
-        vocabulary_size: number of labels, with the blank (0), which is never drawn.
+        vocabulary_size: number of labels, with the blank, which is never drawn.
         temperature: over 0. A long sequence has 1 / (exp(1 / temperature) - 1) replacements on
             average: 9.5 at the 10 of arXiv:2103.09935, and next to none at 0.1.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         ``[batch, U]`` input labels of the predictor.
@@ -136,7 +144,7 @@ def bernoulli_switchout(
     rates = numbers / jnp.maximum(jnp.sum(valid, axis=1), 1)
     batch, length = labels.shape
     chosen = valid & (draw_uniform(position_key, (batch, length)) < rates[:, None])
-    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size - 1), labels)
+    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size, blank_id), labels)
 
 
 def _check_switchout(vocabulary_size: int, temperature: float) -> None:
@@ -160,11 +168,21 @@ def _draw_numbers(
     return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= levels, axis=1)
 
 
-def _draw_others(key: jax.Array, labels: jax.Array, num_labels: int) -> jax.Array:
-    """Draws for each label another one, uniformly from 1 to `num_labels`."""
+def _draw_others(
+    key: jax.Array, labels: jax.Array, vocabulary_size: int, blank_id: int
+) -> jax.Array:
+    """Draws for each label another one, uniformly from the vocabulary without the blank."""
+    blank_id = resolve_blank_id(blank_id, vocabulary_size)
+    num_labels = vocabulary_size - 1
+    ranks = labels - (labels > blank_id).astype(labels.dtype)
     # A step of 1 to V - 1 around the circle of V labels never comes back to its start.
     steps = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
-    return 1 + (labels - 1 + steps) % num_labels
+    return _skip_blank((ranks + steps) % num_labels, blank_id)
+
+
+def _skip_blank(ranks: jax.Array, blank_id: int) -> jax.Array:
+    """Converts indices into the vocabulary without its blank to labels."""
+    return jnp.where(ranks < blank_id, ranks, ranks + 1)
 
 
 def _log_odds(
@@ -196,6 +214,7 @@ def top_k_sampling(
     initial_state: Any,
     rate: float | jax.Array = 0.1,
     top_k: int = 3,
+    blank_id: int = BLANK_ID,
 ) -> jax.Array:
     """Replaces labels by likely ones: scheduled sampling as in arXiv:2108.10803, section 3.2.
 
@@ -208,10 +227,11 @@ def top_k_sampling(
         labels: ``[batch, U]``, without the start symbol.
         label_paddings: ``[batch, U]``, 1 at padded labels.
         language_model_step: ``(last labels [batch], state) -> (logits [batch, vocabulary],
-            state)``. It first gets the blank (0) as the start symbol; the blank is never drawn.
+            state)``. It first gets the blank as the start symbol; the blank is never drawn.
         initial_state: pytree of the language model before the start symbol.
         rate: probability of drawing a label: 1 - p, for the paper's teacher forcing probability p.
         top_k: number of candidates, at least 1 and below the size of the vocabulary.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         ``[batch, U]`` input labels of the predictor.
@@ -224,8 +244,12 @@ def top_k_sampling(
         ...     language_model_step=count_on, initial_state=(), rate=1.0, top_k=1).tolist()
         [[1, 2, 3]]
     """
-    labels = jnp.asarray(labels)
+    labels, initial_state = shard_like((jnp.asarray(labels), initial_state), labels, label_paddings)
     batch, length = labels.shape
+    start = shard_like(jnp.zeros(batch, labels.dtype), labels)
+    if blank_id < 0:
+        logits, _ = jax.eval_shape(lambda: language_model_step(start, initial_state))
+        blank_id = resolve_blank_id(blank_id, logits.shape[1])
     choice_key, rank_key = jax.random.split(key)
     # [U, batch]: the scan runs over the first axis, and more padding changes no draw.
     chosen = jax.random.bernoulli(choice_key, rate, (length, batch)) & (label_paddings.T == 0)
@@ -240,17 +264,20 @@ def top_k_sampling(
                 f"got {top_k}."
             )
         # Cutting the blank off, unlike masking it, also holds where labels have logits of -inf.
-        candidates = 1 + jax.lax.top_k(logits[:, 1:], top_k)[1]
-        drawn = candidates[jnp.arange(batch), rank].astype(labels.dtype)
+        blank = resolve_blank_id(blank_id, logits.shape[1])
+        logits = _sharding.unshard_last_axis(shard_like(logits, labels))
+        _, best = _sharding.top_k(jnp.delete(logits, blank, axis=1), top_k)
+        drawn = _skip_blank(take(best, rank), blank).astype(labels.dtype)
         perturbed = jnp.where(is_drawn, drawn, true_labels)
-        return (perturbed, state), perturbed
+        return (perturbed, shard_like(state, labels)), perturbed
 
-    start = jnp.full(batch, BLANK_ID, labels.dtype)
-    _, perturbed = jax.lax.scan(next_label, (start, initial_state), (labels.T, chosen, ranks))
+    carry = start + blank_id, initial_state
+    _, perturbed = _sharding.scan(next_label, carry, (labels.T, chosen, ranks))
     return perturbed.T
 
 
-@jax.jit
+@partial(jax.jit, static_argnames="blank_id")
+@on_automatic_axes
 def scheduled_sampling(
     key: jax.Array,
     labels: jax.Array,
@@ -258,6 +285,7 @@ def scheduled_sampling(
     logits: jax.Array,
     *,
     rate: float | jax.Array,
+    blank_id: int = BLANK_ID,
 ) -> jax.Array:
     """Replaces labels by samples of a language model conditioned on the true prefix.
 
@@ -269,6 +297,7 @@ def scheduled_sampling(
             see `language_model.LanguageModel`; the blank is never drawn, nor is the last entry
             used, and no gradient goes through.
         rate: probability of drawing a label, in [0, 1]; see `sampling_rate` for its schedule.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         ``[batch, U]`` input labels of the predictor.
@@ -287,7 +316,8 @@ def scheduled_sampling(
             f"got {list(logits.shape)}."
         )
     choice_key, label_key = jax.random.split(key)
-    logits = logits[:, :-1].at[:, :, BLANK_ID].set(-jnp.inf)
+    blank_id = resolve_blank_id(blank_id, logits.shape[2])
+    logits = logits[:, :-1].at[:, :, blank_id].set(-jnp.inf)
     # The axis that padding lengthens goes first, see `random_subsets.draw_uniform`.
     drawn = jax.random.categorical(label_key, logits.swapaxes(0, 1)).T.astype(labels.dtype)
     chosen = jax.random.bernoulli(choice_key, rate, (length, batch)).T
@@ -330,6 +360,7 @@ def sampling_rate(progress: jax.Array | float, *, final: float, ramp: Ramp) -> j
 
 
 @jax.jit
+@on_automatic_axes
 def nbest_smooth(
     key: jax.Array,
     labels: jax.Array,
@@ -338,6 +369,7 @@ def nbest_smooth(
     alternative_paddings: jax.Array,
     *,
     probability: float | jax.Array,
+    blank_id: int = BLANK_ID,
 ) -> tuple[jax.Array, jax.Array]:
     """Replaces transcripts by hypotheses: n-best label smoothing, arXiv:2203.15176, equation 3.
 
@@ -351,6 +383,7 @@ def nbest_smooth(
         alternatives: ``[batch, number, U']`` n-best hypotheses, such as `beam_search` finds.
         alternative_paddings: ``[batch, number, U']``; an alternative that is all padding is none.
         probability: of an alternative, in [0, 1]; all of a recording are equally likely.
+        blank_id: value that fills any padding added to the labels.
 
     Returns:
         Labels and paddings ``[batch, max(U, U')]``, the true ones where there are no alternatives.
@@ -388,6 +421,6 @@ def nbest_smooth(
         return jnp.where(chosen[:, None], drawn, true).astype(true.dtype)
 
     return (
-        select(drawn, labels, BLANK_ID),
+        select(drawn, labels, blank_id),
         select(drawn_paddings, label_paddings, 1),
     )
