@@ -17,9 +17,11 @@ from collections.abc import Sequence
 import jax
 import jax.numpy as jnp
 
+from .._sharding import on_automatic_axes, take
 from .lattice import DEAD, FLOOR, Arcs, count_lengths
 
 
+@on_automatic_axes
 def duration_loss(
     of_tokens: Arcs,
     of_durations: jax.Array,
@@ -38,7 +40,7 @@ def duration_loss(
         logit_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
     """
-    batch, num_frames, num_nodes = of_tokens.blank.shape
+    _, num_frames, num_nodes = of_tokens.blank.shape
     lengths, label_lengths = count_lengths(logit_paddings, label_paddings)
     frame, node = jnp.arange(num_frames)[None, :, None], jnp.arange(num_nodes)[None, None, :]
 
@@ -57,7 +59,7 @@ def duration_loss(
     alphas = _scan_diagonals(Arcs(_by_diagonal(blanks), _by_diagonal(labels)))
     # The end (T, U) lies on the anti-diagonal T + U.
     ends, last_nodes = (lengths + label_lengths).ravel(), label_lengths.ravel()
-    log_likelihood = alphas[ends, last_nodes, jnp.arange(batch)]
+    log_likelihood = take(jnp.moveaxis(alphas, 2, 0), ends, last_nodes)
     return jnp.where(log_likelihood > DEAD / 2, jnp.maximum(-log_likelihood, 0), -FLOOR)
 
 

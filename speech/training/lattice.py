@@ -30,6 +30,8 @@ from typing import NamedTuple
 import jax
 import jax.numpy as jnp
 
+from .._sharding import on_automatic_axes
+
 FLOOR = -1e5  # least log-probability of an arc: an impossible label costs 1e5, not infinity
 DEAD = -1e30  # log-probability of an arc that does not exist; finite, because inf - inf is NaN
 
@@ -41,6 +43,7 @@ class Arcs(NamedTuple):
     label: jax.Array  # [batch, T, U + 1]: from (t, u) to (t, u + 1); column U has no meaning
 
 
+@on_automatic_axes
 def lattice_loss(
     log_probs: Arcs, logit_paddings: jax.Array, label_paddings: jax.Array
 ) -> jax.Array:
@@ -60,6 +63,7 @@ def lattice_loss(
     return _lattice_loss(_widen(log_probs), logit_paddings, label_paddings)
 
 
+@on_automatic_axes
 def arc_posteriors(log_probs: Arcs, logit_paddings: jax.Array, label_paddings: jax.Array) -> Arcs:
     """Probability that an alignment uses an arc, given the labels.
 
@@ -102,12 +106,13 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     An arc's posterior is proportional to the probability of reaching it (alpha), times its own,
     times that of going on to the end (beta). Beta is the alpha of the reversed lattice.
     """
-    batch, num_frames, _ = log_probs.blank.shape
+    num_frames = log_probs.blank.shape[1]
     arcs = _crossings(log_probs, logit_paddings, label_paddings)
-    # The reversed lattices take the lanes after the batch: one scan runs in both directions.
-    both = jax.tree.map(lambda x: jnp.concatenate([x, jnp.flip(x, (0, 1))], axis=2), arcs)
+    # One scan runs in both directions. They get an axis of their own, since joining them along a
+    # sharded batch would move lattices between devices.
+    both = jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 1))], axis=2), arcs)
     diagonals, log_likelihood = _scan_diagonals(both)
-    alpha, beta = diagonals[:, :, :batch], jnp.flip(diagonals[:, :, batch:], (0, 1))
+    alpha, beta = diagonals[:, :, 0], jnp.flip(diagonals[:, :, 1], (0, 1))
     through_arc = jnp.concatenate(
         [alpha + arcs.blank + beta, alpha[:, :-1] + arcs.label + beta[:, 1:]], 1
     )
@@ -120,7 +125,7 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     posteriors = jax.tree.map(
         lambda x, mask: jnp.where(mask, _unskew(x, num_frames), 0), Arcs(blank, label), inside
     )
-    return jnp.maximum(-log_likelihood[:batch], 0), posteriors
+    return jnp.maximum(-log_likelihood[0], 0), posteriors
 
 
 _lattice_loss.defvjp(_forward_backward, _loss_backward)
@@ -130,8 +135,8 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     """The forward recursion of transducer lattices, one anti-diagonal t + u at a time.
 
     `arcs` are laid out by `_crossings`, one lattice in each lane. Returns the forward
-    log-probabilities alpha ``[T + U, U + 1, lanes]``, each diagonal shifted to a maximum of 0, and
-    the log-probability of all alignments, ``[lanes]``.
+    log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to a maximum of 0, and
+    the log-probability of all alignments, ``[*lanes]``.
     """
 
     def cross(alpha, arcs):
