@@ -16,8 +16,10 @@ import functools
 import jax
 import jax.numpy as jnp
 
+from .._sharding import on_automatic_axes
+from ..text import resolve_blank_id
 from .lattice import DEAD, FLOOR, Arcs
-from .transducer_loss import Joiner, arc_log_probs
+from .transducer_loss import Joiner, arc_log_probs, check_labels
 
 
 def banded_transducer_loss(
@@ -30,12 +32,13 @@ def banded_transducer_loss(
     *,
     centers: jax.Array,
     width: int,
+    blank_id: int = 0,
 ) -> jax.Array:
     """The transducer loss of the alignments in a band; exact if the band holds all the labels.
 
     Args:
         joiner: a pure function of frames ``[batch, T, 1, E]`` and prefixes ``[batch, T, width, P]``
-            to logits ``[batch, T, width, vocabulary]``; the blank is 0.
+            to logits ``[batch, T, width, vocabulary]``.
         encoded: ``[batch, T, E]``.
         predicted: ``[batch, U + 1, P]``.
         encoded_paddings: ``[batch, T]``.
@@ -43,17 +46,34 @@ def banded_transducer_loss(
         label_paddings: ``[batch, U]``.
         centers: ``[batch, T]``, roughly the number of labels emitted up to each frame.
         width: prefixes per frame, at least 2.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
-        ``[batch]``.
+        ``[batch]``; under `jax.jit`, NaN for a sequence with a label outside the vocabulary.
     """
-    batch, num_frames, _ = encoded.shape
     width = min(width, predicted.shape[1])
     starts = band_starts(centers, encoded_paddings, label_paddings, width)
-    logits = joiner(encoded[:, :, None], _windows(predicted, starts, width))
+    # A prefix lies in the bands of many frames, whose gradients must not sum in half precision.
+    wide = predicted.astype(jnp.promote_types(predicted.dtype, jnp.float32))
+    logits = joiner(encoded[:, :, None], _windows(wide, starts, width).astype(predicted.dtype))
+    losses = _band_loss(logits, starts, encoded_paddings, labels, label_paddings, blank_id)
+    return check_labels(losses, encoded_paddings, labels, label_paddings, logits.shape[-1])
+
+
+@on_automatic_axes
+def _band_loss(
+    logits: jax.Array,
+    starts: jax.Array,
+    encoded_paddings: jax.Array,
+    labels: jax.Array,
+    label_paddings: jax.Array,
+    blank_id: int,
+) -> jax.Array:
+    """The loss of ``logits [batch, T, width, vocabulary]`` in bands that begin at `starts`."""
+    batch, num_frames, width, _ = logits.shape
     # Each frame is a lattice of its own, with the labels between its nodes.
     between = _windows(labels, starts, width - 1).reshape(batch * num_frames, width - 1)
-    arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), between)
+    arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), between, blank_id)
     arcs = Arcs(*(x.reshape(batch, num_frames, width) for x in arcs))
     # After its last frame an alignment has emitted all labels.
     is_last = jnp.pad(encoded_paddings[:, 1:], ((0, 0), (0, 1)), constant_values=1) > 0
@@ -82,6 +102,7 @@ def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.A
     return jax.lax.scan(cross, start, frames)[0][:, 0]
 
 
+@on_automatic_axes
 def _windows(x: jax.Array, starts: jax.Array, size: int) -> jax.Array:
     """``[batch, U, ...] -> [batch, T, size, ...]``; slices have a faster gradient than indices."""
     cut = functools.partial(jax.lax.dynamic_slice_in_dim, slice_size=size)
@@ -93,6 +114,7 @@ def _count(paddings: jax.Array) -> jax.Array:
     return jnp.sum(1 - paddings.astype(jnp.int32), axis=1, keepdims=True)
 
 
+@on_automatic_axes
 def band_starts(
     centers: jax.Array, paddings: jax.Array, label_paddings: jax.Array, width: int
 ) -> jax.Array:
@@ -108,8 +130,14 @@ def band_starts(
     return jax.lax.cummin(jax.lax.cummax(starts, axis=1) - farthest, axis=1) + farthest
 
 
+@on_automatic_axes
 def ctc_centers(
-    logits: jax.Array, paddings: jax.Array, labels: jax.Array, label_paddings: jax.Array
+    logits: jax.Array,
+    paddings: jax.Array,
+    labels: jax.Array,
+    label_paddings: jax.Array,
+    *,
+    blank_id: int = 0,
 ) -> jax.Array:
     """The number of labels emitted up to each frame, ``[batch, T]``, by the CTC logits.
 
@@ -121,9 +149,11 @@ def ctc_centers(
         paddings: ``[batch, T]``.
         labels: ``[batch, U]``.
         label_paddings: ``[batch, U]``.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
     """
+    blank_id = resolve_blank_id(blank_id, logits.shape[-1])
     over_blank = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))
-    over_blank -= over_blank[:, :, :1]
+    over_blank -= over_blank[:, :, blank_id, None]
     gains = jnp.take_along_axis(over_blank, labels[:, None], axis=2)
     gains = jnp.where(paddings[:, :, None] > 0, DEAD, gains)
 

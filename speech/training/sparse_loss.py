@@ -106,8 +106,13 @@ def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tupl
             sums[2].at[row, node].add(of_prefixes, mode="drop"),
         )
 
-    zeros = optax.tree.zeros_like((params, encoded, predicted))
-    return *_fold_tiles(add_tile, zeros, is_on_path), None
+    # In half precision, a long sum would lose its later terms.
+    inputs = params, encoded, predicted
+    zeros = jax.tree.map(
+        lambda x: jnp.zeros_like(x, jnp.promote_types(x.dtype, jnp.float32)), inputs
+    )
+    sums = _fold_tiles(add_tile, zeros, is_on_path)
+    return *optax.tree.cast_like(sums, inputs), None
 
 
 _loss.defvjp(_forward, _backward)

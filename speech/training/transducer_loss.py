@@ -20,22 +20,24 @@ References:
     A. Graves, "Sequence Transduction with Recurrent Neural Networks", 2012, arXiv:1211.3711.
     J. Li, R. Zhao, H. Hu, Y. Gong, "Improving RNN Transducer Modeling for End-to-End Speech
         Recognition", 2019, arXiv:1909.12415: the merged gradient.
+    J. Yu et al., "FastEmit: Low-latency Streaming ASR with Sequence-level Emission Regularization",
+        2021, arXiv:2010.11148: L is scaled by 1 + lambda.
 """
 
 import functools
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import jax
 import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
 
+from .._sharding import on_automatic_axes, per_example
+from ..text import resolve_blank_id
 from .duration_lattice import duration_loss
+from .joiner_modules import Joiner as Joiner
+from .joiner_modules import prepare_joiner
+from .joiner_tiles import NORMALIZER, read_tiles
 from .lattice import FLOOR, Arcs, lattice_loss
-
-Joiner = Callable[[jax.Array, jax.Array], jax.Array]
-
-_NORMALIZER = "transducer_normalizer"
 
 
 def transducer_loss(
@@ -46,8 +48,9 @@ def transducer_loss(
     blank_id: int = 0,
     *,
     durations: Sequence[int] | None = None,
+    fastemit_lambda: float | jax.Array = 0.0,
 ) -> jax.Array:
-    """Negative log-probability of the labels, summed over alignments.
+    """Computes the RNN-T loss: the labels' negative log-probability, summed over alignments.
 
     Arguments follow ``optax.ctc_loss``.  There may be more labels than frames, and no labels at
     all.  A sequence without frames has loss 0 and gradient zero.  A label with logit -inf costs
@@ -58,25 +61,32 @@ def transducer_loss(
         logit_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         labels: ``[batch, U]`` integers; values in the padding do not matter.
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
-        blank_id: index of the blank.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         durations: of a token-and-duration transducer (TDT), such as ``(0, 1, 2, 3, 4)``: the frames
             for which further logits after those of the vocabulary stand.
+        fastemit_lambda: FastEmit weight, at least 0. It scales the gradient of label emissions by
+            ``1 + fastemit_lambda``, so that a streaming model emits earlier. The value of the loss
+            does not change.
 
     Returns:
-        ``[batch]``, never negative.
+        Losses ``[batch]``, never negative. Under `jax.jit`, a sequence with a label outside the
+        vocabulary gets NaN.
 
     Raises:
-        ValueError: if shapes disagree or `blank_id` is outside the vocabulary.
+        ValueError: if shapes disagree, or a label or `blank_id` is outside the vocabulary.
 
     Example:
-        >>> from gossamer.speech.training.transducer_loss import transducer_loss
+        >>> from gossamer.speech import transducer_loss
         >>> logits = jnp.zeros((1, 2, 2, 3))  # 2 alignments of 3 symbols, each symbol 1/3
         >>> transducer_loss(logits, jnp.zeros((1, 2)), jnp.array([[1]]), jnp.zeros((1, 1)))
         Array([2.6026897], dtype=float32)
     """
     _check_shapes(logits.shape[:3], logit_paddings, labels, label_paddings)
     log_probs = _node_log_probs(logits, labels, blank_id, durations)
-    return sum_alignments(log_probs, durations, logit_paddings, label_paddings)
+    log_probs = _fastemit(log_probs, fastemit_lambda)
+    losses = sum_alignments(log_probs, durations, logit_paddings, label_paddings)
+    vocabulary_size = logits.shape[-1] - (0 if durations is None else len(durations))
+    return check_labels(losses, logit_paddings, labels, label_paddings, vocabulary_size)
 
 
 def joint_transducer_loss(
@@ -90,29 +100,38 @@ def joint_transducer_loss(
     *,
     frames_per_tile: int | None = None,
     durations: Sequence[int] | None = None,
+    fastemit_lambda: float | jax.Array = 0.0,
 ) -> jax.Array:
-    """`transducer_loss` of a joiner's logits, of which only a few frames exist at a time.
+    """Computes the RNN-T loss from a joiner, without ever storing all of its logits.
 
-    Exact, with gradients for `encoded`, `predicted` and whatever the joiner closes over.  Memory
-    grows with ``batch * frames_per_tile * (U + 1) * vocabulary``; the joiner runs twice.
+    The result equals `transducer_loss`, with gradients for `encoded`, `predicted` and the joiner's
+    weights. The joiner runs twice on each tile of frames, so memory grows with
+    ``batch * frames_per_tile * (U + 1) * vocabulary``. Gradients are summed over tiles in float32
+    or better.
 
     Args:
-        joiner: a pure function of frames ``[batch, t, 1, E]`` and prefixes ``[batch, 1, U + 1, P]``
-            to logits ``[batch, t, U + 1, vocabulary]``.
+        joiner: maps frames ``[batch, t, 1, E]`` and prefixes ``[batch, 1, U + 1, P]`` to logits
+            ``[batch, t, U + 1, vocabulary]``, each frame independently. It may be a function, or a
+            linen or NNX module or method. Dropout draws a new mask for each tile.
         encoded: ``[batch, T, E]``, the encoder's frames.
         predicted: ``[batch, U + 1, P]``, the predictor's output after 0 to U labels.
         encoded_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         labels: ``[batch, U]`` integers; values in the padding do not matter.
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
-        blank_id: index of the blank.
-        frames_per_tile: see `joint_arc_log_probs`.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
+        frames_per_tile: frames per call of the joiner. By default a tile has at most 2048 lattice
+            nodes and 2**19 logits on a CPU, and 64 times as many on an accelerator.
         durations: see `transducer_loss`.
+        fastemit_lambda: FastEmit weight, at least 0. It scales the gradient of label emissions by
+            ``1 + fastemit_lambda``, so that a streaming model emits earlier. The value of the loss
+            does not change.
 
     Returns:
-        ``[batch]``, never negative.
+        Losses ``[batch]``, never negative. Under `jax.jit`, a sequence with a label outside the
+        vocabulary gets NaN.
 
     Raises:
-        ValueError: if shapes disagree, or `blank_id` or `frames_per_tile` is out of range.
+        ValueError: if shapes disagree, or a label, `blank_id` or `frames_per_tile` is out of range.
 
     Example:
         >>> from gossamer.speech import joint_transducer_loss
@@ -127,8 +146,14 @@ def joint_transducer_loss(
     nodes = (*encoded.shape[:2], predicted.shape[1])
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
-    log_probs = _read_tiles(read, joiner, encoded, predicted, frames_per_tile)
-    return sum_alignments(log_probs, durations, encoded_paddings, label_paddings)
+    joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
+    log_probs = read_tiles(
+        read, joiner, encoded, predicted, num_logits=num_logits, frames_per_tile=frames_per_tile
+    )
+    log_probs = _fastemit(log_probs, fastemit_lambda)
+    losses = sum_alignments(log_probs, durations, encoded_paddings, label_paddings)
+    vocabulary_size = num_logits - (0 if durations is None else len(durations))
+    return check_labels(losses, encoded_paddings, labels, label_paddings, vocabulary_size)
 
 
 def joint_arc_log_probs(
@@ -147,7 +172,7 @@ def joint_arc_log_probs(
         encoded: ``[batch, T, E]``.
         predicted: ``[batch, U + 1, P]``.
         labels: ``[batch, U]`` integers.
-        blank_id: index of the blank.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         frames_per_tile: frames whose logits exist together; the default takes as many as keep a
             tile within 2048 nodes and 2**19 logits, at least one, which suits the caches of a CPU;
             on an accelerator within 64 times as many.
@@ -159,9 +184,53 @@ def joint_arc_log_probs(
         ValueError: if `blank_id` or `frames_per_tile` is out of range.
     """
     read = functools.partial(arc_log_probs, labels=labels, blank_id=blank_id)
-    return _read_tiles(read, joiner, encoded, predicted, frames_per_tile)
+    joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
+    return read_tiles(
+        read, joiner, encoded, predicted, num_logits=num_logits, frames_per_tile=frames_per_tile
+    )
 
 
+def check_labels(
+    losses: jax.Array,
+    frame_paddings: jax.Array,
+    labels: jax.Array,
+    label_paddings: jax.Array,
+    vocabulary_size: int,
+) -> jax.Array:
+    """Returns `losses`; a label outside the vocabulary raises, or gives NaN if it is traced."""
+    labels = jnp.asarray(labels, jnp.int32)  # a narrower type may not hold the vocabulary's size
+    is_used = (label_paddings == 0) & jnp.any(frame_paddings == 0, axis=1, keepdims=True)
+    is_outside = is_used & ((labels < 0) | (labels >= vocabulary_size))
+    is_invalid = jnp.any(is_outside, axis=1)
+    if isinstance(is_invalid, jax.core.Tracer):
+        # A factor, unlike a replaced value, makes the gradient NaN too.
+        return losses * jnp.where(is_invalid, jnp.nan, 1.0)
+    if jnp.any(is_invalid):
+        used = labels * is_used
+        outlier = used.min() if used.min() < 0 else used.max()
+        raise ValueError(
+            f"`labels` must lie in the vocabulary, from 0 to {vocabulary_size - 1}, got {outlier}. "
+            "Give the joiner a logit for every label and the blank, and mark padding with 1 in "
+            "`label_paddings`."
+        )
+    return losses
+
+
+def _fastemit(
+    log_probs: tuple[Arcs, jax.Array | None], weight: float | jax.Array
+) -> tuple[Arcs, jax.Array | None]:
+    """Scales the gradient of the label arcs by ``1 + weight``, and keeps their values."""
+    if not isinstance(weight, jax.Array):
+        if not weight >= 0:
+            raise ValueError(f"`fastemit_lambda` must be at least 0, got {weight}.")
+        if weight == 0:
+            return log_probs
+    arcs, of_durations = log_probs
+    label = arcs.label + weight * (arcs.label - jax.lax.stop_gradient(arcs.label))
+    return arcs._replace(label=label), of_durations
+
+
+@on_automatic_axes
 def _node_log_probs(
     logits: jax.Array, labels: jax.Array, blank_id: int, durations: Sequence[int] | None
 ) -> tuple[Arcs, jax.Array | None]:
@@ -184,64 +253,14 @@ def sum_alignments(
     return duration_loss(of_tokens, of_durations, durations, *paddings)
 
 
-def _read_tiles(
-    read: Callable[[jax.Array], Any],
-    joiner: Joiner,
-    encoded: jax.Array,
-    predicted: jax.Array,
-    frames_per_tile: int | None,
-) -> Any:
-    """What `read` makes of the logits, in tiles as `joint_arc_log_probs` describes them."""
-    tiled = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
-    if frames_per_tile is not None:
-        if frames_per_tile < 1:
-            raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
-        return tiled(frames_per_tile)
-    batch, num_frames, _ = encoded.shape
-    frame = jax.eval_shape(joiner, encoded[:, :1, None], predicted[:, None])
-    frames = min(2048, 2**19 // frame.shape[-1]) / (batch * predicted.shape[1])
-    return jax.lax.platform_dependent(
-        cpu=lambda: tiled(max(1, int(frames))),
-        default=lambda: tiled(max(1, min(int(64 * frames), num_frames))),
-    )
-
-
-def _scan_tiles(
-    read: Callable[[jax.Array], Any],
-    joiner: Joiner,
-    encoded: jax.Array,
-    predicted: jax.Array,
-    frames_per_tile: int,
-) -> Any:
-    """Arrays ``[batch, T, U + 1, ...]``, by a scan of the joiner over a few frames at a time."""
-    batch, num_frames, size = encoded.shape
-    num_tiles = -(-num_frames // frames_per_tile)
-    extra = num_tiles * frames_per_tile - num_frames
-    tiles = jnp.pad(encoded, ((0, 0), (0, extra), (0, 0)))
-    tiles = tiles.reshape(batch, num_tiles, frames_per_tile, 1, size).swapaxes(0, 1)
-
-    # Only the normalizers of the first pass are kept; the second recomputes the logits from them.
-    @functools.partial(
-        jax.checkpoint,
-        prevent_cse=False,
-        policy=jax.checkpoint_policies.save_only_these_names(_NORMALIZER),
-    )
-    def tile_log_probs(tile):
-        return read(joiner(tile, predicted[:, None]))
-
-    _, log_probs = jax.lax.scan(lambda _, tile: (None, tile_log_probs(tile)), None, tiles)
-    return jax.tree.map(
-        lambda x: x.swapaxes(0, 1).reshape(batch, -1, *x.shape[3:])[:, :num_frames], log_probs
-    )
-
-
+@on_automatic_axes
 def arc_log_probs(logits: jax.Array, labels: jax.Array, blank_id: int = 0) -> Arcs:
     """Log-probabilities of the blank and of the next label at every node.
 
     Args:
         logits: ``[batch, T, U + 1, vocabulary]``, unnormalized.
         labels: ``[batch, U]`` integers.
-        blank_id: index of the blank.
+        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         Log-probabilities of the arcs, each ``[batch, T, U + 1]``, in float32 or better; at least
@@ -250,10 +269,7 @@ def arc_log_probs(logits: jax.Array, labels: jax.Array, blank_id: int = 0) -> Ar
     Raises:
         ValueError: if `blank_id` is outside the vocabulary.
     """
-    if not 0 <= blank_id < logits.shape[-1]:
-        raise ValueError(
-            f"`blank_id` must lie in the vocabulary of {logits.shape[-1]}, got {blank_id}."
-        )
+    blank_id = resolve_blank_id(blank_id, logits.shape[-1])
     labels = jnp.pad(labels, ((0, 0), (0, 1)), constant_values=blank_id)
     return _arc_log_probs(logits, labels, blank_id)
 
@@ -274,7 +290,7 @@ def _arcs_forward(logits, next_labels, blank_id):
     normalizer = jax.nn.logsumexp(wide, axis=-1)
     # The floor avoids inf - inf where all logits are -inf. The name lets a checkpoint policy keep
     # the normalizer while the logits are recomputed.
-    normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), _NORMALIZER)
+    normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), NORMALIZER)
     index = next_labels[:, None, :, None]
     label = _widen(jnp.take_along_axis(logits, index, axis=-1, mode="clip")[..., 0])
     arcs = Arcs(blank=wide[..., blank_id] - normalizer, label=label - normalizer)
@@ -294,10 +310,12 @@ def _arcs_backward(blank_id, residuals, gradients):
     )
     # Two scatters touch two symbols of a node; comparing every symbol with the label takes longer.
     gradient = gradient.at[..., blank_id].add(gradients.blank)
-    batch, frame, node = jnp.indices(total.shape, sparse=True)
-    gradient = gradient.at[batch, frame, node, next_labels[:, None, :]].add(
-        gradients.label, unique_indices=True
-    )
+    frame, node = jnp.indices(total.shape[1:], sparse=True)
+
+    def add_labels(gradient: jax.Array, labels: jax.Array, updates: jax.Array) -> jax.Array:
+        return gradient.at[frame, node, labels[None]].add(updates, unique_indices=True)
+
+    gradient = per_example(add_labels, gradient, next_labels, gradients.label)
     return gradient.astype(logits.dtype), None
 
 

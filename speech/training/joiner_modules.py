@@ -1,0 +1,87 @@
+"""Makes a joiner that uses flax modules safe to call inside a JAX loop.
+
+Such a joiner is not pure: linen creates parameters in the first call, and NNX counts the random
+keys that it has used. So the joiner is called once outside the loop, where these side effects
+belong. Under `jax.jit` the compiler removes the rest of that call.
+
+Flax is looked up among the imported modules: a program that has not imported it has no such joiner.
+"""
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import jax
+
+Joiner = Callable[[jax.Array, jax.Array], jax.Array]
+
+
+def prepare_joiner(joiner: Joiner, frames: jax.Array, prefixes: jax.Array) -> tuple[Joiner, int]:
+    """Calls `joiner` once; returns a pure version of it, and its number of logits per node."""
+    pure_joiner = _freeze_nnx_state(joiner)
+    logits, first_layers = _record_linen_layers(joiner, frames, prefixes)
+
+    def checked_joiner(frames: jax.Array, prefixes: jax.Array) -> jax.Array:
+        errors = sys.modules.get("flax.errors")
+        state_errors = (errors.TraceContextError,) if errors else ()
+        try:
+            logits, layers = _record_linen_layers(pure_joiner, frames, prefixes)
+        except state_errors as error:
+            raise ValueError(
+                "`joiner` changes the state of an NNX module. For dropout, pass the module or one "
+                "of its methods as `joiner`, not a function that closes over it. For other state, "
+                "such as batch statistics, compute all logits and use `transducer_loss`."
+            ) from error
+        if new_layers := layers - first_layers:
+            raise ValueError(
+                f"`joiner` creates a new linen layer in each call, here {min(new_layers)}. Create "
+                "the layer outside the function, or make the joiner a module."
+            )
+        return logits
+
+    return checked_joiner, logits.shape[-1]
+
+
+def _record_linen_layers(joiner: Joiner, *inputs: jax.Array) -> tuple[jax.Array, set[str]]:
+    """Returns the logits, and the paths of the linen layers with parameters that `init` called."""
+    linen, paths = sys.modules.get("flax.linen"), set()
+    if linen is None:
+        return joiner(*inputs), paths
+
+    def record(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
+        result, layer = method(*args, **kwargs), context.module
+        if layer.scope is not None and layer.is_initializing() and layer.variables.get("params"):
+            paths.add("/".join(layer.path))
+        return result
+
+    with linen.intercept_methods(record):
+        return joiner(*inputs), paths
+
+
+def _freeze_nnx_state(joiner: Joiner) -> Joiner:
+    """Makes each call of an NNX module, method or partial start from the present random state."""
+    nnx = sys.modules.get("flax.nnx")
+    if nnx is None:
+        return joiner
+
+    def copier(value: Any) -> Callable[[], Any]:
+        """Returns a function that rebuilds `value` with a random state of its own."""
+        if isinstance(value, nnx.Module | nnx.Rngs):
+            graph, random_state, other_state = nnx.split(value, nnx.RngState, ...)
+            arrays, structure = jax.tree.flatten(random_state)
+            # Other variables are shared, so that NNX reports a change to them, which would be lost.
+            return lambda: nnx.merge(graph, jax.tree.unflatten(structure, arrays), other_state)
+        if inspect.ismethod(value):
+            return copier(functools.partial(value.__func__, value.__self__))
+        if isinstance(value, functools.partial):
+            parts = [copier(part) for part in (value.func, *value.args)]
+            options = {name: copier(option) for name, option in value.keywords.items()}
+            return lambda: functools.partial(
+                *(copy() for copy in parts), **{name: copy() for name, copy in options.items()}
+            )
+        return lambda: value
+
+    copy_joiner = copier(joiner)
+    return lambda frames, prefixes: copy_joiner()(frames, prefixes)

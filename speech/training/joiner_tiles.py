@@ -1,0 +1,146 @@
+"""Runs a transducer's joiner on a few frames at a time, with the result of one call on all frames.
+
+A plain scan over the tiles would differ from that call in two ways. It would sum the gradients of
+half-precision weights in half precision, and it would repeat one dropout mask in every tile. Both
+the weights and the random keys are hidden in the joiner's closure, so the joiner is traced, and the
+scan evaluates its jaxpr.
+"""
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+from jax.extend.core import JaxprEqn, jaxprs_in_params
+
+from ...core import jaxprs
+from .joiner_modules import Joiner
+
+NORMALIZER = "transducer_normalizer"  # checkpoint name of the only array that a tile saves
+
+# The default size of a tile, which suits the caches of a CPU.
+_TILE_NODES = 2048
+_TILE_LOGITS = 2**19
+_ACCELERATOR_FACTOR = 64
+
+
+def read_tiles(
+    read: Callable[[jax.Array], Any],
+    joiner: Joiner,
+    encoded: jax.Array,
+    predicted: jax.Array,
+    *,
+    num_logits: int,
+    frames_per_tile: int | None,
+) -> Any:
+    """Applies `read` to each tile of logits, and joins the results, ``[batch, T, U + 1, ...]``."""
+    tiled = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
+    if frames_per_tile is not None:
+        if frames_per_tile < 1:
+            raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
+        return tiled(frames_per_tile)
+    batch, num_frames, _ = encoded.shape
+    frames = min(_TILE_NODES, _TILE_LOGITS // num_logits) / (batch * predicted.shape[1])
+    return jax.lax.platform_dependent(
+        cpu=lambda: tiled(max(1, int(frames))),
+        default=lambda: tiled(max(1, min(int(_ACCELERATOR_FACTOR * frames), num_frames))),
+    )
+
+
+def _scan_tiles(
+    read: Callable[[jax.Array], Any],
+    joiner: Joiner,
+    encoded: jax.Array,
+    predicted: jax.Array,
+    frames_per_tile: int,
+) -> Any:
+    """`read_tiles` for one size of tile."""
+    batch, num_frames, size = encoded.shape
+    num_tiles = -(-num_frames // frames_per_tile)
+    extra = num_tiles * frames_per_tile - num_frames
+    tiles = jnp.pad(encoded, ((0, 0), (0, extra), (0, 0)))
+    tiles = tiles.reshape(batch, num_tiles, frames_per_tile, 1, size).swapaxes(0, 1)
+    join_tile = _trace_for_tiles(lambda tile: joiner(tile, predicted[:, None]), tiles[0])
+
+    # Only the normalizers of the first pass are kept; the second recomputes the logits from them.
+    @functools.partial(
+        jax.checkpoint,
+        prevent_cse=False,
+        policy=jax.checkpoint_policies.save_only_these_names(NORMALIZER),
+    )
+    def read_tile(index_and_tile: tuple[jax.Array, jax.Array]) -> Any:
+        return read(join_tile(*index_and_tile))
+
+    results = jax.lax.map(read_tile, (jnp.arange(num_tiles), tiles))
+    return jax.tree.map(
+        lambda x: x.swapaxes(0, 1).reshape(batch, -1, *x.shape[3:])[:, :num_frames], results
+    )
+
+
+def _trace_for_tiles(
+    join: Callable[[jax.Array], jax.Array], first_tile: jax.Array
+) -> Callable[[jax.Array, jax.Array], jax.Array]:
+    """Turns ``join(tile)`` into ``join_tile(index, tile)``, for use inside a scan."""
+    jaxpr = longer_jaxpr = jax.make_jaxpr(join)(first_tile)
+    if any(map(_random_shapes, jaxpr.eqns)):
+        longer_tile = jnp.pad(first_tile, ((0, 0), (0, 1), (0, 0), (0, 0)))
+        longer_jaxpr = jax.make_jaxpr(join)(longer_tile)
+
+    # A scan sums a constant's gradient in the constant's dtype. So half-precision arrays enter the
+    # scan as float32, and are cast back inside it.
+    _, constants = jaxprs.open_jaxpr(jaxpr)
+    widened = {id(x): x.astype(jnp.float32) for x in constants if _is_traced_half_precision(x)}
+
+    def narrow(variable: Any, value: Any) -> Any:
+        return widened[id(value)].astype(value.dtype) if id(value) in widened else value
+
+    def join_tile(index: jax.Array, tile: jax.Array) -> jax.Array:
+        (logits,) = jaxprs.interpret(jaxpr, [tile], _fold_in_rule(index, longer_jaxpr), narrow)
+        return logits
+
+    return join_tile
+
+
+def _is_traced_half_precision(x: Any) -> bool:
+    return isinstance(x, jax.core.Tracer) and x.dtype in (jnp.bfloat16, jnp.float16)
+
+
+def _fold_in_rule(index: jax.Array, longer_jaxpr: Any) -> Callable[..., Sequence[Any]]:
+    """An interpreter rule that folds the tile's index into the keys of per-frame random draws.
+
+    A draw is per frame if it has another shape in `longer_jaxpr`, the same function traced for a
+    longer tile. Other draws, such as a DropConnect mask on the weights, are shared by all tiles.
+    """
+    longer_draws = filter(_random_shapes, longer_jaxpr.eqns)
+    fold_in = jnp.vectorize(lambda key: jax.random.fold_in(key, index))
+
+    def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        shapes = _random_shapes(equation)
+        longer = next(longer_draws) if shapes else equation
+        if not shapes or shapes == _random_shapes(longer):
+            return jaxprs.bind(equation, operands)
+        if equation.primitive.name in jaxprs.PLAIN_CALLS | jaxprs.CHECKPOINTS:
+            inner_rule = _fold_in_rule(index, jaxprs.called_jaxpr(longer))
+            return jaxprs.interpret(jaxprs.called_jaxpr(equation), operands, inner_rule)
+        if not any(map(_is_key, operands)):
+            raise ValueError(
+                f"`joiner` draws random numbers inside `{equation.primitive.name}`, so all tiles "
+                "would get the same ones. Create the key outside it, with `jax.random.key`."
+            )
+        return jaxprs.bind(equation, [fold_in(x) if _is_key(x) else x for x in operands])
+
+    return rule
+
+
+def _random_shapes(equation: JaxprEqn) -> list[tuple[int, ...]]:
+    """The shapes of the random arrays that an equation and those nested in it draw."""
+    if equation.primitive.name == "random_bits":
+        result: Any = equation.outvars[0].aval
+        return [result.shape]
+    nested = (inner for jaxpr in jaxprs_in_params(equation.params) for inner in jaxpr.eqns)
+    return [shape for inner in nested for shape in _random_shapes(inner)]
+
+
+def _is_key(x: Any) -> bool:
+    return jnp.issubdtype(jax.typeof(x).dtype, jax.dtypes.prng_key)
