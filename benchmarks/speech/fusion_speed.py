@@ -175,7 +175,7 @@ def record(guide: Transcriber, waveform: np.ndarray, search: Search) -> Steering
 
         return ArrayNetwork(network.inputs, network.outputs, run)
 
-    recorder = guide.replace(**{name: recording(name) for name in guide.networks})
+    recorder = guide.replace(bias=None, **{name: recording(name) for name in guide.networks})
     (best,) = recorder.search(encoded, search)
     return Steering(waveform, outputs, best.labels)
 

@@ -212,7 +212,7 @@ class ReadSpeech:
         num_lines = (float_steps + self.budget.fine_tuning_steps) * training.ROWS
         chosen, characters = [], 0
         for index in np.random.default_rng(self._seed).permutation(len(sentences)):
-            sentence = normalize(sentences[index])
+            sentence = normalize(sentences[int(index)])
             if sentence and not self.vocabulary.unknown(sentence):
                 chosen.append(sentence)
                 characters += len(sentence)

@@ -25,7 +25,7 @@ def test_the_interval_is_that_of_a_paired_bootstrap_of_transcripts():
     words = generator.integers(5, 40, 60)
     before, after = generator.binomial(words, 0.3), generator.binomial(words, 0.2)
     expected = paired_difference(*(["a " * n for n in words - x] for x in (0, before, after)))
-    estimate = fusion_trials.over_recordings(after - before, words)
+    estimate = fusion_trials.over_recordings(after - before, words.tolist())
     assert estimate[:3] == pytest.approx(100 * np.array(expected), abs=0.2)  # resampling noise
 
 

@@ -34,4 +34,5 @@ def test_it_stops_at_the_first_verdict(gain, noise, pairs, verdict, tmp_path, mo
 
     paired = scipy.stats.ttest_rel(results["baseline"]["test"], results["length"]["test"])
     expected = [100 * points / 25 for points in paired.confidence_interval(1 - 0.05 / 3)]
+    assert claim.estimate is not None
     assert [claim.estimate.low, claim.estimate.high] == pytest.approx(expected)
