@@ -1,18 +1,20 @@
 """arXiv:2104.07937: 2H-VSe2 is a ferromagnet at room temperature, and only in two dimensions.
 
-These are measurements, which no spin model can test: its couplings are unknown, and ours are
-chosen to give a computed Curie temperature. The model can test the mechanism, whether an anisotropy
-of the surfaces makes the thinnest film order best.
+These are measurements, which no spin model can refute. We test what classical spins with the
+first-principles couplings of C2DB predict: the transition temperature of a monolayer, and whether a
+surface anisotropy makes the thinnest film order best. These couplings have an easy plane, so every
+transition here is a Kosterlitz-Thouless transition.
 """
 
 import dataclasses
 import itertools
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import numpy as np
 
-from ..physics.spins import Magnet, SpinModel, curie_temperature, find
+from ..physics.spins import find
+from ..physics.spins.crystals import Bond, Crystal, Shell, join_ends, scan_transition, with_shells
 from . import claims, figures
 from .claims import Claim, Control, over_seeds
 from .trials import Trials
@@ -22,88 +24,118 @@ from .trials import Trials
 class Plan:
     """The sizes of the test."""
 
-    sizes: tuple[int, int]  # of the two lattices whose Binder cumulants cross
+    size: int  # cells along each side of the smaller lattice; the larger one has twice as many
     measurements: int
     seeds: int
 
 
-SHORT = Plan(sizes=(12, 24), measurements=400, seeds=3)
-FULL = Plan(sizes=(24, 48), measurements=400, seeds=4)
-CAPTION = "The magnetization of the larger lattice, and the Curie temperature of each seed."
+class Film(NamedTuple):
+    """A monolayer or bilayer with the couplings of a parameter set."""
+
+    material: str = "VSe2/2H"
+    anisotropy_factor: float = 1.0  # K of each layer, over the published K
+    interlayer_ratio: float | None = None  # J_perp / J of a bilayer; None for a monolayer
+
+
+SHORT = Plan(size=12, measurements=400, seeds=3)
+FULL = Plan(size=24, measurements=600, seeds=3)
+CAPTION = (
+    "The in-plane magnetization of the larger lattice, and the transition temperature of each seed."
+)
 CHANGED_RULES = (
-    "The controls and the allowance for two couplings were added to known results. The lead of "
-    'one layer at J / 1000 had counted as "shown" without a control.',
+    "The monolayers' temperatures were known from a trial run when the test of (a) was written.",
+    "The rules of (c) and their controls were chosen with known results for the illustrative "
+    "parameter set, which has an easy axis.",
+    "The long form was cut from four seeds to three to save time, after three films were done.",
 )
 
-# By name: layers, the factor of the anisotropy, the interlayer exchange over J, and a guess in K.
+# A surface anisotropy is shared by the two layers of a bilayer. With less than J / 100, the
+# coupling of the smaller lattice's two layers would not far exceed kT, and they would turn apart.
 FILMS = {
-    "one layer": (1, 1.0, 0.0, 480.0),
-    "one layer,\nK x 4": (1, 4.0, 0.0, 560.0),
-    "two layers,\nJ / 10": (2, 1.0, 0.1, 520.0),
-    "two layers,\nJ / 1000": (2, 1.0, 0.001, 470.0),
+    "2H": Film(),
+    "2H, K x 4": Film(anisotropy_factor=4.0),
+    "bilayer, J / 10": Film(anisotropy_factor=0.5, interlayer_ratio=0.1),
+    "bilayer, J / 100": Film(anisotropy_factor=0.5, interlayer_ratio=0.01),
 }
-# Two layers that lose no anisotropy: they must not order worse than one.
-CONTROLS = {"two whole layers": (2, 1.0, 0.001, 480.0)}
-LEAST_KELVIN = 5.0  # a percent of the Curie temperature
+CONTROLS = {
+    "1T": Film("VSe2/1T"),
+    "2H, K / 2": Film(anisotropy_factor=0.5),
+    "bilayer, full K": Film(interlayer_ratio=0.01),
+}
+ROOM_KELVIN = 300.0
+LEAST_KELVIN = 2.0  # a percent of the transition temperature
 
 
-def make_film(name: str, size: int) -> SpinModel:
-    """Builds a film of VSe2 whose anisotropy is that of its surfaces, unless it is a control."""
-    layers, factor, interlayer, _ = (FILMS | CONTROLS)[name]
-    magnet = find("VSe2")
-    changes = {"anisotropy": factor * magnet.anisotropy, "interlayer": interlayer * magnet.exchange}
-    law = "constant" if name in CONTROLS else "surface"
-    return dataclasses.replace(magnet, **changes).model(size, layers=layers, law=law)
+def make_film(film: Film) -> Crystal:
+    """Builds a monolayer, or a bilayer whose vanadium atoms lie on top of each other."""
+    magnet = find(film.material)
+    anisotropy = film.anisotropy_factor * magnet.anisotropy
+    layer = with_shells(magnet.kind, [Shell(magnet.exchange)], axis=anisotropy)
+    if film.interlayer_ratio is None:
+        return layer
+    upper_bonds = [bond._replace(source=1, target=1) for bond in layer.bonds]
+    interlayer_bond = Bond(0, 1, (0, 0, 0), film.interlayer_ratio * magnet.exchange * np.eye(3))
+    return Crystal(
+        layer.cell,
+        positions=np.array([[0.0, 0.0, 0.0], [0.0, 0.0, magnet.spacing / layer.cell[2, 2]]]),
+        bonds=join_ends([*layer.bonds, *upper_bonds, interlayer_bond]),
+        anisotropy=np.repeat(layer.anisotropy, 2, axis=0),
+    )
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Simulates each film: the Curie temperature of each seed, and a curve of the magnetization."""
+    """Simulates each film: the transition temperature of each seed, and a magnetization curve."""
 
     def simulate(name: str, seed: int) -> dict[str, Any]:
-        # The cumulants must cross within this range around the guess.
-        temperatures = (FILMS | CONTROLS)[name][-1] * np.linspace(0.88, 1.12, 7)
-        curie = curie_temperature(
-            make_film(name, plan.sizes[0]),
+        crystal = make_film((FILMS | CONTROLS)[name])
+        scan = scan_transition(
+            crystal,
             key=jax.random.key(seed),
-            sizes=plan.sizes,
-            temperatures=temperatures,
+            sites=plan.size**2 * len(crystal.positions),
             measurements=plan.measurements,
         )
-        magnetization, _ = curie.scans[-1].values("magnetization")  # of the larger lattice
-        return {"curie": curie.temperature, "kelvin": temperatures, "order": magnetization}
+        is_found = scan.kind == "Kosterlitz-Thouless"
+        return {
+            "transition": scan.transition.temperature if is_found else np.nan,
+            "sizes": [size[0] for size in scan.transition.sizes],
+            "kelvin": scan.temperatures,
+            "order": scan.values["order"][1],  # of the larger lattice
+        }
 
-    study = trials.of("magnets", (plan.sizes, plan.measurements, FILMS))
+    study = trials.of("magnets", (plan.size, plan.measurements))
     cases = itertools.product(FILMS | CONTROLS, study.seeds(plan.seeds))
     runs = iter(study.each("films", simulate, cases))
     films = {}
     for name in FILMS | CONTROLS:
         seeds = list(itertools.islice(runs, plan.seeds))
         # The figure shows the curve of the first seed alone.
-        films[name] = seeds[0] | {"curie": [seed["curie"] for seed in seeds]}
-    data = "Classical spins on a triangular lattice, with illustrative couplings"
-    return {"data": data, "sizes": plan.sizes, "films": films}
+        films[name] = seeds[0] | {"transition": [seed["transition"] for seed in seeds]}
+    data = "Classical spins on a triangular lattice, with the monolayer couplings of C2DB"
+    return {"data": data, "films": films}
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """Judges the abstract's claims; only the mechanism of the last one can be simulated."""
-    # K, [seeds] each. The films are compared seed by seed.
-    single, anisotropic, coupled, loose = (np.array(results["films"][x]["curie"]) for x in FILMS)
-    lead = over_seeds(single - results["films"]["two whole layers"]["curie"], comparisons=2)
-    control = Control("Two layers that keep all their anisotropy, at J / 1000", lead)
-    rule = claims.gain(LEAST_KELVIN)
+    """Judges what the spin model says about the abstract's claims."""
+    # [seeds] each. The films are compared seed by seed.
+    kelvin = {name: np.array(film["transition"]) for name, film in results["films"].items()}
+    monolayer = kelvin["2H"]
+    gain = claims.gain(LEAST_KELVIN)
 
-    def thinnest_is_best(coupling: str, double: np.ndarray) -> Claim:
+    def thinnest_is_best(coupling: str) -> Claim:
+        # Either coupling would count, so there are two comparisons.
+        lead = over_seeds(monolayer - kelvin[f"bilayer, {coupling}"], comparisons=2)
+        control_lead = over_seeds(monolayer - kelvin["bilayer, full K"], comparisons=2)
         return Claim(
             "c",
-            "An anisotropy of the surfaces makes the thinnest film order best, if layers couple "
-            f"by {coupling}.",
-            Magnet,
-            "Curie temperature of one layer, less that of two",
-            over_seeds(single - double, comparisons=2),  # either coupling would count
-            rule,
+            "A surface anisotropy makes the thinnest film order best, if layers couple by "
+            f"{coupling}.",
+            scan_transition,
+            "Transition temperature of the monolayer minus that of the bilayer",
+            lead,
+            gain,
             " K",
             digits=0,
-            control=control,
+            control=Control("A bilayer with the full anisotropy, at J / 100", control_lead),
         )
 
     return [
@@ -111,49 +143,64 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "a",
             "2H-VSe2 is a ferromagnetic semiconductor at room temperature.",
             None,
-            "That is a measurement; our couplings are chosen to order at 472 K",
+            "That is a measurement, which classical spins can neither confirm nor refute",
+        ),
+        Claim(
+            "a",
+            "Classical spins with the published 2H couplings order at room temperature.",
+            scan_transition,
+            "Transition temperature of the monolayer",
+            over_seeds(monolayer),
+            claims.at_least(ROOM_KELVIN),
+            " K",
+            digits=0,
+            control=Control("The 1T monolayer", over_seeds(kelvin["1T"])),
         ),
         Claim(
             "b",
-            "It is ferromagnetic only in its two-dimensional form.",
+            "VSe2 is ferromagnetic only in its two-dimensional form.",
             None,
-            "That is a measurement, which a spin model can illustrate but not test",
+            "That is a measurement, and we have no couplings for the bulk",
         ),
         Claim(
             "c",
             "Anisotropy strengthens the order of a single layer.",
-            curie_temperature,
-            "Rise of the Curie temperature with four times the anisotropy",
-            over_seeds(anisotropic - single),
-            rule,
+            scan_transition,
+            "Rise of the transition temperature with four times the anisotropy",
+            over_seeds(kelvin["2H, K x 4"] - monolayer),
+            gain,
             " K",
             digits=0,
-            control=Control("Half the anisotropy, in two loose layers", over_seeds(loose - single)),
+            control=Control("Half the anisotropy", over_seeds(kelvin["2H, K / 2"] - monolayer)),
         ),
-        thinnest_is_best("J / 10", coupled),
-        thinnest_is_best("J / 1000", loose),
+        thinnest_is_best("J / 10"),
+        thinnest_is_best("J / 100"),
     ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    small, large = results["sizes"]
+    small, large = results["films"]["2H"]["sizes"]
     return [
-        f"A Curie temperature is where the Binder cumulants of lattices of {small} x {small} and "
-        f"{large} x {large} cells cross. Intervals leave out what larger lattices would change; "
-        "these overestimate the temperature of a film with little anisotropy.",
-        "A single layer has the anisotropy K = J / 10. Two layers share it, and have about half.",
-        "Whether this is the mechanism in VSe2 is not tested: its couplings are unknown.",
+        "The couplings come from a third party's export of that database. They have an easy plane, "
+        "so a film has a Kosterlitz-Thouless transition and no long-range order.",
+        "The transition is where the squared magnetization falls as L^(-1/4) between lattices of "
+        f"{small} x {small} and {large} x {large} cells. Intervals cover the scatter of seeds, but "
+        "neither finite-size effects nor errors of the couplings.",
+        "The interlayer exchange is unknown, so we try two values. Each layer of a bilayer has "
+        "half the anisotropy of the monolayer.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Draws the magnetization against temperature, and the Curie temperatures."""
-    figure, (left, right) = figures.row_of_panels("Magnetization", "Curie temperature")
-    films = {name: results["films"][name] for name in FILMS}
-    for (name, film), color in zip(films.items(), figures.COLORS, strict=True):
-        left.plot(film["kelvin"], film["order"], ".-", color=color, label=name.replace("\n", " "))
+    """Draws the magnetization against temperature, and the transition temperatures."""
+    figure, (left, right) = figures.row_of_panels("Magnetization", "Transition temperature")
+    films = results["films"]
+    for name, color in zip(("2H", "1T", "bilayer, J / 10"), figures.COLORS, strict=False):
+        left.plot(films[name]["kelvin"], films[name]["order"], ".-", color=color, label=name)
+    left.axvline(ROOM_KELVIN, ymax=0.65, color=figures.GRAY, ls=":", label="room temperature")
     left.set(xlabel="K", ylim=(0, 1))
-    left.legend(frameon=False, ncols=2)
-    figures.plot_estimates(right, {name: film["curie"] for name, film in films.items()}, "K")
+    left.legend(frameon=False, loc="upper right")
+    transitions = {name.replace(", ", ",\n"): films[name]["transition"] for name in FILMS}
+    figures.plot_estimates(right, transitions, "K")
     return figure

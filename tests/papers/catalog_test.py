@@ -105,9 +105,9 @@ def excitons(s):
 
 
 def films(s):
-    kelvins = 480, 480.1 + 40 * s, 480.2 - 40 * s, 480.3 - 40 * s, 480.2
+    kelvins = [300 + 80 * s + x for x in (0, 40 * s, -40 * s, -40 * s, -150, -5, 5)]
     names = magnets.FILMS | magnets.CONTROLS
-    return {"films": {x: {"curie": seeds(k)} for x, k in zip(names, kelvins, strict=True)}}
+    return {"films": {x: {"transition": seeds(k)} for x, k in zip(names, kelvins, strict=True)}}
 
 
 MADE_UP = {

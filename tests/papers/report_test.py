@@ -25,7 +25,6 @@ MINIATURES = {
     "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
     "2106.04753": agreement.Plan(texts=32, queries=4, seeds=2, layers=1, variants=1, subsets=3),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
-    # On smaller lattices, the cumulants of two loosely coupled layers do not cross.
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
 }
 IN_CI = "2110.11199", "2302.11373"  # the others compile for half a minute or more
