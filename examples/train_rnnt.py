@@ -6,6 +6,7 @@ The data are the short ones of the bundled telephone prompts. docs/rnnt.md expla
 """
 
 import sys
+from typing import Any
 
 import flax.linen as nn
 import jax
@@ -29,7 +30,8 @@ class Transducer(nn.Module):
     def setup(self):
         """Creates the layers."""
         self.subsample, self.norm = nn.Conv(2 * SIZE, 12, strides=4), nn.LayerNorm()
-        self.encoder = nn.Bidirectional(*(nn.RNN(nn.OptimizedLSTMCell(SIZE)) for _ in range(2)))
+        forward, backward = (nn.RNN(nn.OptimizedLSTMCell(SIZE)) for _ in range(2))
+        self.encoder: Any = nn.Bidirectional(forward, backward)
         self.embed, self.predictor = nn.Embed(SYMBOLS, 16), nn.RNN(nn.OptimizedLSTMCell(SIZE))
         self.project, self.dropout, self.output = nn.Dense(SIZE), nn.Dropout(0.2), nn.Dense(SYMBOLS)
 
@@ -55,7 +57,7 @@ class Transducer(nn.Module):
         """Returns each utterance's loss; the predictor reads `inputs`, a noisy copy of `labels`."""
         frames, paddings, state = self.encode(features, paddings)
         inputs = jnp.pad(inputs, ((0, 0), (1, 0)))  # the blank is the start symbol
-        predicted = self.predictor(self.embed(inputs), initial_carry=state)
+        predicted: Any = self.predictor(self.embed(inputs), initial_carry=state)
         targets = labels, labels == 0
         return speech.joint_transducer_loss(self.join, frames, predicted, paddings, *targets)
 
@@ -134,7 +136,7 @@ def search(params, features, paddings, weight):
 
 train_texts, (features, paddings, labels) = load(corpus.train)
 source, external = Trigram(train_texts), Trigram(corpus.train.texts)  # the long prompts add text
-model = gossamer.quantize(Transducer(), activation_bits=8, release="0.7.0")
+model: Any = gossamer.quantize(Transducer(), activation_bits=8, release="0.7.0")
 params = jax.jit(model.init)(jax.random.key(0), features[:1], paddings[:1], labels[:1], labels[:1])
 adamw = optax.adamw(
     optax.warmup_cosine_decay_schedule(0, 1e-2, STEPS // 10, STEPS), weight_decay=0.1

@@ -7,7 +7,7 @@ its type, and `jax.vmap` needs equally sharded arguments. On one device the cast
 
 import functools
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 import jax
 import jax.numpy as jnp
@@ -58,7 +58,7 @@ def on_automatic_axes(function: Callable[Arguments, Tree]) -> Callable[Arguments
         def call(arrays: dict[int, jax.Array]) -> Tree:
             merged = [arrays.get(index, leaf) for index, leaf in enumerate(leaves)]
             args, kwargs = jax.tree.unflatten(structure, merged)
-            return function(*args, **kwargs)
+            return cast(Any, function)(*args, **kwargs)
 
         mesh = explicit[0].mesh
         by_batch = jax.NamedSharding(mesh, jax.P(explicit[0].spec[0]))

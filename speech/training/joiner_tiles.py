@@ -12,6 +12,7 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+from jax.core import Tracer
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ...core import jaxprs
@@ -103,7 +104,7 @@ def _trace_for_tiles(
 
 
 def _is_traced_half_precision(x: Any) -> bool:
-    return isinstance(x, jax.core.Tracer) and x.dtype in (jnp.bfloat16, jnp.float16)
+    return isinstance(x, Tracer) and x.dtype in (jnp.bfloat16, jnp.float16)
 
 
 def _fold_in_rule(index: jax.Array, longer_jaxpr: Any) -> Callable[..., Sequence[Any]]:

@@ -30,6 +30,7 @@ from collections.abc import Sequence
 import jax
 import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
+from jax.core import Tracer
 
 from .._sharding import on_automatic_axes, per_example
 from ..text import resolve_blank_id
@@ -202,7 +203,7 @@ def check_labels(
     is_used = (label_paddings == 0) & jnp.any(frame_paddings == 0, axis=1, keepdims=True)
     is_outside = is_used & ((labels < 0) | (labels >= vocabulary_size))
     is_invalid = jnp.any(is_outside, axis=1)
-    if isinstance(is_invalid, jax.core.Tracer):
+    if isinstance(is_invalid, Tracer):
         # A factor, unlike a replaced value, makes the gradient NaN too.
         return losses * jnp.where(is_invalid, jnp.nan, 1.0)
     if jnp.any(is_invalid):
