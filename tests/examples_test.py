@@ -18,7 +18,9 @@ FOLDER = Path(__file__).parents[1] / "examples"
 SMOLLM = FOLDER / "quantize_smollm.py"  # takes minutes as it stands
 PEER = FOLDER / "gossip_without_waiting.py"  # needs a head, so transport_test.py runs it
 NODES = FOLDER / "four_bits_on_nodes.py"
-EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, NODES})
+LORA = FOLDER / "lora_qat_to_gguf.py"  # see lora_example_test.py
+RNNT = FOLDER / "train_rnnt.py"  # takes minutes with its default number of steps
+EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, NODES})
 
 
 def test_there_are_examples():
@@ -31,7 +33,7 @@ def test_example_runs(path, tmp_path, request):
     if "nnx" in path.read_text(encoding="utf-8"):
         request.getfixturevalue("nnx")
     run = subprocess.run(
-        [sys.executable, path],
+        [sys.executable, path, *(["10"] if path == RNNT else [])],
         cwd=tmp_path,
         env=os.environ | {"JAX_DISABLE_MOST_OPTIMIZATIONS": "1"},
         capture_output=True,
