@@ -54,7 +54,7 @@ def expect_energies(
     """
     cell = waves.cell
     # No torque turns the state along a symmetry, so zero modes are left out of the inverse.
-    values, states = np.linalg.eigh(waves.curvature(np.zeros(3)).real)
+    values, states = np.linalg.eigh(np.real(waves.curvature(np.zeros(3))))
     is_stiff = values > ZERO_MODE * waves.local_fields.max()
     directions = np.einsum("ntk,nta->nak", states.reshape(len(waves.spins), 2, -1), waves.frames)
     compliance = np.inner(directions / np.where(is_stiff, values, np.inf), directions)
