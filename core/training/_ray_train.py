@@ -136,6 +136,8 @@ def _wait_for(trainer: JaxTrainer, stop_key: str) -> Any:
                 deadline = time.monotonic() + _ray_cluster.SAVE_SECONDS
     if stop.received:
         raise SystemExit(128 + stop.received)
+    if isinstance(error := run.exception(), ray.train.TrainingFailedError):
+        raise RuntimeError(str(error)) from error
     return run.result().return_value
 
 
