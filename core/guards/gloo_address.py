@@ -13,7 +13,7 @@ from typing import Any
 import jax
 import jax.extend.backend
 from jax._src import distributed, xla_bridge
-from jax._src.lib import _jax
+from jax._src.lib import _jax  # pyright: ignore[reportPrivateImportUsage]
 
 _KEY = "gossamer/address/{}"  # in the coordinator's key-value store, by process index
 _WAIT_MILLISECONDS = 300_000  # as long as JAX waits for the other processes' CPU devices
