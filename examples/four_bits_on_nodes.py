@@ -18,14 +18,13 @@ import flax.linen as nn
 import jax
 import numpy as np
 import optax
-import orbax.checkpoint as ocp
 from jax.experimental import multihost_utils
 
 import gossamer
-from gossamer.core import processes
+from gossamer.core import processes, training
 
 BATCH_SIZE = 192  # of all nodes together; it stays when their number changes
-SAVE_EVERY = 50  # steps
+LOG_EVERY = 50  # steps
 
 
 class Net(nn.Module):
@@ -70,18 +69,14 @@ def train(model, data, mesh, num_steps, checkpoints):
     params = jax.device_put(params, jax.NamedSharding(mesh, jax.P()))
     state = tx.init(params)
 
-    options = ocp.CheckpointManagerOptions(max_to_keep=2)
-    with ocp.CheckpointManager(checkpoints, options=options) as manager:
-        steps_done = manager.latest_step() or 0
-        if steps_done:  # on whatever number of nodes
-            params, state = gossamer.from_checkpoint(checkpoints / str(steps_done), (params, state))
+    with training.Checkpointer(checkpoints) as checkpointer:
+        steps_done, (params, state) = checkpointer.restore((params, state))  # on any mesh
         for number in range(steps_done + 1, num_steps + 1):
             batch = load_batch(data, number, mesh)
             params, state, loss = jax.block_until_ready(step(params, state, batch))
-            if number % SAVE_EVERY == 0 or number == num_steps:
-                manager.save(number, args=ocp.args.StandardSave((params, state)))
-                if jax.process_index() == 0:
-                    print(f"step {number}: loss {float(loss):.3f}", flush=True)
+            checkpointer.step(number, (params, state))
+            if jax.process_index() == 0 and (number % LOG_EVERY == 0 or number == num_steps):
+                print(f"step {number}: loss {float(loss):.3f}", flush=True)
     return jax.device_get(gossamer.mean_model(params, state))  # all processes take part
 
 
