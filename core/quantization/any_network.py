@@ -25,6 +25,7 @@ from ._tracing import activations, candidates, eager
 from ._tracing.arguments import is_array
 from ._tracing.call import run_call
 from ._tracing.editions import Edition, find_edition
+from ._tracing.lora_plan import LoraPlan
 from ._tracing.plan import Parameter, Plan, needs_clips
 from ._tracing.release_check import ReleaseCheck
 from ._tracing.stored import Stored as Stored
@@ -113,6 +114,7 @@ def quantize(
     weight_bits: int | None = None,
     activation_bits: int | None = None,
     keep: str | None = None,
+    lora: bool | None = None,
     sites: Callable[[str], str] = site_of,
     release: str | None = None,
 ) -> Module: ...
@@ -124,6 +126,7 @@ def quantize(
     weight_bits: int | None = None,
     activation_bits: int | None = None,
     keep: str | None = None,
+    lora: bool | None = None,
     sites: Callable[[str], str] = site_of,
     release: str | None = None,
 ) -> QuantizedNetwork: ...
@@ -134,6 +137,7 @@ def quantize(
     weight_bits: int | None = None,
     activation_bits: int | None = None,
     keep: str | None = None,
+    lora: bool | None = None,
     sites: Callable[[str], str] = site_of,
     release: str | None = None,
 ) -> Any:
@@ -150,11 +154,14 @@ def quantize(
         activation_bits: 2 to 4, 8, or 32 for floats; by default 4. The inputs of 8-bit weights get
             at least 8.
         keep: a regular expression for the whole paths of parameters that stay in float.
+        lora: True merges each LoRA adapter into its base weight and quantizes the sum, both in
+            training and when saving. False treats adapters like any other weights, for a model that
+            is deployed without merging them. The default does so too, but warns if it finds any.
         sites: maps a weight's path to its activation site; by default the last part of the path
             becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
             each get their own: "a.b/input" for "a.b.weight".
-        release: the release whose quantization rules apply: "0.5.0", "0.6.0" or "0.7.0". Pass the
-            release that trained your checkpoint. The default uses the rules of "0.7.0", and warns
+        release: the release whose quantization rules apply: "0.5.0" to "0.8.0". Pass the
+            release that trained your checkpoint. The default uses the rules of "0.8.0", and warns
             once if an earlier release quantized this model differently.
 
     Returns:
@@ -184,9 +191,15 @@ def quantize(
         )
     elif given:
         raise ValueError(f"`{next(iter(given))}` is for the default policy; give it or `policy`.")
-    edition = find_edition(release)
+    if lora is not None and not isinstance(lora, bool):
+        raise TypeError(
+            f"`lora` must be True or False, got {lora!r:.80}; it merges the adapters that the "
+            "model already has."
+        )
+    edition = find_edition(release, policy)
     plan = Plan(policy, sites, edition=edition)
-    plan.release_check = ReleaseCheck(policy) if release is None else None
+    plan.release_check = ReleaseCheck(policy) if release is None and not lora else None
+    plan.lora = None if lora is False else LoraPlan(policy, merges=bool(lora))
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
     if isinstance(function, QuantizedNetwork):
@@ -197,7 +210,7 @@ def quantize(
             f"got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
-    quantized.plan.release_check = plan.release_check
+    quantized.plan.release_check, quantized.plan.lora = plan.release_check, plan.lora
     network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
     # `inspect.signature` follows this, by which `jax.jit` finds the places of `static_argnames`.
     object.__setattr__(network, "__wrapped__", function)
@@ -218,6 +231,7 @@ class QuantizedFunction:
     sites: Callable[[str], str]
     edition: Edition
     _has_clips: bool = False
+    closed_over_shapes: Sequence[tuple[int, ...]] = ()  # of the float JAX arrays that `init` saw
 
     @functools.cached_property
     def plan(self) -> Plan:
@@ -229,7 +243,7 @@ class QuantizedFunction:
         try:
             traced = self._trace(params, {}, inputs, keywords)
         except NEEDS_VALUES:
-            if not eager.is_eager():
+            if not eager.is_eager() or self.plan.merges_lora:
                 raise
             return self._call_eagerly(params, inputs, keywords)
         for name, recipe in traced.recipes.items():
@@ -243,7 +257,9 @@ class QuantizedFunction:
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
         """See `QuantizedNetwork.init`."""
         self.plan.constants = candidates.find_constants(_name_arrays(params))
-        clips = self._trace(params, None, inputs, keywords, is_init=True).calibrate()
+        traced = self._trace(params, None, inputs, keywords, is_init=True)
+        self.closed_over_shapes = traced.list_closed_over_shapes()
+        clips = traced.calibrate()
         self._has_clips |= bool(clips)
         return clips
 
@@ -268,11 +284,13 @@ class QuantizedFunction:
         if self.plan.has_decisions:
             self.plan.complete(shapes)
             self.plan.examine(_name_arrays(params), again=True)
+        merged = self.plan.merge_adapters(_name_arrays(params))
 
         def attach(path: Any, leaf: Any) -> Any:
             if isinstance(leaf, Stored):
                 return attach_clips(leaf, known.get(leaf.site, {}))
             name = join(path)
+            leaf = merged.get(name, leaf)
             recipe = self.plan.find(name, shapes[name]) if name in shapes else None
             if not isinstance(recipe, Recipe):
                 return leaf
@@ -296,6 +314,7 @@ class QuantizedFunction:
             plan.note_small(name, parameter)
         if traced.decisions and not plan.has_decisions and self.edition.warns_of_weights:
             traced.warn_of_closure()
+            plan.warn_of_adapters(traced.survey, {})
         plan.compare_joined_shards(traced.decisions)
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
         plan.examine(_name_arrays(params))

@@ -24,12 +24,14 @@ Calls:
 
 Following weights:
 
+    program             a traced function with the names of its parameters
     reader              the interpreter, with its rules for control flow
     views, operands     what stands for a weight between its parameter and its product
     forwarding          finds the weights that calls and loops only hand on
     shards              weights that enter a `shard_map`
     all_gathers         weights that are gathered from their shards
     sharding            explicit shardings of codes and results
+    layer_slices        quantizes a layer inside the scan or checkpoint that uses it
     survey              what the reader has seen of each weight
 
 Deciding:
@@ -43,6 +45,12 @@ Deciding:
     release_check       warns if an earlier release quantized a model differently
     structure           warns of weights that the rotation spoils
     closures            warns of weights that are no parameters
+
+LoRA:
+
+    lora_search         finds adapters in the equations that the reader sees
+    lora_plan           keeps a model's adapters, and warns of those that are not merged
+    lora                merges them
 
 Rounding and multiplying:
 

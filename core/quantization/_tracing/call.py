@@ -15,12 +15,15 @@ import jax.numpy as jnp
 from . import candidates, compiled, eager, objects, sharding
 from .arguments import is_array
 from .effects import Effects
+from .layer_slices import FloatWeight
+from .lora import Adapters, list_factors
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
 from .reader import ChangedInputs, Reader, make_planner
 from .stored import Stored
 from .survey import Survey
 from .traced import as_stored
+from .trainable import Recipe
 from .views import View
 
 
@@ -36,10 +39,22 @@ class Call:
         decisions = {
             key: x.plan.find_for_call(x.name, x.value.shape) for key, x in self._parameters.items()
         }
-        self._weights = {
-            key: x for key, x in weights.items() if not isinstance(decisions.get(key), str)
+        self._in_float = {
+            key
+            for key, x in self._parameters.items()
+            if isinstance(decisions[key], str) or not x.plan.covers(x.name, x.value)
         }
-        self._undecided = {key: x for key, x in self._parameters.items() if not decisions[key]}
+        # A matrix that stays in float is followed only if it may belong to a LoRA adapter.
+        self._weights = {
+            key: x for key, x in weights.items() if key not in self._in_float or x.plan.merges_lora
+        }
+        self._undecided = {
+            key: x
+            for key, x in self._parameters.items()
+            if not decisions[key] and key not in self._in_float
+        }
+        self._adapters: Adapters = {}
+        self._float_weights: dict[str, FloatWeight] = {}
         self._changed_inputs: ChangedInputs = set()
         self._survey = Survey(editions={key: x.plan.edition for key, x in self._undecided.items()})
         self._first_choices: dict[str, Decision] = {}  # by which undecided weights have run
@@ -65,9 +80,14 @@ class Call:
         views = [*self._views.values()]
         with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
             closed = jax.make_jaxpr(capture)(*(view.like for view in views))
-        self._observe(closed, views)
-        operands = [x.floats if self.leaves_in_float(x.name) else self._round(x) for x in views]
+        self._observe_with_adapters(closed, views)
+        plain = {key for key in self._views if key in self._in_float or self.leaves_in_float(key)}
+        plain -= {*list_factors(self._adapters)}
+        operands = [x.floats if x.name in plain else self._round(x) for x in views]
         reader = compiled.make_reader(self._stored, self._changed_inputs, make_planner())
+        reader.adapters = self._adapters
+        # Only a compiler can drop the quantization of whole stacks that these replace.
+        reader.float_weights = {} if eager.is_eager() else self._float_weights
         values = reader.evaluate(closed, operands)
         self._values = dict(zip(map(id, self.effects.tracers), values, strict=True))
 
@@ -80,6 +100,7 @@ class Call:
         plans = {id(x.plan): x.plan for x in map(self._undecided.__getitem__, choices)}
         for plan in plans.values():
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
+            plan.warn_of_adapters(self._survey, {key: x.name for key, x in own.items()})
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
             plan.examine({x.name: x.value for x in own.values()})
             plan.compare_decisions(
@@ -111,7 +132,7 @@ class Call:
     def is_in_use(self, key: str) -> bool:
         """Tells whether a weight is rounded, or has been multiplied or looked up in this call."""
         if key not in self._undecided:
-            return key in self._weights
+            return key in self._weights and key not in self._in_float
         return any(use.axes or candidates.is_lookup(use) for use in self._survey.uses.get(key, ()))
 
     def leaves_in_float(self, key: str) -> bool:
@@ -120,7 +141,7 @@ class Call:
 
     def is_rounded(self, key: str) -> bool:
         """Tells whether the function sees other values of a weight than its floats."""
-        return key in self._stored or (key in self._weights and key not in self._undecided)
+        return key in self._stored or (key not in self._undecided and self.is_in_use(key))
 
     def needs(self, operands: Sequence[Any]) -> bool:
         """See `Evaluator.needs`."""
@@ -155,7 +176,8 @@ class Call:
     def _view(self, key: str) -> WeightView:
         weight = self._weights[key]
         if isinstance(weight, Parameter):
-            floats = jnp.asarray(weight.value) if key in self._undecided else None
+            has_floats = key in self._undecided or key in self._in_float
+            floats = jnp.asarray(weight.value) if has_floats else None
             return WeightView(key, View.whole(weight.value.shape), jax.typeof(weight.value), floats)
         stored = self._stored[key] = as_stored(weight)
         like = jax.typeof(sharding.type_of(stored))
@@ -164,13 +186,51 @@ class Call:
     def _round(self, view: WeightView) -> WeightView:
         """Rounds the weight of a view, once, unless it is in float so far."""
         if view.name not in self._stored:
-            parameter = self._weights[view.name]
-            is_new = view.name in self._undecided
-            decision = self._first_choices.get(view.name) if is_new else parameter.decision
+            parameter, decision = self._weights[view.name], self._find_decision(view.name)
             if decision is None or isinstance(decision, str):
                 return view
+            if isinstance(decision, Recipe):
+                weight = self._float_weight(view.name, decision)
+                self._float_weights |= {} if parameter.clips else {view.name: weight}
+                parameter = parameter._replace(value=weight.merge())
             self._stored[view.name] = parameter.with_rounding(decision).round()
         return dataclasses.replace(view, floats=None)
+
+    def _find_decision(self, key: str) -> Decision | None:
+        is_new = key in self._undecided
+        return self._first_choices.get(key) if is_new else self._parameters[key].decision
+
+    def _float_weight(self, key: str, recipe: Recipe) -> FloatWeight:
+        adapter, update = self._adapters.get(key), None
+        if adapter is not None:
+            down, up = self._parameters[adapter.down], self._parameters[adapter.up]
+            update = adapter.make_update(down.value, up.value)
+        return FloatWeight(self._parameters[key].value, update, recipe)
+
+    def _observe_with_adapters(self, closed: Any, views: Sequence[WeightView]) -> None:
+        """Surveys a whole call, and finds the LoRA adapters that it must merge."""
+        tracked = {key: x for key, x in self._parameters.items() if x.plan.merges_lora}
+        lora = next((x.plan.lora for x in tracked.values()), None)
+        if lora is None:
+            self._observe(closed, views)
+            return
+        survey = Survey(editions={key: x.plan.edition for key, x in tracked.items()})
+
+        def search(*arrays: Any) -> None:
+            operands = [
+                dataclasses.replace(view, floats=array) if view.name in tracked else array
+                for view, array in zip(views, arrays, strict=True)
+            ]
+            Reader({}, watch=survey.add_use, survey=survey).arrays_of(closed, operands)
+
+        with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
+            jax.make_jaxpr(search)(*(view.like for view in views))
+        paths = {key: x.name for key, x in tracked.items()}
+        self._adapters = lora.find(survey, {k: x.value.shape for k, x in tracked.items()}, paths)
+        self._survey.add_factors(list_factors(self._adapters))
+        self._observe(closed, views)
+        decisions = {key: self._find_decision(key) for key in self._adapters}
+        self._adapters = lora.record(self._adapters, decisions, paths)
 
     def _observe(self, closed: Any, operands: Sequence[Any]) -> dict[int, str]:
         """Surveys a jaxpr for undecided weights; returns the tables of its outputs, by place."""
@@ -188,7 +248,7 @@ class Call:
         def run(*arrays: Any) -> None:
             floats = iter(arrays)
             given = map_views(lambda x: dataclasses.replace(x, floats=next(floats)), operands)
-            reader = Reader({}, watch=survey.add_use, survey=survey)
+            reader = Reader({}, watch=survey.add_use, survey=survey, adapters=self._adapters)
             for place, output in enumerate(reader.evaluate(closed, given)):
                 if isinstance(output, WeightView) and candidates.picks_rows(output.view):
                     reader.as_array(output)  # a lookup, even if its row is only returned
@@ -223,7 +283,9 @@ def run_call(
         review: sees the call before it is finished. An exception undoes the call.
         module: a further object that the function may change.
     """
-    is_eager = eager.is_eager()
+    # An adapter shows only after its base weight was used, so merging needs the whole program.
+    merges_lora = any(isinstance(x, Parameter) and x.plan.merges_lora for x in weights.values())
+    is_eager = eager.is_eager() and not merges_lora
     has_inputs = any(map(is_array, objects.walk(arguments)))
     errors: list[BaseException] = []
 

@@ -11,7 +11,7 @@ from ...trees import named_leaves
 from . import constants, convolutions, weights
 from .layouts import Layout
 from .products import Use
-from .reader import Program
+from .program import Program
 from .survey import Survey
 from .views import View
 
@@ -26,6 +26,7 @@ SMALL = f"fewer than {MIN_ELEMENTS:,} elements"
 UNUSED = "used by no call of the model"
 CONSTANT = "a mask or a table of sines"
 FILTER = "frozen and with many zeros, as a filter bank is"
+ADAPTER = "a matrix of a LoRA adapter"
 COMPLEX = "complex"
 _NOT_MULTIPLIED = "not multiplied as it stands, but added, scaled, normalized or the like"
 

@@ -10,7 +10,7 @@ from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ... import jaxprs
 from . import candidates, constants, products, recipes
-from .reader import Program
+from .program import Program
 from .survey import REARRANGING
 
 # More than for parameters, since such a matrix may also be data, as the values of attention are.

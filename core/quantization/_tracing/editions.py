@@ -7,6 +7,9 @@ frozen: a new rule is opt-in, and a new edition is only for correcting a wrong r
 
 import enum
 
+from .._q4_0 import Q4Zero
+from ..policy import Policy
+
 
 class Edition(enum.IntEnum):
     """An edition of the rules, named by the release that brought it; files store its number."""
@@ -14,6 +17,7 @@ class Edition(enum.IntEnum):
     V0_5 = 1
     V0_6 = 2
     V0_7 = 3
+    V0_8 = 4  # differs only for `q4_0`
 
     @property
     def release(self) -> str:
@@ -75,10 +79,20 @@ class Edition(enum.IntEnum):
         """A call with a whole weight quantizes it as an earlier call quantized its shards."""
         return self >= Edition.V0_7
 
+    @property
+    def groups_by_weight_axes(self) -> bool:
+        """`q4_0` groups inputs in the order of the weight's axes, not of an einsum's letters."""
+        return self >= Edition.V0_8
 
-CURRENT_EDITION = Edition.V0_7
+    @property
+    def in_files(self) -> "Edition":
+        """The edition that a quantized weight carries; its layout says all that V0_8 adds."""
+        return min(self, Edition.V0_7)
+
+
+CURRENT_EDITION = Edition.V0_7  # of all policies but `q4_0`
 PRETRAINED_EDITION = Edition.V0_6  # of `quantize_pretrained`, whose codes caches keep
-_BY_RELEASE = {None: CURRENT_EDITION} | {edition.release: edition for edition in Edition}
+_BY_RELEASE = {None: max(Edition)} | {edition.release: edition for edition in Edition}
 
 # The editions that lack a rule, for `release_check`.
 WITHOUT_INDIRECT_USES = frozenset(x for x in Edition if not x.follows_indirect_uses)
@@ -88,11 +102,12 @@ WITHOUT_CUSTOM_VMAP = frozenset(x for x in Edition if not x.follows_custom_vmap)
 WITHOUT_SPLIT_PRODUCTS = frozenset(x for x in Edition if not x.splits_products)
 
 
-def find_edition(release: str | None) -> Edition:
+def find_edition(release: str | None, policy: Policy | None = None) -> Edition:
     """Returns the edition that the argument `release` of a public function selects."""
     if release not in _BY_RELEASE:
         raise ValueError(
             f'an earlier `release` must be "0.5.0" or "0.6.0", got {release!r}; for the current '
-            'rules, pass "0.7.0" or leave it out.'
+            'rules, pass "0.8.0" or leave it out. "0.7.0" differs from them only for `q4_0`.'
         )
-    return _BY_RELEASE[release]
+    has_q4_0 = policy is not None and any(isinstance(x, Q4Zero) for _, x in policy.weights)
+    return _BY_RELEASE[release] if has_q4_0 else min(_BY_RELEASE[release], CURRENT_EDITION)

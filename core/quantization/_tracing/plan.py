@@ -18,10 +18,20 @@ from ..audit import site_of
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
 from ..tensor import FLOAT
-from . import activations, candidates, constants, recipes, structure, tensor_parallelism, weights
+from . import (
+    activations,
+    candidates,
+    constants,
+    lora,
+    recipes,
+    structure,
+    tensor_parallelism,
+    weights,
+)
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
+from .lora_plan import LoraPlan, choose_for_saving
 from .objects import Opaque
 from .release_check import AS_ITS_SHARDS, OTHER_INPUTS, Difference, ReleaseCheck
 from .survey import Survey
@@ -44,12 +54,14 @@ class _Model(NamedTuple):
     matrices: frozenset[tuple[str, Shape]]
     edition: Edition
     is_fallback: bool
+    merges_lora: bool
 
 
 # What the plans of this process have decided, by their models' kinds and matrices.
 # Only `pack_model` follows it, for a model that has seen no call itself: programs of linen build
 # their module anew in each function, and `jax.jit` does not trace the second of two equal models.
 _DECIDED: dict[_Model, list[tuple[Policy, Decisions]]] = {}
+_ADAPTED: dict[_Model, set[LoraPlan]] = {}  # the same for their LoRA adapters
 
 
 class Plan(Opaque):
@@ -62,6 +74,7 @@ class Plan(Opaque):
     # These are defaults of the class, since plans that release 0.6.0 has pickled lack them.
     edition = Edition.V0_6
     release_check: ReleaseCheck | None = None  # only if `quantize` was called without `release`
+    lora: LoraPlan | None = None  # unless `quantize` was called with `lora=False`
     is_fallback = False  # it is another plan's `of_0_5`, for which the user has not asked
     agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
@@ -90,6 +103,8 @@ class Plan(Opaque):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Plan):
             return NotImplemented
+        if self.merges_lora != other.merges_lora:
+            return False
         mine = self.policy, self.sites, self._fixed, self.edition
         return self is other or mine == (other.policy, other.sites, other._fixed, other.edition)
 
@@ -122,7 +137,26 @@ class Plan(Opaque):
 
     @property
     def _model(self) -> _Model:
-        return _Model(self.kind, frozenset(self._shapes.items()), self.edition, self.is_fallback)
+        matrices = frozenset(self._shapes.items())
+        return _Model(self.kind, matrices, self.edition, self.is_fallback, self.merges_lora)
+
+    @property
+    def merges_lora(self) -> bool:
+        """Whether LoRA adapters are merged into their base weights before quantization."""
+        return self.lora is not None and self.lora.merges
+
+    def merge_adapters(self, params: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the parameters that change when the model's adapters are merged, by path."""
+        if self.lora is None or not self.lora.merges:
+            return {}
+        others = [x for x in _ADAPTED.get(self._model, ()) if x.policy == self.policy]
+        adapters = choose_for_saving([self.lora] if self.lora.seen else others)
+        return lora.merge({name: x for name, x in adapters.items() if name in params}, params)
+
+    def warn_of_adapters(self, survey: Survey, paths: Mapping[str, str]) -> None:
+        """Warns of LoRA adapters that are not merged; `paths` are by the keys of the survey."""
+        if self.lora is not None:
+            self.lora.warn_if_separate(survey, {name: name for name in self._shapes} | {**paths})
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Refuses a policy that does not fit the first parameters that it is shown."""
@@ -164,6 +198,11 @@ class Plan(Opaque):
         """Tells whether a parameter is rounded, if its uses allow that."""
         is_fixed = (name, parameter.shape) in self._fixed
         return is_fixed or recipes.may_round(self.policy.weight(name), parameter)
+
+    def tracks(self, name: str, parameter: Any) -> bool:
+        """Tells whether calls must follow a parameter: it is covered, or may be a LoRA matrix."""
+        may_be_factor = self.merges_lora and bool(find_matrices({name: parameter}))
+        return may_be_factor or self.covers(name, parameter)
 
     def learns(self, name: str, clip: str) -> bool:
         """Tells whether a weight may have a clip, by its key of `name_clips`."""
@@ -308,6 +347,8 @@ class Plan(Opaque):
 
     def _publish(self) -> None:
         """Shows the decisions to other plans of this process; see `_DECIDED`."""
+        if self.lora is not None and self.lora.merges:
+            _ADAPTED.setdefault(self._model, set()).add(self.lora)
         known = _DECIDED.setdefault(self._model, [])
         if (self.policy, self._decisions) not in known:
             # Modules of linen share their variables.
@@ -443,7 +484,7 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
         if model.is_fallback or kind not in (None, model.kind):
             continue
         for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
-            plan.kind = model.kind
+            plan.kind, plan.lora = model.kind, LoraPlan(plan.policy, merges=model.merges_lora)
             is_new = not any(plan == other and plan.kind == other.kind for other in found)
             if is_new and find_matrices(take_params(plan)).items() == model.matrices:
                 found.append(plan)
@@ -451,12 +492,18 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
 
 
 def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a `Trainable` for each `Parameter` among some weights that is rounded."""
+    """Returns a `Trainable` for each `Parameter` among some weights that is rounded.
+
+    LoRA adapters are merged into these, so the result also has zeros for each matrix B.
+    """
+    merged = {}
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
         own = {x.name: x.value for x in parameters.values() if x.plan is plan}
-        plan.complete({name: value.shape for name, value in own.items()})
+        plan.complete({name: x.shape for name, x in own.items() if plan.covers(name, x)})
         plan.examine(own, again=True)
+        keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
+        merged |= {keys[name]: value for name, value in plan.merge_adapters(own).items()}
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
     if reasons and len(reasons) == len(by_path):
         name, reason = next(iter(reasons.items()))
@@ -464,8 +511,8 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
             f"the model's first call left all weights in float: {name} is {reason}. Let a plain "
             "forward pass, or `init`, be the first call."
         )
-    return {
-        key: x.with_rounding(x.decision)
+    return merged | {
+        key: x._replace(value=merged.get(key, x.value)).with_rounding(x.decision)
         for key, x in parameters.items()
         if isinstance(x.decision, Recipe | Grid)
     }

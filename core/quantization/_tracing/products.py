@@ -168,6 +168,11 @@ def _dot(
     )
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        if (sequence := _order_as_stored(stored, view, summed_w)) != [*range(len(summed_w))]:
+            # Transposing the inputs keeps their sharding, unlike permuting their elements.
+            reordered = [tuple(axes[n] for n in sequence) for axes in summed]
+            product = _dot((reordered, shared), x, name, view, dtype, is_first=is_first)
+            return product.run(stored, rounding)
         order_of_y = [*stack, *free_x, *outputs]
         y = _multiply(use, stored, rounding, dtype).reshape([sizes[label] for label in order_of_y])
         first, second = (free_x, free_w)[order]
@@ -179,6 +184,13 @@ def _dot(
         return y.sum(range(len(unsummed))) if unsummed else y
 
     return Product(use, run)
+
+
+def _order_as_stored(stored: Stored, view: View, axes: Sequence[int]) -> list[int]:
+    """Returns the permutation that sorts a view's contracted axes as the stored rows have them."""
+    located = stored.layout.locate(view) if stored.layout and len(axes) > 1 else None
+    spans = [np.ptp(located[1].offsets[axis]) if located else 0 for axis in axes]
+    return sorted(range(len(axes)), key=lambda n: -spans[n])
 
 
 def _ragged(

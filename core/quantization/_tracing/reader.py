@@ -5,11 +5,10 @@ observed. Loops, branches and checkpoints are preserved, and carry the observer'
 On request, attention is recognized and computed by a native kernel.
 """
 
-import collections
 import dataclasses
 import functools
 import warnings
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -31,7 +30,6 @@ from ...jaxprs import (
     split_scan,
     split_while,
 )
-from ...trees import named_leaves
 from ..granularity import CHANNEL
 from ..quantizer import Params
 from . import (
@@ -39,6 +37,7 @@ from . import (
     attention,
     convolutions,
     editions,
+    layer_slices,
     products,
     recurrence,
     sharding,
@@ -46,8 +45,10 @@ from . import (
     views,
 )
 from .attention import AttentionStep, Planner
-from .editions import CURRENT_EDITION, PRETRAINED_EDITION, Edition
+from .editions import CURRENT_EDITION, Edition
 from .forwarding import find_forwarded
+from .layer_slices import FloatWeights
+from .lora import Adapters
 from .operands import (
     Concatenation,
     WeightView,
@@ -75,102 +76,6 @@ _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
 READ_OTHERWISE_IN_0_5 = frozenset((*_OPAQUE_IN_0_5, "scan", "while", "cond", "remat2"))
 
 
-@dataclasses.dataclass(frozen=True)
-class Program:
-    """A traced function of parameters and inputs."""
-
-    jaxpr: Any
-    names: list[str]  # of the parameters
-    outputs: Any  # the tree of their shapes
-    # How those parameters are split that are shards of a weight; see `all_gathers`.
-    specs: Mapping[str, PartitionSpec] = dataclasses.field(default_factory=dict)
-
-    @classmethod
-    def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
-        """Traces `function`, to which a stored weight appears as an array."""
-
-        def as_array(leaf: Any) -> Any:
-            return sharding.type_of(leaf) if is_stored(leaf) else leaf
-
-        plain = jax.tree.map(as_array, params, is_leaf=is_stored)
-        names = [name for name, _ in named_leaves(plain)]
-        if repeated := [name for name, number in collections.Counter(names).items() if number > 1]:
-            raise ValueError(f"`params` must differ in their paths, but two are {repeated[0]}.")
-        closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
-        return cls(closed, names, shapes)
-
-    def run(
-        self,
-        leaves: Sequence[Any],
-        inputs: Sequence[Any],
-        *,
-        rounding: Callable[[Use, Stored], Rounding] = lambda *_: (None, {}),
-        watched: Collection[str] = (),
-        watch: Callable[[Use, Notes], Notes] = lambda use, notes: notes,
-        notes: Notes | None = None,
-        merge: Callable[[Any, Any], Any] | None = None,
-        survey: Survey | None = None,
-        native_attention: bool = False,
-        changed_inputs: ChangedInputs | None = None,
-    ) -> tuple[Any, Notes]:
-        """Returns the outputs and the final notes.
-
-        Args:
-            leaves: the parameters, arrays or `Stored` with a layout, which is whole for a shard.
-            inputs: the remaining arguments.
-            rounding: returns the quantizer and clips for the inputs of a stored weight.
-            watched: the weights whose uses `watch` sees.
-            watch: updates the notes, keeping their shapes.
-            notes: their initial value.
-            merge: makes one array of the notes from its value before a `shard_map` and the stack
-                of its values on all devices.
-            survey: records the signs that a watched parameter is no weight.
-            native_attention: whether attention runs in the native kernel on a CPU.
-            changed_inputs: collects the weights whose inputs earlier editions treat differently.
-        """
-        named = dict(zip(self.names, leaves, strict=True))
-        stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
-        arguments = [
-            WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
-            if name in stored or name in watched
-            else leaf
-            for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
-        ]
-
-        def observe(use: Use, notes: Notes) -> Notes:
-            return watch(use, notes) if use.name in watched else notes
-
-        planner = make_planner() if native_attention else None
-        reader = Reader(
-            stored, rounding, observe, notes or {}, planner, merge, survey, changed_inputs
-        )
-        outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
-        return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
-
-    def survey(
-        self,
-        leaves: Sequence[Any],
-        inputs: Sequence[Any],
-        names: Collection[str],
-        edition: Edition = PRETRAINED_EDITION,
-    ) -> Survey:
-        """Finds the uses of the named weights in program order, by abstract evaluation."""
-        survey = Survey(editions=dict.fromkeys(names, edition))
-        run = functools.partial(self.run, watched=names, watch=survey.add_use, survey=survey)
-        shapes = [sharding.type_of(x) if is_stored(x) else x for x in leaves]
-        with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
-            jax.eval_shape(run, shapes, inputs)
-        return survey
-
-    def _view(self, name: str, shape: Sequence[int]) -> View:
-        """Where a parameter of a shape lies in its weight."""
-        spec = self.specs.get(name)
-        whole = View.whole(all_gathers.whole_shape(shape, spec))
-        view = whole if spec is None else shards.view_shard(whole, spec)
-        assert view is not None
-        return view
-
-
 def make_planner() -> Planner | None:
     """Returns what finds attention for the native kernel; None without that kernel."""
     return Planner() if attention.has_kernel() else None
@@ -193,13 +98,18 @@ class Reader:
     merge: Callable[[Any, Any], Any] | None = None
     survey: Survey | None = None
     changed_inputs: ChangedInputs | None = None
+    float_weights: FloatWeights = dataclasses.field(default_factory=dict)
+    adapters: Adapters = dataclasses.field(default_factory=dict)
 
     def arrays_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """The outputs of a program, as arrays."""
         given = {*map(id, arguments)}
+        outputs = self.evaluate(closed, arguments)
+        if self.survey is not None:
+            self.survey.adapter_search.consume(outputs)
         return [
             self._unwatched(x) if id(x) in given and self._follows(x) else self.as_array(x)
-            for x in self.evaluate(closed, arguments)
+            for x in outputs
         ]
 
     def evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
@@ -265,11 +175,32 @@ class Reader:
             return [self._concatenate(equation, operands)]
         if any(isinstance(x, Concatenation) for x in operands):
             return self._use_concatenation(equation, operands)
+        if self.adapters and (result := self._bypass_adapter(equation, operands)) is not None:
+            return [result]
         if name in products.KINDS:
             return [self._product(equation, operands)]
         if isinstance(operands[0], WeightView):
             return self._move(equation, operands[0], [*map(self.as_array, operands[1:])])
         return bind(equation, [*map(self.as_array, operands)])
+
+    def _bypass_adapter(self, equation: JaxprEqn, operands: list[Any]) -> Any:
+        """Runs an equation of a merged adapter for its gradients alone; None for any other."""
+        primitive, weights = equation.primitive.name, {x.name: x for x in list_views(operands)}
+        for name, adapter in self.adapters.items():
+            if primitive == "dot_general" and adapter.up in weights:
+                (branch,) = bind(equation, [*map(self._unwatched, operands)])
+                return _with_derivative_of(jnp.zeros_like(branch), branch)
+            if primitive == "dot_general" and adapter.down in weights:
+                # The inputs get their whole gradient through the merged weight.
+                stopped = [x if is_tracked(x) else jax.lax.stop_gradient(x) for x in operands]
+                return bind(equation, [*map(self._unwatched, stopped)])[0]
+            if primitive == "add" and name in weights:
+                (total,) = bind(equation, [*map(self._unwatched, operands)])
+                weight = dataclasses.replace(weights[name], like=equation.outvars[0].aval)
+                if weight.floats is not None:
+                    return dataclasses.replace(weight, floats=total)
+                return dataclasses.replace(weight, is_frozen=True, gradient_source=total)
+        return None
 
     def _follows(self, value: Any) -> bool:
         """Whether a weight stays one in `READ_OTHERWISE_IN_0_5`, as its edition has it."""
@@ -339,7 +270,9 @@ class Reader:
         frozen = map_views(
             lambda x: dataclasses.replace(x, floats=stop(x.floats), gradient_source=None), frozen
         )
-        reader = dataclasses.replace(self, stored=stop(stored))
+        reader = dataclasses.replace(
+            self, stored=stop(stored), float_weights=stop(self.float_weights)
+        )
         values = reader.evaluate(called_jaxpr(equation), frozen)
         sources = bind(equation, [*map(self._unwatched, operands)])
 
@@ -528,6 +461,16 @@ class Reader:
         reader = dataclasses.replace(self, notes=notes)
         return reader.arrays_of(closed, arguments), reader.notes
 
+    def _in_loop(self) -> "Reader":
+        """The reader for the body of a loop."""
+        constants = layer_slices.as_loop_constants(self.float_weights)
+        return dataclasses.replace(self, float_weights=constants)
+
+    def _with_layers(self, layers: FloatWeights) -> "Reader":
+        """The reader that has these layers, quantized here, in place of their whole weights."""
+        stored = {**self.stored, **{name: layer.quantize() for name, layer in layers.items()}}
+        return dataclasses.replace(self, stored=stored, float_weights=self.float_weights | layers)
+
     def _scan(
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
@@ -541,9 +484,12 @@ class Reader:
         # A weight whose slices no view can express is dequantized whole.
         scanned = [x if _step_of(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned]
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
+        stacks, views_of_layer = layer_slices.for_scan(
+            self.float_weights, scanned, [*constants, *unchanged.values()]
+        )
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
-            (state, notes), (index, floats, sources) = carry, step
+            (state, notes), (index, floats, sources, layers) = carry, step
             slices = [
                 dataclasses.replace(
                     x, view=_step_of(x, index), like=like, floats=n, gradient_source=source
@@ -552,8 +498,11 @@ class Reader:
                 else n
                 for x, n, source, like in zip(scanned, floats, sources, types, strict=True)
             ]
+            for place, view in views_of_layer.items():
+                slices[place] = dataclasses.replace(slices[place], view=view)
             arguments = [*constants, *_replace(state, unchanged), *slices]
-            outputs, notes = self._within(options["jaxpr"], arguments, notes)
+            reader = self._in_loop()._with_layers(layers)
+            outputs, notes = reader._within(options["jaxpr"], arguments, notes)
             outputs = _replace(outputs, left_out)
             return (outputs[: len(state)], notes), outputs[len(state) :]
 
@@ -562,7 +511,7 @@ class Reader:
         (state, self.notes), outputs = jax.lax.scan(
             advance,
             (state, self.notes),
-            (jnp.arange(options["length"]), arrays, sources),
+            (jnp.arange(options["length"]), arrays, sources, stacks),
             reverse=options["reverse"],
             unroll=options["unroll"],
         )
@@ -574,14 +523,16 @@ class Reader:
         """A while loop that also carries the notes; see `_scan` for `unchanged`."""
         left_out = dict.fromkeys(unchanged)
         of_condition, of_body, state = split_while(options, operands)
+        # A while loop has no backward pass, so nothing is gained by quantizing inside it.
+        reader = dataclasses.replace(self, float_weights={})
 
         def condition(carry: Any) -> jax.Array:
             arguments = of_condition + _replace(carry[0], unchanged)
-            return self._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
+            return reader._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
 
         def advance(carry: Any) -> Any:
             arguments = of_body + _replace(carry[0], unchanged)
-            state, notes = self._within(options["body_jaxpr"], arguments, carry[1])
+            state, notes = reader._within(options["body_jaxpr"], arguments, carry[1])
             return _replace(state, left_out), notes
 
         def advance_unfinished(carry: Any) -> Any:  # `vmap` has left a condition for each row
@@ -618,16 +569,17 @@ class Reader:
         return outputs
 
     def _remat(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """A `jax.checkpoint` that keeps its policy; weights enter it by closure."""
+        """A `jax.checkpoint` that keeps its policy, and quantizes the layers that it uses."""
+        layers, operands = layer_slices.for_checkpoint(self.float_weights, operands)
 
-        def run(arrays: list[Any], notes: Notes) -> Any:
+        def run(arrays: list[Any], layers: FloatWeights, notes: Notes) -> Any:
             arguments = [x if n is None else n for x, n in zip(operands, arrays, strict=True)]
-            return self._within(options["jaxpr"], arguments, notes)
+            return self._with_layers(layers)._within(options["jaxpr"], arguments, notes)
 
         arrays = [None if is_tracked(x) else x for x in operands]
         prevent_cse = options["prevent_cse"] is not False
         run = jax.checkpoint(run, prevent_cse=prevent_cse, policy=options["policy"])
-        outputs, self.notes = run(arrays, self.notes)
+        outputs, self.notes = run(arrays, layers, self.notes)
         return outputs
 
     def _shard_map(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
@@ -663,7 +615,9 @@ class Reader:
                     view = shards.view_shard(weight.view, specs[place])
                 own = {"floats": arguments[place], "gradient_source": sources[place]}
                 arguments[place] = dataclasses.replace(weight, view=view, like=like, **own)
-            reader = dataclasses.replace(self, stored=stored, notes=shards.vary(notes, axes))
+            reader = dataclasses.replace(
+                self, stored=stored, notes=shards.vary(notes, axes), float_weights={}
+            )
             outputs = reader.arrays_of(body, arguments)
             return outputs, jax.tree.map(lambda x: x[None], reader.notes)
 

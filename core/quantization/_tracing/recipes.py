@@ -7,6 +7,8 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from .._gpu_formats import GpuFormat
+from .._q4_0 import Q4Zero
 from .._stepped import SingleStep, Stepped
 from ..granularity import CHANNEL
 from ..native.convolution import MAX_BYTE_CODE
@@ -56,17 +58,26 @@ def choose(
     constants: Mapping[str, str],
 ) -> Recipe | str:
     """Returns how a parameter is rounded, or the reason why it is not."""
-    of_inputs = site.quantizer, site.name, survey.find_edition(name)
+    if name in survey.factors:
+        return candidates.ADAPTER
+    edition = survey.find_edition(name)
+    of_inputs = site.quantizer, site.name, edition.in_files
     if quantizer.chooses_weights:
         if isinstance(judged := judge(name, shape, survey, constants), str):
             return judged
         if not isinstance(quantizer, Stepped):
             if any(use.is_convolved for use in survey.uses[name]):
                 return "convolved, and other runtimes round only matrices"
-            return Recipe(quantizer, judged.layout, True, "", *of_inputs)
+            layout, group_size = judged.layout, quantizer.blocks.size
+            if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
+                return f"a matrix whose input size is no multiple of the group size, {group_size}"
+            if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
+                inputs = tuple(sorted(layout.axes.inputs))
+                layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
+            return Recipe(quantizer, layout, True, "", *of_inputs)
         # The rotation would fill its zeros with errors of either sign, and no training mends them.
         is_filter = name in survey.frozen and constants.get(name) in (SPARSE, ONE_HOT)
-        if is_filter and survey.find_edition(name).recognizes_filters:
+        if is_filter and edition.recognizes_filters:
             return candidates.FILTER
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
@@ -95,7 +106,7 @@ def list_required(policy: Policy, names: Iterable[str]) -> list[str]:
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
     """Refuses to leave in float what a rule names; `low_bits` and `q4_0` choose themselves."""
-    in_float = (name for name, decision in decisions.items() if isinstance(decision, str))
+    in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
     if missed := list_required(policy, in_float):
         raise ValueError(
             f"`function` must multiply what `policy` quantizes, but did not multiply "
@@ -116,7 +127,7 @@ def warn_of_floats(
     sizes = {
         name: math.prod(shape)
         for name, shape in shapes.items()
-        if decisions.get(name) not in (candidates.CONSTANT, candidates.FILTER)
+        if decisions.get(name) not in (candidates.CONSTANT, candidates.FILTER, candidates.ADAPTER)
     }
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):

@@ -14,15 +14,17 @@ from typing import Any, NamedTuple
 from jax.extend.core import Var
 
 from ... import jaxprs
+from .._gpu_formats import Int4, Mxfp4, Nvfp4
 from .._q4_0 import Q4Zero
 from .._stepped import SingleStep
 from ..policy import Policy
 from . import recipes
-from .editions import CURRENT_EDITION, Edition
+from .editions import Edition, find_edition
 from .trainable import Recipe
 
 # The first edition that had a quantizer; the others are older than all editions.
 _INTRODUCED_IN: dict[type, Edition] = {SingleStep: Edition.V0_6, Q4Zero: Edition.V0_7}
+_INTRODUCED_IN |= dict.fromkeys((Int4, Mxfp4, Nvfp4), Edition.V0_8)
 # The parameters of equations that determine the roles of a weight's axes.
 _AXIS_OPTIONS = "permutation", "dimension_numbers", "dimensions", "dimension", "axis"
 
@@ -42,13 +44,14 @@ class Difference(NamedTuple):
 class ReleaseCheck:
     """The state of the comparison for one model, which its copies share."""
 
-    def __init__(self, policy: Policy):
-        self._policy = policy
+    def __init__(self, policy: Policy, oldest: Edition = Edition.V0_5):
+        """`oldest` is the first edition that had the caller."""
+        self._policy, self._current = policy, find_edition(None, policy)
         first = max(
             (_INTRODUCED_IN.get(type(x), min(Edition)) for _, x in policy.weights),
-            default=CURRENT_EDITION,
+            default=self._current,
         )
-        self.editions = [edition for edition in Edition if first <= edition < CURRENT_EDITION]
+        self.editions = [x for x in Edition if max(first, oldest) <= x < self._current]
         """The earlier editions that can run the model; empty after the warning."""
         self._programs: set[int] = set()
 
@@ -106,7 +109,7 @@ class ReleaseCheck:
         warnings.warn(
             f"This model was quantized differently by gossamer {releases}. {details} For a "
             f"checkpoint of an earlier release, pass that release to `quantize`: {choices}. "
-            f'Otherwise pass release="{CURRENT_EDITION.release}", which keeps the current results '
+            f'Otherwise pass release="{self._current.release}", which keeps the current results '
             "and silences this warning.",
             stacklevel=2,
         )

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from .editions import PRETRAINED_EDITION, Edition
+from .lora_search import AdapterSearch
 from .products import Use
 from .views import View
 
@@ -36,6 +37,8 @@ class Survey:
     editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
     # Where earlier editions stop following a weight, which for them is a use of its values.
     last_uses: list[tuple[Edition, Use]] = dataclasses.field(default_factory=list)
+    adapter_search: AdapterSearch = dataclasses.field(default_factory=AdapterSearch)
+    factors: set[str] = dataclasses.field(default_factory=set)  # of the LoRA adapters to merge
     # By the id of the rows, which are kept so that no other array gets it.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
 
@@ -59,6 +62,12 @@ class Survey:
         self.uses.setdefault(use.name, []).append(use)
         return notes
 
+    def add_factors(self, names: Sequence[str]) -> None:
+        """Records matrices of LoRA adapters, which the program uses but which stay in float."""
+        self.factors.update(names)
+        for name in names:
+            self.uses.setdefault(name, [])
+
     def add_rows(self, rows: Any, table: str) -> None:
         """Records that an array was looked up in a table."""
         self._tables[id(rows)] = table, rows
@@ -71,6 +80,7 @@ class Survey:
         self, equation: Any, weights: Sequence[str], operands: Sequence[Any], results: Sequence[Any]
     ) -> None:
         """Records what an equation does to the `weights` and the rows among its operands."""
+        self.adapter_search.add_equation(equation, operands, results)
         primitive = equation.primitive.name
         if weights:
             self.primitives.add(primitive)

@@ -8,19 +8,24 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 from jax.core import Tracer
 
+from ...jaxprs import open_jaxpr
 from ..native.packed_codes import PackedCodes
 from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
-from . import activations, all_gathers, candidates, closures, recipes, sharding, weights
+from . import activations, all_gathers, candidates, closures, eager, recipes, sharding, weights
 from .activations import Site
 from .arguments import is_array, split_static
 from .editions import Edition
 from .effects import Effects
+from .layer_slices import FloatWeight
+from .lora import Adapters, list_factors
 from .plan import Decisions, Plan, find_matrices
 from .products import Use
-from .reader import READ_OTHERWISE_IN_0_5, ChangedInputs, Program, is_stored
+from .program import Program
+from .reader import READ_OTHERWISE_IN_0_5, ChangedInputs, is_stored
 from .stored import Stored, attach_clips, input_clips
 from .survey import Survey
 from .trainable import Recipe, is_trainable
@@ -85,6 +90,7 @@ class Traced:
         params, self._complete_params = split_static(params, is_weight)
         arguments = inputs, dict(keywords)
         self._effects = effects = Effects(arguments)
+        self._input_ids = {*map(id, jax.tree.leaves(arguments))}
         # The function closes over those arrays that are tracers already.
         self._inputs = [
             x for x in jax.tree.leaves(arguments) if is_array(x) and not isinstance(x, Tracer)
@@ -120,9 +126,11 @@ class Traced:
         """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
         suited = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
         self._watched = [*stored, *suited]
+        self._adapters = {} if stored else self._find_adapters()
+        factors = list_factors(self._adapters)
 
         # Only weights that are rounded have sites, so the others must be known first.
-        optional = [name for name in suited if wanted[name].chooses_weights]
+        optional = [name for name in suited if wanted[name].chooses_weights or name in factors]
         self._follows_plan = plan.edition.keeps_first_decision
         reasons = self._find_reasons(optional)
         if len(reasons) == len(suited) and not stored and not self._follows_plan:
@@ -144,6 +152,9 @@ class Traced:
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {name: x for name, x in chosen.items() if isinstance(x, Recipe)}
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
+        if plan.lora is not None and self._adapters:
+            merged = plan.lora.record(self._adapters, self.recipes, {x: x for x in self.types})
+            self._program = dataclasses.replace(self._program, adapters=merged)
         self.decisions: Decisions = {
             (name, self.types[name].shape): decision
             for name, decision in (reasons | chosen).items()
@@ -155,6 +166,12 @@ class Traced:
         """Warns if the function closes over many weights, besides those that are its parameters."""
         num_weights = sum(map(math.prod, find_matrices(self._leaves).values()))
         closures.warn_of_matrices(self._program, num_weights)
+
+    def list_closed_over_shapes(self) -> list[tuple[int, ...]]:
+        """Lists the shapes of the float JAX arrays that are neither parameters nor inputs."""
+        _, constants = open_jaxpr(self._program.jaxpr)
+        arrays = [x for x in constants if isinstance(x, jax.Array) and id(x) not in self._input_ids]
+        return [x.shape for x in arrays if jnp.issubdtype(x.dtype, jnp.floating)]
 
     def compare_releases(self) -> None:
         """Warns if earlier releases, which decided anew for each call, would decide otherwise."""
@@ -200,6 +217,12 @@ class Traced:
             known = {site.name: input_clips(weight)}
             return site.quantizer, activations.clips_of(site, known, weight.layout, use)
 
+        # Only a compiler can drop the quantization of whole stacks that these replace.
+        float_weights = {
+            name: self._float_weight(name)
+            for name in (() if eager.is_eager() else self.recipes)
+            if not clips.get(name) and not input_clips(leaves[name])
+        }
         changed: ChangedInputs = set()
         outputs, _ = self._program.run(
             [*leaves.values()],
@@ -207,6 +230,7 @@ class Traced:
             rounding=rounding,
             native_attention=native_attention,
             changed_inputs=changed,
+            float_weights=float_weights,
         )
         self._plan.compare_inputs(
             (edition, name) for edition, name in changed if name in self.recipes
@@ -217,7 +241,9 @@ class Traced:
     def deploy(self, clips: Clips) -> Any:
         """Returns the parameters with weights replaced by codes."""
         rounded = {name: self._round(name, clips) for name in self.recipes}
-        return self._replace({name: weights.for_inference(x, name) for name, x in rounded.items()})
+        packed = {name: weights.for_inference(x, name) for name, x in rounded.items()}
+        merged = (adapter.up for adapter in self._program.adapters.values())
+        return self._replace(packed | {name: jnp.zeros_like(self._leaves[name]) for name in merged})
 
     @functools.cached_property
     def survey(self) -> Survey:
@@ -263,11 +289,26 @@ class Traced:
                 return
             self._program = dataclasses.replace(self._program, specs=specs)
 
+    def _find_adapters(self) -> Adapters:
+        """Finds the LoRA adapters of this call, if the plan merges them."""
+        if self._plan.lora is None or not self._plan.lora.merges:
+            return {}
+        shapes = find_matrices(self.types)
+        survey = self._program.survey([*self._leaves.values()], self._inputs, shapes, self._edition)
+        return self._plan.lora.find(survey, shapes, {name: name for name in shapes})
+
+    def _float_weight(self, name: str) -> FloatWeight:
+        adapter, update = self._program.adapters.get(name), None
+        if adapter is not None:
+            update = adapter.make_update(self._whole(adapter.down), self._whole(adapter.up))
+        return FloatWeight(self._whole(name), update, self.recipes[name])
+
     def _whole(self, name: str) -> Any:
         return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
 
     def _survey_by(self, edition: Edition) -> Survey:
-        return self._program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
+        program = dataclasses.replace(self._program, adapters=self._adapters)
+        return program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))
@@ -277,7 +318,7 @@ class Traced:
 
     def _round(self, name: str, clips: Clips) -> Stored:
         """Quantizes one weight for training."""
-        whole = self._whole(name)
+        whole = self._float_weight(name).merge()
         with _named(name):
             stored = self.recipes[name].round(whole, clips.get(name, {}))
         if stored.smoothing is None:

@@ -18,7 +18,7 @@ import jax.numpy as jnp
 import numpy as np
 
 # Operations that leave each element where it is.
-_IDENTITIES = (
+IDENTITIES = (
     "copy",
     "name",
     "stop_gradient",
@@ -172,7 +172,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     """Applies an equation to its first operand, a view; None where a result is no view."""
     name, options = equation.primitive.name, equation.params
     whole_axes = [slice(None)] * len(view.shape)
-    if name in _IDENTITIES and len(equation.outvars) == 1:
+    if name in IDENTITIES and len(equation.outvars) == 1:
         return [view]
     if name == "convert_element_type" and jnp.issubdtype(options["new_dtype"], jnp.floating):
         return [view]

@@ -24,7 +24,7 @@ def calibrate(
     try:
         traced = Traced(function, params, inputs, keywords, plan)
     except NEEDS_VALUES:
-        if not eager.is_eager():
+        if not eager.is_eager() or plan.merges_lora:
             raise
         weights = {name: Parameter(x, plan, name, {}) for name, x in covered.items()}
         call = Call(weights, Effects(inputs, keywords))
@@ -36,6 +36,7 @@ def calibrate(
         return {}
     used = [(name, x.shape) for name, x in covered.items() if name in traced.survey.uses]
     new = {name: (name, shape) for name, shape in used if plan.find(name, shape) is None}
+    plan.warn_of_adapters(traced.survey, {})
     plan.record(
         {(name, shape): plan.propose(name, shape, traced.survey, name) for name, shape in used}
     )

@@ -75,7 +75,7 @@ def find_weights(
         params = {name: x for name, x in params.items() if name in earlier}
     for name, parameter in params.items():
         plan.note_small(name, parameter)
-    covered = {name: x for name, x in params.items() if plan.covers(name, x)}
+    covered = {name: x for name, x in params.items() if plan.tracks(name, x)}
     return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in covered.items()}
 
 

@@ -98,7 +98,7 @@ def describe_weight(value: Any, mark: Mark | None, clips: Params) -> Any:
     if mark is None or not is_array(value):
         return None
     name = mark.plan.aliases.get(mark.path, mark.path)
-    if not mark.plan.covers(name, value):
+    if not mark.plan.tracks(name, value):
         mark.plan.note_small(name, value)
         return None
     return Parameter(value, mark.plan, name, clips, mark.is_added)
@@ -164,7 +164,7 @@ def make_init(library: Library) -> Callable[..., Any]:
         params = library.take_arrays(module, only_trained=True)
         plan = Plan(earlier.policy, earlier.sites, edition=earlier.edition)
         plan.constants, plan.kind = earlier.constants, earlier.kind
-        plan.release_check = earlier.release_check
+        plan.release_check, plan.lora = earlier.release_check, earlier.lora
 
         def call(arrays: Mapping[str, Any], /, *inputs: Any, **keywords: Any) -> Any:
             copy = library.copy_in_float(module, arrays)

@@ -20,7 +20,7 @@ import numpy as np
 from ...training.host_memory import release_freed_memory
 from ...trees import named_leaves
 from .._tracing.candidates import Batch, Candidate
-from .._tracing.reader import Program
+from .._tracing.program import Program
 from . import _graph
 from ._graph import Graph, Part, Step, Value
 

@@ -13,7 +13,7 @@ from .._tracing import products
 from .._tracing.candidates import Candidate
 from .._tracing.layouts import Layout, elements
 from .._tracing.products import Use
-from .._tracing.reader import Program
+from .._tracing.program import Program
 from .._tracing.stored import widen
 from ._blocks import Block, CutFunction, Stream
 from ._graph import Part

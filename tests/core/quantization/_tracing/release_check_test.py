@@ -11,7 +11,7 @@ import pytest
 
 import gossamer
 from gossamer.core.quantization import CHANNEL, max_abs
-from gossamer.core.quantization._tracing.reader import Program
+from gossamer.core.quantization._tracing.program import Program
 
 from ....arrays import draw_on_device as draw
 

@@ -1,0 +1,98 @@
+"""LoRA adapters that are merged into their base weights before quantization.
+
+A deployed model multiplies Q(W + s A B), so training must do that too. The straight-through
+gradients of A and B are those of the float adapter. So the adapter's own branch stays in the
+program for its gradients, with the value zero, and a frozen W needs no gradient.
+
+References:
+    E. Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", 2021, arXiv:2106.09685.
+"""
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+from jax.sharding import auto_axes
+
+from ...jaxprs import WEIGHT_BASIS
+from . import sharding
+from .layouts import Layout
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class Update:
+    """The term s A B of a weight, as its two factors in float32, without gradients."""
+
+    down: jax.Array
+    """A, ``[..., in, rank]``."""
+    up: jax.Array
+    """s B, ``[..., rank, out]``."""
+    layout: Layout = dataclasses.field(metadata={"static": True})
+    """Maps the base weight to the axes of their product."""
+
+    def add_to(self, weight: jax.Array) -> jax.Array:
+        """Returns the merged weight, with the dtype and the sharding of the base weight."""
+        placement = jax.typeof(weight).sharding
+        if not placement.mesh.explicit_axes:
+            return _merge(self, weight)
+        automatic: Any = auto_axes(_merge, out_sharding=placement)
+        return automatic(self, weight)
+
+
+class Adapter(NamedTuple):
+    """Where the adapter of one weight is, and how the model applies it."""
+
+    down: str  # the path of A
+    up: str  # the path of B
+    scale: float
+    layouts: tuple[Layout, Layout, Layout]  # of W, A and B
+    is_added_to_weight: bool  # the model computes ``W + A @ B``, and not two branches
+
+    def make_update(self, down: jax.Array, up: jax.Array) -> Update:
+        """Arranges the values of A and B as matrices."""
+        of_base, of_down, of_up = self.layouts
+        down, up = (
+            sharding.replicate(jax.lax.stop_gradient(jnp.asarray(x, jnp.float32)))
+            for x in (down, up)
+        )
+        return Update(of_down.arrange(down), self.scale * of_up.arrange(up), of_base)
+
+
+Adapters = Mapping[str, Adapter]
+"""By the path of the base weight."""
+
+
+def list_factors(adapters: Adapters) -> list[str]:
+    """Lists the paths of all matrices A and B."""
+    return [name for adapter in adapters.values() for name in (adapter.down, adapter.up)]
+
+
+def merge(adapters: Adapters, params: Mapping[str, Any]) -> dict[str, jax.Array]:
+    """Returns the parameters that merging changes, by path: each W + s A B, and zeros for B."""
+    changed = {}
+    for name, adapter in adapters.items():
+        for path, layout in zip((name, adapter.down, adapter.up), adapter.layouts, strict=True):
+            if path not in params or params[path].size != layout.size:
+                raise ValueError(
+                    f"merging the LoRA adapter of {name} needs {path} with the shape that it had "
+                    "in training. Pass the base weights together with their adapters. If they "
+                    "were sharded by `shard_map`, shard them under `jax.jit` instead."
+                )
+        update = adapter.make_update(params[adapter.down], params[adapter.up])
+        changed[name] = update.add_to(params[name])
+        changed[adapter.up] = jnp.zeros_like(params[adapter.up])
+    return changed
+
+
+@jax.jit
+def _merge(update: Update, weight: jax.Array) -> jax.Array:
+    with jax.named_scope(WEIGHT_BASIS):
+        matrices = jnp.matmul(update.down, update.up, precision="highest")
+    merged = weight + update.layout.restore(matrices).reshape(weight.shape)
+    if weight.dtype == merged.dtype:
+        return merged
+    # XLA may skip a cast that the quantizer undoes, and training would then differ from the file.
+    return jax.lax.optimization_barrier(merged.astype(weight.dtype))

@@ -1,0 +1,98 @@
+"""What a model does about its LoRA adapters: it merges them, or warns that it does not."""
+
+import re
+import warnings
+from collections.abc import Iterable, Mapping
+
+from ..policy import Policy
+from .lora import Adapter, Adapters, list_factors
+from .recipes import abridge
+from .survey import Survey
+from .trainable import Recipe
+
+# The names of flax, qwix, PEFT and diffusers. They reveal the adapters that the search misses.
+_FACTOR_NAME = re.compile(r"lora[_./]?(a|b|down|up)(?![a-z])", re.IGNORECASE)
+_FORMS = "`x @ W + s * (x @ A @ B)` or `x @ (W + s * (A @ B))`"
+
+
+class LoraPlan:
+    """The adapters that the calls of one model have shown; all paths are the model's."""
+
+    def __init__(self, policy: Policy, *, merges: bool):
+        self.policy, self.merges = policy, merges
+        self.seen: dict[str, set[Adapter]] = {}  # by base weight
+        self._has_warned = False
+
+    def warn_if_separate(self, survey: Survey, paths: Mapping[str, str]) -> None:
+        """Warns of adapters that are not merged; `paths` are by the keys of the survey."""
+        if self.merges:
+            return
+        found = [paths[key] for key in survey.adapter_search.list_adapted() if key in paths]
+        if names := found or [*filter(_FACTOR_NAME.search, paths.values())]:
+            self._warn(
+                f"The model has LoRA adapters ({abridge(names)}), but training does not quantize "
+                "the merged weights. Merging and quantizing them later can lose all that "
+                "quantization-aware training gained. Use `quantize(..., lora=True)`, or pass "
+                "`lora=False` if you deploy the adapters without merging them."
+            )
+
+    def find(
+        self, survey: Survey, shapes: Mapping[str, tuple[int, ...]], paths: Mapping[str, str]
+    ) -> dict[str, Adapter]:
+        """Returns the adapters in a survey of all matrices, by its keys."""
+        adapters = {}
+        for key in survey.adapter_search.list_adapted():
+            found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
+            if isinstance(found, Adapter):
+                adapters[key] = found
+            elif self.policy.weight(paths[key]) is not None:
+                raise ValueError(
+                    f"`lora=True` cannot merge the adapter of {paths[key]}, because {found}. "
+                    f"Write the layer as {_FORMS}, or name the weight in `keep`."
+                )
+        others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
+        missed = [x for x in others if _FACTOR_NAME.search(x) and self.policy.weight(x)]
+        if missed or (others and not adapters and not self.seen):
+            self._warn(
+                f"`lora=True` found no adapter to merge in {abridge(missed) or 'this call'}. It "
+                f"merges only dense layers of the form {_FORMS}, with W, A and B among the "
+                "parameters. Name other adapters and their base weights in `keep`."
+            )
+        return adapters
+
+    def record(
+        self, adapters: Adapters, recipes: Mapping[str, object], paths: Mapping[str, str]
+    ) -> dict[str, Adapter]:
+        """Returns the adapters whose base weights are quantized, and remembers them for saving."""
+        merged = {}
+        for key, adapter in adapters.items():
+            variants = self.seen.setdefault(paths[key], set())
+            if not isinstance(recipe := recipes.get(key), Recipe):
+                continue
+            # A packed weight would be dequantized for the sum, and so multiply float inputs.
+            if adapter.is_added_to_weight and recipe.activation is not None:
+                raise ValueError(
+                    f"{paths[key]} is added to its adapter before the matmul, so its inputs cannot "
+                    "be quantized. Write `x @ W + x @ A @ B`, or pass `activation_bits=32`."
+                )
+            merged[key] = adapter
+            if adapter.scale:  # a reference model switches its adapters off by a scale of zero
+                variants.add(adapter._replace(down=paths[adapter.down], up=paths[adapter.up]))
+        return merged
+
+    def _warn(self, message: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(message, stacklevel=3)
+
+
+def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
+    """Returns the adapter of each weight, on which all calls of some models must agree."""
+    chosen: dict[str, Adapter] = {}
+    for name, variants in (item for plan in plans for item in plan.seen.items()):
+        if any(chosen.setdefault(name, adapter) != adapter for adapter in variants):
+            raise ValueError(
+                f"{name} was used with different LoRA adapters or scales, so the one to merge is "
+                "unknown. Quantize the model again, call it once with that adapter, and save that."
+            )
+    return chosen

@@ -1,0 +1,359 @@
+"""Finds LoRA adapters in a program by what it computes, whatever their names are.
+
+    x @ W + s * (x @ A @ B)        x @ W + s * (x @ (A @ B))        x @ (W + s * (A @ B))
+
+The search watches the reader's equations. It describes an array as a sum of terms, each a matmul's
+result that was only scaled, cast or rearranged, and pairs the terms that meet in an addition.
+"""
+
+import collections
+import dataclasses
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from jax.extend.core import JaxprEqn
+
+from ...jaxprs import CALLS, CHECKPOINTS
+from . import views
+from .layouts import Axes, Layout, elements
+from .lora import Adapter
+from .operands import WeightView, is_tracked
+from .views import View
+
+_MOVES = (*views.IDENTITIES, "convert_element_type", "reshape", "squeeze", "transpose")
+# A residual stream is a sum of all earlier layers; an adapter meets its base among the last few.
+_MAX_TERMS = 8
+_MAX_RANK_SHARE = 0.5  # of a matrix's shorter side; beyond it, two factors would save nothing
+
+# Why an adapter cannot be merged, as users read it.
+_OTHER_INPUTS = "it gets other inputs than its base layer, as with dropout on the adapter"
+_NO_PARAMETER = "its matrices are not among the parameters"
+_VARYING_SCALE = "its scale is an array, and not a Python number"
+_SCALED_FACTOR = "one of its matrices is scaled before it is multiplied"
+_OTHER_SHAPES = "its matrices are not stacked, sliced or sharded as the base weight is"
+_OTHER_USES = "the base weight or a matrix of the adapter is also used in another way"
+
+
+class _Term(NamedTuple):
+    """An array that was scaled and rearranged."""
+
+    origin: Any  # a `_Matmul`, a `WeightView` or any other array
+    moves: tuple[JaxprEqn, ...] = ()
+    scale: float = 1.0  # NaN if it is not known while tracing
+    is_scaled: bool = False  # if only by 1; the reader then sees an array, and no weight
+
+    def view(self) -> View | None:
+        """Returns where its elements lie in the origin."""
+        is_matmul = isinstance(self.origin, _Matmul)
+        if is_tracked(self.origin):
+            return None
+        if any(type(size) is not int for size in self.origin.shape):  # symbolic, for an export
+            return None
+        view = self.origin.view() if is_matmul else View.whole(self.origin.shape)
+        for equation in self.moves:
+            view = view and views.follow(view, equation, ())[0]
+        return view
+
+
+class _Operand(NamedTuple):
+    """A factor of a matmul; `axes.inputs` are the contracted axes."""
+
+    term: _Term
+    axes: Axes
+    shape: tuple[int, ...]
+
+    @property
+    def weight(self) -> WeightView | None:
+        origin = self.term.origin
+        return origin if isinstance(origin, WeightView) and not self.term.moves else None
+
+    @property
+    def matmul(self) -> "_Matmul | None":
+        return self.term.origin if isinstance(self.term.origin, _Matmul) else None
+
+    @property
+    def sizes(self) -> tuple[int, ...]:
+        """The numbers of matrices, of contracted elements and of the others."""
+        return tuple(math.prod(self.shape[axis] for axis in role) for role in self.axes)
+
+    def as_rows(self) -> View | None:
+        """Returns its view with the axes ``[matrices, rows, contracted]``."""
+        view, (matrices, contracted, rows) = self.term.view(), self.sizes
+        order = *self.axes.stack, *self.axes.outputs, *self.axes.inputs
+        return view and view.transpose(order).reshape((matrices, rows, contracted))
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Matmul:
+    """A `dot_general`, as rows times a matrix."""
+
+    rows: _Operand
+    matrix: _Operand
+    is_matrix_first: bool
+    shape: tuple[int, ...]  # of its result
+
+    @property
+    def is_of_weights(self) -> bool:
+        return bool(self.rows.weight and self.matrix.weight)
+
+    def view(self) -> View:
+        """Returns where the result's elements lie in the order ``[matrices, rows, outputs]``."""
+        order = [*range(len(self.shape))]
+        if self.is_matrix_first:
+            start = len(self.matrix.axes.stack)
+            end = start + len(self.matrix.axes.outputs)
+            order = order[:start] + order[end:] + order[start:end]
+        return View.whole([self.shape[n] for n in order]).transpose(np.argsort(order).tolist())
+
+
+class _Match(NamedTuple):
+    """One use of an adapter, with the axes that make W, A and B matrices of equal roles."""
+
+    weights: tuple[WeightView, WeightView, WeightView]
+    axes: tuple[Axes, Axes, Axes]
+    scale: float
+    is_added_to_weight: bool
+    matmuls: tuple[_Matmul, ...]  # whose results must have no other use
+
+
+class AdapterSearch:
+    """The state of the search during one pass of the reader."""
+
+    def __init__(self) -> None:
+        # By the id of an array, which is kept so that no other array gets the id.
+        self._sums: dict[int, tuple[Any, list[_Term]]] = {}
+        self._aliases: dict[int, tuple[Any, _Term]] = {}
+        self._matches: dict[str, list[_Match]] = collections.defaultdict(list)
+        self._obstacles: dict[_Matmul, tuple[str, str]] = {}  # a base weight and the reason
+        self._num_consumers: collections.Counter[_Matmul] = collections.Counter()
+        self._num_matmuls: collections.Counter[str] = collections.Counter()  # by weight
+
+    def list_adapted(self) -> list[str]:
+        """Lists the weights that have an adapter, whether or not it can be merged."""
+        return sorted({*self._matches, *(name for name, _ in self._obstacles.values())})
+
+    def describe(
+        self, name: str, shapes: Mapping[str, tuple[int, ...]], num_uses: int
+    ) -> Adapter | str:
+        """Returns the adapter of one of these weights, or the reason why it cannot be merged."""
+        if obstacles := [reason for base, reason in self._obstacles.values() if base == name]:
+            return obstacles[0]
+        matches = self._matches[name]
+        adapter, *others = (_lay_out(match, shapes) for match in matches)
+        if adapter is None or any(other != adapter for other in others):
+            return _OTHER_SHAPES
+        counts = num_uses, self._num_matmuls[adapter.down], self._num_matmuls[adapter.up]
+        is_shared = any(self._num_consumers[x] != 1 for match in matches for x in match.matmuls)
+        return _OTHER_USES if is_shared or {*counts} != {len(matches)} else adapter
+
+    def add_equation(
+        self, equation: JaxprEqn, operands: Sequence[Any], results: Sequence[Any]
+    ) -> None:
+        """Follows one equation."""
+        name = equation.primitive.name
+        if name in CALLS - CHECKPOINTS and any(map(is_tracked, operands)):
+            return  # the reader has entered it, and shown its equations
+        if name == "dot_general":
+            self.consume(operands)
+            term = _Term(self._describe_matmul(equation, operands))
+            self._aliases[id(results[0])] = results[0], term
+            self._sums[id(results[0])] = results[0], [term]
+        elif name == "add":
+            self._add(*operands, results[0])
+        elif name in _MOVES and name != "stop_gradient" and len(results) == 1:
+            self._pass_on(operands[0], results[0], (equation,), 1.0)
+        elif scaling := self._find_scaling(name, operands):
+            self._pass_on(scaling[0], results[0], (), scaling[1])
+        else:
+            self.consume(operands)
+
+    def consume(self, arrays: Sequence[Any]) -> None:
+        """Notes that the program needs the values of some arrays as they are."""
+        self._num_consumers.update(term.origin for x in arrays for term in self._terms(x))
+
+    def _terms(self, array: Any) -> list[_Term]:
+        return self._sums.get(id(array), (None, []))[1]
+
+    def _alias(self, array: Any) -> _Term:
+        return self._aliases.get(id(array), (None, _Term(array)))[1]
+
+    def _pass_on(self, array: Any, result: Any, moves: tuple[JaxprEqn, ...], scale: float) -> None:
+        def change(term: _Term) -> _Term:
+            is_scaled = term.is_scaled or not moves
+            return _Term(term.origin, term.moves + moves, term.scale * scale, is_scaled)
+
+        if result is not array and not isinstance(result, WeightView):
+            self._aliases[id(result)] = result, change(self._alias(array))
+            self._sums[id(result)] = result, [*map(change, self._terms(array))]
+
+    def _find_scaling(self, name: str, operands: Sequence[Any]) -> tuple[Any, float] | None:
+        """Returns the array that an equation multiplies by a scalar, and that scalar."""
+        orders = {"mul": [operands, operands[::-1]], "div": [operands]}
+        for array, factor in orders.get(name, ()):
+            if isinstance(factor, int | float) or getattr(factor, "shape", None) == ():
+                origin, _, scale, _ = self._alias(factor)
+                is_known = isinstance(origin, int | float | np.ndarray | np.generic)
+                value = float(np.ravel(origin)[0].real) * scale if is_known else math.nan
+                return array, value if name == "mul" else 1 / (value or math.nan)
+        return None
+
+    def _describe_matmul(self, equation: JaxprEqn, arrays: Sequence[Any]) -> _Matmul:
+        def likeness_to_weight(term: _Term) -> int:
+            is_update = isinstance(term.origin, _Matmul) and term.origin.is_of_weights
+            return 2 if isinstance(term.origin, WeightView) else int(is_update)
+
+        terms = [*map(self._alias, arrays)]
+        self._num_matmuls.update(x.origin.name for x in terms if isinstance(x.origin, WeightView))
+        is_matrix_first = likeness_to_weight(terms[0]) > likeness_to_weight(terms[1])
+        contracted, shared = equation.params["dimension_numbers"]
+        # In the order of the rows' axes, since an einsum's letters may give any other.
+        order = np.argsort(contracted[is_matrix_first])
+        types: list[Any] = [x.aval for x in (*equation.invars, *equation.outvars)]
+        operands = []
+        for term, like, summed, stack in zip(terms, types, contracted, shared, strict=False):
+            free = tuple(n for n in range(like.ndim) if n not in (*summed, *stack))
+            axes = Axes(tuple(stack), tuple(summed[n] for n in order), free)
+            operands.append(_Operand(term, axes, like.shape))
+        rows, matrix = operands[::-1] if is_matrix_first else operands
+        return _Matmul(rows, matrix, is_matrix_first, types[-1].shape)
+
+    def _add(self, left: Any, right: Any, result: Any) -> None:
+        merged: set[_Matmul] = set()
+        for first, second in (left, right), (right, left):
+            if isinstance(first, WeightView):
+                pairs = [(_Term(first), self._alias(second))]
+            else:
+                pairs = [(x, y) for x in self._terms(first) for y in self._terms(second)]
+            for base, branch in pairs:
+                match = _match(base, branch)
+                if match is None or branch.origin in merged:
+                    continue
+                # A bottleneck after an earlier layer of a residual stream is not its adapter.
+                if match == _OTHER_INPUTS and self._num_consumers[base.origin]:
+                    continue
+                weight = first if isinstance(first, WeightView) else base.origin.matrix.weight
+                if isinstance(match, str):
+                    self._obstacles[branch.origin] = weight.name, match
+                    continue
+                self._obstacles.pop(branch.origin, None)
+                self._matches[weight.name].append(match)
+                merged |= {x.origin for x in (base, branch) if isinstance(x.origin, _Matmul)}
+        terms = [x for x in (*self._terms(left), *self._terms(right)) if x.origin not in merged]
+        self._num_consumers.update([*merged, *(x.origin for x in terms[:-_MAX_TERMS])])
+        self._sums[id(result)] = result, terms[-_MAX_TERMS:]
+
+
+def _match(base: _Term, branch: _Term) -> _Match | str | None:
+    """Pairs two terms of a sum; returns a reason if they are LoRA, but cannot be merged."""
+    last = branch.origin
+    if not isinstance(last, _Matmul):
+        return None
+    if isinstance(base.origin, WeightView):
+        return _match_update(base.origin, branch, ())
+    dense: _Matmul = base.origin
+    if dense.matrix.weight is None or dense.is_of_weights or dense.matrix.term.is_scaled:
+        return None
+    multiplies_update = last.matrix.matmul is not None and last.matrix.matmul.is_of_weights
+    first = last if multiplies_update else last.rows.matmul
+    if first is None or first.rows.sizes != dense.rows.sizes:
+        return None
+    if last.matrix.sizes[2] != dense.matrix.sizes[2]:
+        return None
+    if not multiplies_update and not _is_low_rank(first.matrix.sizes[2], dense.matrix.sizes[1:]):
+        return None
+    has_same_inputs = _is_same_array(first.rows.term.origin, dense.rows.term.origin)
+    down, up = first.matrix.weight, last.matrix.weight
+    if not multiplies_update and not (down and up):
+        return _NO_PARAMETER if has_same_inputs else None
+    if not has_same_inputs:
+        return _OTHER_INPUTS
+    same_rows = _are_equal(first.rows.as_rows(), dense.rows.as_rows())
+    if not same_rows or not _are_equal(base.view(), branch.view()):
+        return _OTHER_SHAPES
+    scale = branch.scale * first.rows.term.scale / (base.scale * dense.rows.term.scale or math.nan)
+    if multiplies_update:
+        if last.matrix.axes != dense.matrix.axes:
+            return _OTHER_SHAPES
+        update = last.matrix.term._replace(scale=scale * last.matrix.term.scale)
+        return _match_update(dense.matrix.weight, update, (dense, last))
+
+    assert down and up  # noqa: PT018
+    hidden = last.rows.as_rows()
+    if not hidden or not _are_equal(hidden, View.whole(hidden.shape)):
+        return _OTHER_SHAPES
+    if first.matrix.term.is_scaled or last.matrix.term.is_scaled:
+        return _SCALED_FACTOR
+    if math.isnan(scale := scale * last.rows.term.scale):
+        return _VARYING_SCALE
+    axes = dense.matrix.axes, first.matrix.axes, last.matrix.axes
+    return _Match((dense.matrix.weight, down, up), axes, scale, False, (dense, first, last))
+
+
+def _match_update(
+    base: WeightView, update: _Term, branches: tuple[_Matmul, ...]
+) -> _Match | str | None:
+    """Pairs a weight with a term s A B of its shape; `branches` multiply the two separately."""
+    product: _Matmul = update.origin
+    (_, rank, rows), (_, _, columns) = product.rows.sizes, product.matrix.sizes
+    down, up = product.rows.weight, product.matrix.weight
+    if not (down and up) or not _is_low_rank(rank, (rows, columns)):
+        return None
+    if (view := update.view()) is None or view.shape != base.view.shape:
+        return _OTHER_SHAPES
+    # An axis of the weight has the role of the axis of the product along which it steps.
+    strides = {n: int(offsets[1]) for n, offsets in enumerate(view.offsets) if len(offsets) > 1}
+    order = sorted(strides, key=lambda axis: -strides[axis])
+    bounds = (rows * columns, math.inf), (columns, rows * columns), (1, columns)
+    axes = Axes(*(tuple(n for n in order if low <= strides[n] < high) for low, high in bounds))
+    ordered = View(tuple(view.offsets[axis] for axis in order))
+    if not _are_equal(ordered, View.whole(ordered.shape)):
+        return _OTHER_SHAPES
+    if product.matrix.term.is_scaled:
+        return _SCALED_FACTOR
+    if math.isnan(scale := update.scale * product.rows.term.scale):
+        return _VARYING_SCALE
+    stack, contracted, free = product.rows.axes
+    all_axes = axes, Axes(stack, free, contracted), product.matrix.axes
+    return _Match((base, down, up), all_axes, scale, not branches, (*branches, product))
+
+
+def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | None:
+    """Describes a match for the whole parameters; None unless it pairs their matrices in order."""
+    layouts, positions = [], []
+    for weight, axes in zip(match.weights, match.axes, strict=True):
+        layout = Layout.of_product(shapes[weight.name], weight.view, axes)
+        if layout is None or (located := layout.find(weight.view, axes)) is None:
+            return None
+        for index, role, size in zip(located[1:], axes[1:], layout.matrices[-2:], strict=True):
+            if not np.array_equal(elements(index, role).ravel(), range(size)):
+                return None
+        static = elements(located[0]._replace(picks=()), axes.stack).ravel().tolist()
+        dynamic = [pick._replace(indices=None) for pick in located[0].picks]
+        positions.append((layout.matrices[:-2], static, dynamic))
+        layouts.append(layout)
+    of_base, of_down, of_up = layouts
+    fits = of_base.matrices[-2:] == (of_down.matrices[-2], of_up.matrices[-1])
+    if not fits or any(position != positions[0] for position in positions):
+        return None
+    _, down, up = match.weights
+    all_layouts = of_base, of_down, of_up
+    return Adapter(down.name, up.name, match.scale, all_layouts, match.is_added_to_weight)
+
+
+def _is_same_array(first: Any, second: Any) -> bool:
+    # A NumPy input becomes a new constant of the program wherever a layer converts it.
+    are_constants = isinstance(first, np.ndarray) and isinstance(second, np.ndarray)
+    return first is second or (are_constants and np.array_equal(first, second, equal_nan=True))
+
+
+def _is_low_rank(rank: Any, sides: Sequence[Any]) -> bool:
+    is_static = all(type(size) is int for size in (rank, *sides))
+    return is_static and rank <= _MAX_RANK_SHARE * min(sides)
+
+
+def _are_equal(first: View | None, second: View | None) -> bool:
+    if first is None or second is None or first.shape != second.shape:
+        return False
+    return all(map(np.array_equal, first.offsets, second.offsets))

@@ -1,0 +1,138 @@
+"""A traced function of named parameters, which the reader runs or surveys."""
+
+import collections
+import dataclasses
+import functools
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+import jax
+from jax.sharding import PartitionSpec
+
+from ...trees import named_leaves
+from . import (
+    all_gathers,
+    sharding,
+    shards,
+)
+from .editions import PRETRAINED_EDITION, Edition
+from .layer_slices import FloatWeights
+from .lora import Adapters, list_factors
+from .operands import (
+    WeightView,
+)
+from .products import Rounding, Use
+from .reader import ChangedInputs, Notes, Reader, is_stored, make_planner
+from .stored import Stored
+from .survey import Survey
+from .views import View
+
+
+@dataclasses.dataclass(frozen=True)
+class Program:
+    """A traced function of parameters and inputs."""
+
+    jaxpr: Any
+    names: list[str]  # of the parameters
+    outputs: Any  # the tree of their shapes
+    # How those parameters are split that are shards of a weight; see `all_gathers`.
+    specs: Mapping[str, PartitionSpec] = dataclasses.field(default_factory=dict)
+    adapters: Adapters = dataclasses.field(default_factory=dict)  # merged into their base weights
+
+    @classmethod
+    def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
+        """Traces `function`, to which a stored weight appears as an array."""
+
+        def as_array(leaf: Any) -> Any:
+            return sharding.type_of(leaf) if is_stored(leaf) else leaf
+
+        plain = jax.tree.map(as_array, params, is_leaf=is_stored)
+        names = [name for name, _ in named_leaves(plain)]
+        if repeated := [name for name, number in collections.Counter(names).items() if number > 1]:
+            raise ValueError(f"`params` must differ in their paths, but two are {repeated[0]}.")
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
+        return cls(closed, names, shapes)
+
+    def run(
+        self,
+        leaves: Sequence[Any],
+        inputs: Sequence[Any],
+        *,
+        rounding: Callable[[Use, Stored], Rounding] = lambda *_: (None, {}),
+        watched: Collection[str] = (),
+        watch: Callable[[Use, Notes], Notes] = lambda use, notes: notes,
+        notes: Notes | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+        survey: Survey | None = None,
+        native_attention: bool = False,
+        changed_inputs: ChangedInputs | None = None,
+        float_weights: FloatWeights | None = None,
+    ) -> tuple[Any, Notes]:
+        """Returns the outputs and the final notes.
+
+        Args:
+            leaves: the parameters, arrays or `Stored` with a layout, which is whole for a shard.
+            inputs: the remaining arguments.
+            rounding: returns the quantizer and clips for the inputs of a stored weight.
+            watched: the weights whose uses `watch` sees.
+            watch: updates the notes, keeping their shapes.
+            notes: their initial value.
+            merge: makes one array of the notes from its value before a `shard_map` and the stack
+                of its values on all devices.
+            survey: records the signs that a watched parameter is no weight.
+            native_attention: whether attention runs in the native kernel on a CPU.
+            changed_inputs: collects the weights whose inputs earlier editions treat differently.
+            float_weights: the stored weights that may be quantized again, layer by layer.
+        """
+        named = dict(zip(self.names, leaves, strict=True))
+        stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
+        followed = {*stored, *watched, *list_factors(self.adapters)}
+        arguments = [
+            WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
+            if name in followed
+            else leaf
+            for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
+        ]
+
+        def observe(use: Use, notes: Notes) -> Notes:
+            return watch(use, notes) if use.name in watched else notes
+
+        planner = make_planner() if native_attention else None
+        reader = Reader(
+            stored,
+            rounding,
+            observe,
+            notes or {},
+            planner,
+            merge,
+            survey,
+            changed_inputs,
+            float_weights or {},
+            self.adapters,
+        )
+        outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
+        return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
+
+    def survey(
+        self,
+        leaves: Sequence[Any],
+        inputs: Sequence[Any],
+        names: Collection[str],
+        edition: Edition = PRETRAINED_EDITION,
+    ) -> Survey:
+        """Finds the uses of the named weights in program order, by abstract evaluation."""
+        survey = Survey(editions=dict.fromkeys(names, edition))
+        survey.add_factors(list_factors(self.adapters))
+        run = functools.partial(self.run, watched=names, watch=survey.add_use, survey=survey)
+        shapes = [sharding.type_of(x) if is_stored(x) else x for x in leaves]
+        with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
+            jax.eval_shape(run, shapes, inputs)
+        return survey
+
+    def _view(self, name: str, shape: Sequence[int]) -> View:
+        """Where a parameter of a shape lies in its weight."""
+        spec = self.specs.get(name)
+        whole = View.whole(all_gathers.whole_shape(shape, spec))
+        view = whole if spec is None else shards.view_shard(whole, spec)
+        assert view is not None
+        return view
