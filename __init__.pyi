@@ -34,12 +34,16 @@ from .core.onnx_graphs import from_onnx as from_onnx
 from .core.quantization import Policy as Policy
 from .core.quantization import deployed as deployed
 from .core.quantization import distill as distill
+from .core.quantization import int4 as int4
 from .core.quantization import load_pretrained as load_pretrained
 from .core.quantization import low_bits as low_bits
+from .core.quantization import mxfp4 as mxfp4
+from .core.quantization import nvfp4 as nvfp4
 from .core.quantization import pack_model as pack_model
 from .core.quantization import q4_0 as q4_0
 from .core.quantization import quantize as quantize
 from .core.quantization import quantize_pretrained as quantize_pretrained
+from .core.quantization import quantized_weights as quantized_weights
 from .core.quantization import round_weights as round_weights
 from .core.quantization import straight_through as straight_through
 from .core.quantization import trainable as trainable

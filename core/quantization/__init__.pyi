@@ -17,7 +17,10 @@ from .policy import Policy as Policy
 from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
 from .policy import fake_quantize as fake_quantize
+from .policy import int4 as int4
 from .policy import low_bits as low_bits
+from .policy import mxfp4 as mxfp4
+from .policy import nvfp4 as nvfp4
 from .policy import q4_0 as q4_0
 from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
@@ -25,6 +28,7 @@ from .pretrained.network import PretrainedNetwork as PretrainedNetwork
 from .pretrained.network import deployed as deployed
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
 from .pretrained.training import pack_model as pack_model
+from .pretrained.training import quantized_weights as quantized_weights
 from .pretrained.training import round_weights as round_weights
 from .pretrained.training import trainable as trainable
 from .quantizers import calibrated as calibrated
@@ -36,6 +40,7 @@ from .quantizers import pact_plus as pact_plus
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
 from .rounded_updates import straight_through as straight_through
+from .scaled_weights import ScaledWeight as ScaledWeight
 from .sites import deploy_variables as deploy_variables
 from .standalone.model import StandaloneModel as StandaloneModel
 from .standalone.model import load_pretrained as load_pretrained

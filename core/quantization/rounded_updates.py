@@ -15,6 +15,7 @@ References:
 
 import dataclasses
 import functools
+import warnings
 from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any, NamedTuple
@@ -27,7 +28,10 @@ from .. import trees
 from ..gossip import local_sgd, surroundings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
+from ._tracing.editions import Edition
 from ._tracing.reader import is_stored
+from ._tracing.recipes import abridge
+from ._tracing.release_check import ReleaseCheck
 from ._tracing.trainable import Trainable, is_trainable
 from .any_network import find_function, quantize
 from .dequantization import as_floats, warn_of_split_groups
@@ -52,6 +56,7 @@ def straight_through(
     function: Callable[..., Any],
     *inputs: Any,
     policy: Policy | None = None,
+    release: str | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Wraps an optimizer so that it trains float weights, and leaves the program's ones rounded.
 
@@ -69,6 +74,7 @@ def straight_through(
         *inputs: an example of the function's further arguments.
         policy: has no rule for activations and no learned clips, such as `q4_0`; by default
             ``low_bits(activation_bits=32)``.
+        release: the release whose quantization rules apply, as for `quantize`.
 
     Returns:
         A transform whose ``update`` needs `params`, and whose state has the `float_params`.
@@ -112,7 +118,7 @@ def straight_through(
     if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
         functions: Any = optimizer.init, optimizer.update
         optimizer = optax.GradientTransformationExtraArgs(*functions)
-    rounding = Rounding(function, inputs, policy)
+    rounding = Rounding(function, inputs, policy, release)
     transform = _Transform(optax.with_extra_args_support(optimizer), rounding)
     return optax.GradientTransformationExtraArgs(transform.init, transform.update)
 
@@ -123,12 +129,19 @@ class Rounding:
     Parameters are known by their order and shapes, since nnx gives `init` and `update` two trees.
     """
 
-    def __init__(self, function: Callable[..., Any], inputs: Sequence[Any], policy: Policy):
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        inputs: Sequence[Any],
+        policy: Policy,
+        release: str | None,
+    ):
         self.function, self._inputs = function, inputs
         # The lambda keeps a module that can be called from being taken for the model itself.
-        # Earlier releases lack this transform, so there is no difference to warn of.
-        network = quantize(lambda *arguments: function(*arguments), policy, release="0.7.0")
+        network = quantize(lambda *arguments: function(*arguments), policy, release=release)
         self._quantized = find_function(network)
+        if release is None:
+            self._quantized.plan.release_check = ReleaseCheck(policy, oldest=Edition.V0_7)
         self._like: Any = None  # the shapes and dtypes of those parameters, in their tree
         self._recipes: list[Any] = []  # for each array; None where it stays in float
 
@@ -145,16 +158,18 @@ class Rounding:
         )
 
     def read_state(self, opt_state: Any) -> Any:
-        """Returns `attach` of the float parameters, from anywhere in an optimizer's state."""
+        """Returns `attach` of the float parameters, from an optimizer's state or as given."""
         states = trees.find(opt_state, StraightThroughState)
-        if len(states) != 1:
+        if len(states) > 1 or not (states or self._may_be_params(opt_state)):
             raise ValueError(
-                "`params` must be the optimizer's state, with one state of `straight_through`, got "
-                f"{len(states)}; write `pack_model(tx, opt_state)`."
+                "`params` must be the optimizer's state, with one state of `straight_through`, or "
+                f"the model's float parameters, got {len(states)} states; write "
+                "`pack_model(tx, opt_state)`."
             )
         # With gossip or local steps under `across_nodes`, the model is the mean of the nodes.
         floats = jax.tree.map_with_path(
-            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x, states[0].float_params
+            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x,
+            states[0].float_params if states else opt_state,
         )
         if self._like is None:
             return self.attach(floats)
@@ -174,6 +189,24 @@ class Rounding:
             return leaf.astype(like.dtype)
 
         return jax.tree.map(restore, self._like, params)
+
+    def warn_of_unseen_arrays(self) -> None:
+        """Warns if the function closes over arrays that training may have replaced since."""
+        if shapes := self._quantized.closed_over_shapes:
+            warnings.warn(
+                "The function of `straight_through` closes over arrays that the optimizer does not "
+                f"see, with the shapes {abridge([*map(str, shapes)])}. If they are batch "
+                "statistics or other variables, the packed model lacks their trained values. Use "
+                "`pack_model(tx, opt_state, module=model)`, and for Linen add "
+                '`variables={"batch_stats": ...}`. Make constants NumPy arrays to silence this.',
+                stacklevel=3,
+            )
+
+    def _may_be_params(self, tree: Any) -> bool:
+        arrays = jax.tree.leaves(tree)
+        if self._like is not None:
+            return len(arrays) == len(jax.tree.leaves(self._like))
+        return bool(arrays) and all(jnp.issubdtype(jnp.result_type(x), jnp.inexact) for x in arrays)
 
     def _find_recipes(self, params: Any) -> list[Any]:
         if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):  # beside real ones they stay float

@@ -11,7 +11,7 @@ import jax
 from ...trees import named_leaves
 from .._tracing import plan as plans
 from .._tracing.plan import Plan
-from .._tracing.traced import has_weights
+from .._tracing.traced import has_weights, is_weight
 from . import equinox_modules, linen_variables, marks
 from .marks import Library
 
@@ -101,6 +101,39 @@ def attach_roundings(model: Any, variables: Any) -> Any:
         floats, clips, plan, linen_variables.find_earlier(variables)
     )
     return linen_variables.replace(floats, plans.attach_roundings(weights))
+
+
+def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callable[..., Any], Any]:
+    """Returns a float module as a function, and all its arrays, given those that were optimized."""
+    function = as_function(module)
+    if find_linen(module) is not None:
+        trained = params if "params" in params else {"params": params}
+        return function, _overlay(variables or {}, trained)
+    if not isinstance(function, ModuleFunction):
+        raise TypeError(f"`module` must be a Linen, NNX or Equinox module, got {module!r:.80}.")
+    if function.library is equinox_modules and equinox_modules.has_state(module):
+        if not equinox_modules.is_state(variables):
+            raise ValueError("the module has an `equinox.nn.State`; pass it as `variables`.")
+        function = function.with_state(variables)
+    elif variables is not None:
+        raise ValueError("the module holds all its arrays; update it, and leave out `variables`.")
+    arrays = function.take_arrays()
+    for name, array in named_leaves(params, is_weight):
+        path = name if name in arrays else name.removesuffix("/value")  # the box of a variable
+        if path not in arrays or arrays[path].shape != array.shape:
+            raise ValueError(
+                f"`module` has no parameter {path} of shape {array.shape}; pass the module that "
+                "the optimizer trained."
+            )
+        arrays[path] = array
+    return function, arrays
+
+
+def _overlay(below: Any, above: Any) -> Any:
+    """Merges nested dictionaries; where both have an array, the second one wins."""
+    if not (isinstance(below, Mapping) and isinstance(above, Mapping)):
+        return above
+    return {**below, **{key: _overlay(below.get(key), branch) for key, branch in above.items()}}
 
 
 def _is_module_of(library: str, model: Any) -> bool:

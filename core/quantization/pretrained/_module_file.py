@@ -38,6 +38,8 @@ def read(
     missing = function.library.find_buffers(function.module) - leaves.keys()
     like = {name: x for name, x in function.take_arrays().items() if name not in missing}
     own = dict(named_leaves(like, is_weight))
+    # `straight_through` saves an `nnx.State`, whose paths end in the box of a variable.
+    leaves = {name if name in own else name.removesuffix("/value"): x for name, x in leaves.items()}
     # Such as a loss that the forward pass has stored.
     added = [name for name in notes.get("untrained", ()) if name not in own]
     params = network_file.place_leaves(

@@ -207,6 +207,9 @@ def load_pretrained(
         function, params, notes = _module_file.read(path, function.with_state(like))
     else:
         params, notes = network_file.read(path, like)
+    # An optimizer sees only this collection, so `straight_through` saves it without its name.
+    if find_linen(function) is not None and isinstance(params, Mapping) and "params" not in params:
+        params = {"params": params}
     if "report" not in notes:
         return describe(function, params)
     report = Report(**notes["report"], float_convolutions=_name_float_convolutions(params))

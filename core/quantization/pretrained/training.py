@@ -18,6 +18,7 @@ from ..any_network import QuantizedNetwork, find_function
 from ..dequantization import as_floats, warn_of_split_groups
 from ..modules import equinox_modules, frameworks, marks
 from ..modules.frameworks import ModuleFunction, as_function
+from ..scaled_weights import as_scaled
 from .network import PretrainedNetwork, describe
 
 Network = TypeVar("Network", bound=PretrainedNetwork)
@@ -70,17 +71,34 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
 def pack_model(model: Network, params: Any = None) -> Network: ...
 @overload
 def pack_model(
-    model: object, params: Any = None, clips: Clips | None = None
+    model: object,
+    params: Any = None,
+    clips: Clips | None = None,
+    *,
+    module: Any = None,
+    variables: Any = None,
 ) -> PretrainedNetwork: ...
-def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> PretrainedNetwork:
+def pack_model(
+    model: Any,
+    params: Any = None,
+    clips: Clips | None = None,
+    *,
+    module: Any = None,
+    variables: Any = None,
+) -> PretrainedNetwork:
     """Deploys a model that was trained in few bits: its weights become packed codes.
 
     Args:
         model: whatever `quantize` or `straight_through` gave. For the result of `trainable`: the
             `PretrainedNetwork`, or its float function.
-        params: its trained variables, or the state of `straight_through`. A module of nnx or
-            equinox holds its own; give the ``equinox.nn.State`` here, if it has one.
+        params: its trained variables. An NNX or Equinox module holds its own; pass its
+            ``equinox.nn.State`` here, if it has one. For `straight_through`: the optimizer state,
+            or float parameters such as a moving average.
         clips: those of a `QuantizedNetwork`, if its policy has any.
+        module: for `straight_through`, the trained Linen, NNX or Equinox module. The result then
+            runs that module, and includes the arrays that the optimizer does not see.
+        variables: with `module`, the trained arrays that it does not hold itself: Linen's other
+            collections, such as ``{"batch_stats": ...}``, or an ``equinox.nn.State``.
 
     Returns:
         A `PretrainedNetwork`, of the same class if `model` is one, with the trained outputs.
@@ -95,6 +113,12 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
         >>> small.save("small.safetensors")
     """
     is_network = isinstance(model, PretrainedNetwork)
+    rounding = rounded_updates.find_rounding(model)
+    if (module is not None and rounding is None) or (module is None and variables is not None):
+        raise ValueError(
+            "`module` is only for `straight_through`, and `variables` only goes with it; otherwise "
+            "write `pack_model(model, variables)`."
+        )
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
 
@@ -103,12 +127,16 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
             return jnp.asarray(leaf)
         if not is_trainable(leaf):
             return as_stored(leaf)
-        if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(leaf)):
-            raise ValueError(f"{join(path)} is not finite; train with a lower learning rate.")
+        _check_is_finite(leaf, join(path))
         return weights.for_inference(leaf.round(), join(path))
 
     params = jax.tree.map_with_path(pack, params, is_leaf=is_weight)
-    packed = describe(function, _restore_dtypes(model, params))
+    params = _restore_dtypes(model, params)
+    if module is not None:
+        function, params = frameworks.complete_variables(module, params, variables)
+    if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
+        rounding.warn_of_unseen_arrays()
+    packed = describe(function, params)
     if not is_network:
         return packed
     report = dataclasses.replace(packed.report, logits=model.report.logits)
@@ -147,6 +175,44 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
     if isinstance(function, ModuleFunction):
         return function.library.copy_in_float(function.module, floats)
     return _restore_dtypes(model, floats)
+
+
+def quantized_weights(model: Any, params: Any = None) -> Any:
+    """Returns the trained quantized values and scales, for export to another runtime.
+
+    Args:
+        model: the result of `quantize` or `straight_through`, with the policy `int4`, `mxfp4`,
+            `nvfp4` or `q4_0`.
+        params: its trained variables, or the optimizer state of `straight_through`. An NNX or
+            Equinox module holds its own.
+
+    Returns:
+        The tree of `params`, with a `ScaledWeight` in place of each quantized weight. For an NNX or
+        Equinox module, a dictionary by path.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32), gossamer.int4()), jnp.ones((2, 256))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> kernel = gossamer.quantized_weights(model, variables)["params"]["kernel"]
+        >>> kernel.values.shape, kernel.scales.shape
+        ((32, 256), (32, 2))
+    """
+    _, params = _gather_weights(model, params, None)
+    _check_has_weights(params)
+
+    def convert(path: Any, leaf: Any) -> Any:
+        if not is_weight(leaf):
+            return leaf
+        _check_is_finite(leaf, join(path))
+        return as_scaled(leaf, join(path))
+
+    return jax.tree.map_with_path(convert, params, is_leaf=is_weight)
+
+
+def _check_is_finite(weight: Any, name: str) -> None:
+    if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(weight)):
+        raise ValueError(f"{name} is not finite; train with a lower learning rate.")
 
 
 def _restore_dtypes(model: Any, params: Any) -> Any:

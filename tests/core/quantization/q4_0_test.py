@@ -6,10 +6,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import onnx
+import optax
 import pytest
 from flax import nnx
 
 import gossamer
+from gossamer.core.quantization import fake_quantize, max_abs
 from gossamer.core.quantization._q4_0 import Q4Zero
 
 from ...arrays import draw
@@ -138,3 +140,35 @@ def test_convolutions_stay_in_float_and_are_told():
     np.testing.assert_array_equal(rounded["layers_0"]["kernel"], floats["layers_0"]["kernel"])
     expected = by_gguf(floats["layers_1"]["kernel"])
     np.testing.assert_array_equal(rounded["layers_1"]["kernel"], expected)
+
+
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+def test_groups_follow_the_axes_of_the_weight_and_in_0_7_the_letters(release):
+    def project(params, x):
+        return jnp.einsum("TNH,NHD->TD", x, params["output"])
+
+    params, x = {"output": draw(4, 32, 16)}, draw(2, 4, 32)
+    order = (1, 0, 2) if release == "0.7.0" else (0, 1, 2)
+    ordered = params["output"].transpose(order)
+    expected = by_gguf(ordered.reshape(-1, 16)).reshape(ordered.shape).transpose(order)
+    network = gossamer.quantize(project, gossamer.q4_0(), release=release)
+    outputs = jax.jit(network)(params, x)
+    np.testing.assert_allclose(outputs, np.tensordot(x, expected), atol=1e-4)  # sums up to 30
+    np.testing.assert_array_equal(gossamer.round_weights(network, params)["output"], expected)
+    tx = gossamer.straight_through(
+        optax.sgd(1.0), project, x, policy=gossamer.q4_0(), release=release
+    )
+    np.testing.assert_array_equal(gossamer.round_weights(tx, params)["output"], expected)
+    with pytest.warns(UserWarning, match='other axes: output.*Otherwise pass release="0.8.0"'):
+        jax.eval_shape(gossamer.quantize(project, gossamer.q4_0()), params, x)
+
+
+@pytest.mark.parametrize(
+    "policy", [gossamer.q4_0(), gossamer.Policy((("kernel", max_abs(4)),))], ids=["q4_0", "max_abs"]
+)
+def test_float16_weights_of_zero_get_their_gradients(policy):
+    params, x = {"kernel": np.zeros((32, 32), np.float16)}, draw(1, 32, dtype=np.float16) / 8
+    network, transform = gossamer.quantize(dense, policy), fake_quantize(policy)
+    for function in network, lambda params, x: dense(transform.apply(params, {}), x):
+        gradient = jax.jit(jax.grad(lambda params, f=function: f(params, x).sum()))(params)
+        np.testing.assert_array_equal(gradient["kernel"], np.repeat(x.T, 32, axis=1))

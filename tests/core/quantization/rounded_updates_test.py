@@ -287,7 +287,7 @@ def test_what_it_cannot_do_is_refused_with_the_remedy():
     with pytest.raises(ValueError, match="a weight is rounded whole"):
         tx.update(shards, state, shards)
     with pytest.raises(ValueError, match="must be the optimizer's state"):
-        gossamer.pack_model(tx, PARAMS)
+        gossamer.pack_model(tx, state.inner_state)
     with pytest.raises(TypeError, match="without the wrappers around it"):
         gossamer.pack_model(optax.chain(tx), (state,))
 

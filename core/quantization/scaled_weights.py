@@ -1,0 +1,76 @@
+"""A trained weight as the values and scales that another runtime stores."""
+
+import functools
+from typing import NamedTuple
+
+import jax
+import jax.numpy as jnp
+
+from ._gpu_formats import GpuFormat
+from ._q4_0 import Q4Zero
+from ._tracing import sharding
+from ._tracing.layouts import Axes, Layout
+from ._tracing.trainable import Recipe, Trainable
+
+
+class ScaledWeight(NamedTuple):
+    """A quantized weight: ``values * repeat(scales / global_scale, group_size, axis=-1)``.
+
+    Matrices are ``[out, in]``, as in PyTorch and GGUF. Leading axes are layers or experts.
+
+    Example:
+        >>> params = {"kernel": jnp.full((32, 32), 3.0)}
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"], gossamer.mxfp4())
+        >>> _ = jax.eval_shape(network, params, jnp.ones((1, 32)))
+        >>> values, scales, _ = gossamer.quantized_weights(network, params)["kernel"]
+        >>> float(values[0, 0]), float(scales[0, 0])
+        (6.0, 0.5)
+    """
+
+    values: jax.Array
+    """``[..., out, in]``: int8 from -8 to 7, or float4_e2m1fn for MXFP4 and NVFP4."""
+    scales: jax.Array
+    """``[..., out, in / group_size]``: float16 for Q4_0, bfloat16 for int4, float8_e8m0fnu for
+    MXFP4 and float8_e4m3fn for NVFP4."""
+    global_scale: jax.Array | None
+    """``[..., 1, 1]`` in float32 for NVFP4; otherwise None."""
+
+
+def as_scaled(weight: object, name: str) -> ScaledWeight:
+    """Quantizes a weight as training did; `name` is its path, for errors."""
+    recipe = weight.rounding if isinstance(weight, Trainable) else None
+    if not isinstance(recipe, Recipe) or not isinstance(recipe.quantizer, GpuFormat | Q4Zero):
+        raise ValueError(
+            f"{name} is packed, or in a format that only gossamer runs. Pass the trained float "
+            "parameters of a model with the policy `int4()`, `mxfp4()`, `nvfp4()` or `q4_0()`."
+        )
+    assert isinstance(weight, Trainable)
+    inputs, group_size = recipe.layout.matrices[-2], recipe.quantizer.blocks.size
+    if inputs % group_size:
+        raise ValueError(
+            f"{name} has {inputs} inputs, which is no multiple of {group_size}; name it in `keep`."
+        )
+    # The parameter's own order of axes, whichever order the model's matmul has.
+    axes = Axes(*(tuple(sorted(role)) for role in recipe.layout.axes))
+    if axes.inputs != recipe.layout.axes.inputs:
+        raise ValueError(
+            f"{name} is grouped as in release 0.7.0, which no other runtime reads; pass "
+            'release="0.8.0", and fine-tune it briefly.'
+        )
+    layout = Layout(recipe.layout.shape, axes)
+    return _encode(sharding.replicate(weight.weight), recipe.quantizer, layout)
+
+
+@functools.partial(jax.jit, static_argnums=(1, 2))
+def _encode(weight: jax.Array, quantizer: GpuFormat | Q4Zero, layout: Layout) -> ScaledWeight:
+    matrices = layout.arrange(weight).astype(jnp.float32)
+    if isinstance(quantizer, Q4Zero):
+        quantized = quantizer.codes({}, matrices)
+        values, scales = quantized.codes.mT, quantized.scale.mT
+        return ScaledWeight(values.astype(jnp.int8), scales.astype(jnp.float16), None)
+    values, scales, global_scale = quantizer.encode(quantizer.blocks.split(matrices))
+    return ScaledWeight(
+        values.reshape(matrices.shape).mT.astype(quantizer.value_dtype),
+        scales.squeeze(-2).mT.astype(quantizer.scale_dtype),
+        None if global_scale is None else global_scale.squeeze(-2),
+    )
