@@ -70,6 +70,10 @@ class Weight:
         self._projections: dict[bytes, list[native.Projection]] = {}
         self._recurrences: dict[tuple[float, ...], native.Recurrence] = {}
 
+    def __getstate__(self) -> dict[str, object]:
+        """Leaves out the prepared calls, whose addresses hold only in this process."""
+        return {**vars(self), "_projections": {}, "_recurrences": {}}
+
     def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
         """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
         if not self._is_native:
