@@ -161,7 +161,7 @@ class AdapterSearch:
             self._aliases[id(results[0])] = results[0], term
             self._sums[id(results[0])] = results[0], [term]
         elif name == "add":
-            self._add(*operands, results[0])
+            self._add(operands[0], operands[1], results[0])
         elif name in _MOVES and name != "stop_gradient" and len(results) == 1:
             self._pass_on(operands[0], results[0], (equation,), 1.0)
         elif scaling := self._find_scaling(name, operands):
