@@ -1,0 +1,105 @@
+"""The model of `lora_qat_to_gguf.py`: SmolLM2 with LoRA adapters, in plain JAX.
+
+Nothing here knows of quantization. Weights are ``[layers, in, out]``, under their GGUF names.
+"""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from safetensors.numpy import load_file
+
+from gossamer.core import hub
+
+Tree = dict[str, Any]
+
+LORA_SCALE = 2.0  # alpha / rank
+HUB_NAMES = {
+    "attn_norm": "input_layernorm",
+    "attn_q": "self_attn.q_proj",
+    "attn_k": "self_attn.k_proj",
+    "attn_v": "self_attn.v_proj",
+    "attn_output": "self_attn.o_proj",
+    "ffn_norm": "post_attention_layernorm",
+    "ffn_gate": "mlp.gate_proj",
+    "ffn_up": "mlp.up_proj",
+    "ffn_down": "mlp.down_proj",
+}
+
+
+def load(model: str) -> tuple[Tree, Tree, Path]:
+    """Returns the config, float32 weights and tokenizer file of a hub model or a folder."""
+
+    def find(name: str) -> Path:
+        return Path(model, name) if Path(model).is_dir() else hub.download(model, name)
+
+    config = json.loads(find("config.json").read_text(encoding="utf-8"))
+    is_llama = config.get("model_type") == "llama" and not config.get("rope_scaling")
+    if not is_llama or not config.get("tie_word_embeddings"):
+        raise ValueError(f"{model} is not built like SmolLM2; adapt {Path(__file__).name} to it.")
+    tensors = load_file(find("model.safetensors"))
+
+    def read(name: str) -> np.ndarray:
+        return tensors[f"model.{name}.weight"].astype(np.float32)
+
+    num_layers = config["num_hidden_layers"]
+    layers = {
+        name: np.array([read(f"layers.{n}.{hub_name}").T for n in range(num_layers)])
+        for name, hub_name in HUB_NAMES.items()
+    }
+    base = {"token_embd": read("embed_tokens"), "output_norm": read("norm"), "layers": layers}
+    return config, base, find("tokenizer.json")
+
+
+def init_adapters(base: Tree, rank: int) -> Tree:
+    """Returns an adapter for every matrix of the layers; all processes get the same ones."""
+    rng, adapters = np.random.default_rng(0), {}
+    for name, weight in base["layers"].items():
+        if weight.ndim == 3:
+            layers, inputs, outputs = weight.shape
+            adapters[name] = {
+                "lora_a": rng.standard_normal((layers, inputs, rank), np.float32) / inputs**0.5,
+                "lora_b": np.zeros((layers, rank, outputs), np.float32),
+            }
+    return adapters
+
+
+def apply(config: Tree, params: Tree, tokens: jax.Array) -> jax.Array:
+    """Returns the logits ``[batch, time, vocabulary]`` of the next tokens."""
+    base, (batch, time) = params["base"], tokens.shape
+    head_size = config["hidden_size"] // config["num_attention_heads"]
+    frequencies = config["rope_theta"] ** -np.linspace(0, 1, head_size // 2, endpoint=False)
+    angles = np.outer(range(time), frequencies)[None, :, None]
+    cos, sin = np.float32(np.cos(angles)), np.float32(np.sin(angles))
+
+    def normalize(x: jax.Array, gain: jax.Array) -> jax.Array:
+        mean_square = jnp.mean(x**2, -1, keepdims=True)
+        return x * jax.lax.rsqrt(mean_square + config["rms_norm_eps"]) * gain[None, None]
+
+    def rotate(x: jax.Array) -> jax.Array:
+        first, second = jnp.split(x, 2, axis=-1)
+        return jnp.concatenate([first * cos - second * sin, second * cos + first * sin], axis=-1)
+
+    def run_layer(x: jax.Array, layer: tuple[Tree, Tree]) -> tuple[jax.Array, None]:
+        weights, adapters = layer
+
+        def dense(name: str, x: jax.Array) -> jax.Array:
+            update = x @ adapters[name]["lora_a"] @ adapters[name]["lora_b"]
+            return x @ weights[name] + LORA_SCALE * update
+
+        inputs = normalize(x, weights["attn_norm"])
+        query, key, value = (
+            dense(f"attn_{name}", inputs).reshape(batch, time, -1, head_size) for name in "qkv"
+        )
+        mixed = jax.nn.dot_product_attention(rotate(query), rotate(key), value, is_causal=True)
+        x += dense("attn_output", mixed.reshape(x.shape))
+        inputs = normalize(x, weights["ffn_norm"])
+        hidden = jax.nn.silu(dense("ffn_gate", inputs)) * dense("ffn_up", inputs)
+        return x + dense("ffn_down", hidden), None
+
+    # For a larger model or batch, scan over `jax.checkpoint(run_layer)`.
+    x, _ = jax.lax.scan(run_layer, base["token_embd"][tokens], (base["layers"], params["adapters"]))
+    return normalize(x, base["output_norm"]) @ base["token_embd"].T

@@ -1,0 +1,89 @@
+"""The LoRA example trains a tiny random model on two processes, and writes a GGUF file of it."""
+
+import json
+import os
+import re
+import runpy
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import gguf
+import jax
+import numpy as np
+import optax
+import pytest
+import safetensors.numpy
+import tokenizers
+
+from .arrays import draw
+
+pytestmark = [pytest.mark.checkout, pytest.mark.slow]
+
+EXAMPLE = Path(__file__).parents[1] / "examples/lora_qat_to_gguf.py"
+TEXT = "one row of tokens"
+CONFIG = {
+    "model_type": "llama",
+    "tie_word_embeddings": True,
+    "num_hidden_layers": 2,
+    "hidden_size": 32,
+    "intermediate_size": 32,
+    "num_attention_heads": 2,
+    "num_key_value_heads": 2,
+    "max_position_embeddings": 64,
+    "rms_norm_eps": 1e-5,
+    "rope_theta": 100,
+}
+
+
+def write_model(folder, hub_names):
+    """Writes the files of a hub model; returns the tokens of `TEXT`."""
+    tokenizer = tokenizers.ByteLevelBPETokenizer()
+    tokenizer.train_from_iterator(["zz zz"], vocab_size=257, show_progress=False)
+    tokenizer.save(str(folder / "tokenizer.json"))
+    (folder / "config.json").write_text(json.dumps(CONFIG))
+    names = ["norm", *(f"layers.{n}.{name}" for n in range(2) for name in hub_names.values())]
+    tensors = {
+        f"model.{name}.weight": np.ones(32, "f") if "norm" in name else draw(32, 32, seed=seed) / 5
+        for seed, name in enumerate(names)
+    }
+    tensors["model.embed_tokens.weight"] = draw(257, 32) / 4
+    safetensors.numpy.save_file(tensors, folder / "model.safetensors")
+    return np.array([tokenizer.encode(TEXT).ids])
+
+
+def read_gguf(path, names):
+    tensors = {x.name.removesuffix(".weight"): x for x in gguf.GGUFReader(path).tensors}
+    assert tensors["blk.1.ffn_up"].tensor_type == gguf.GGMLQuantizationType.Q4_0
+    base = {name: gguf.dequantize(x.data, x.tensor_type) for name, x in tensors.items()}
+    layers = {name: np.stack([base.pop(f"blk.{n}.{name}").T for n in range(2)]) for name in names}
+    for name in "attn_q", "attn_k":  # from pairs of neighbors to the halves of a head
+        layers[name] = layers[name].reshape(2, 32, 2, 8, 2).swapaxes(3, 4).reshape(2, 32, 32)
+    return base | {"layers": layers}
+
+
+def test_the_file_has_the_loss_of_the_last_step(tmp_path, request):
+    llama = runpy.run_path(str(EXAMPLE.with_name("llama_with_lora.py")))
+    tokens = write_model(tmp_path, llama["HUB_NAMES"])
+    (tmp_path / "text").write_text(TEXT)
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    options = f"text tuned.gguf --model=. --length={len(TEXT) - 1} --rank=4 --steps=100".split()
+    variables = {key: x for key, x in os.environ.items() if key != "JAX_NUM_CPU_DEVICES"}
+    runs = []
+    for index in 0, 1:
+        command = [sys.executable, EXAMPLE, *options, f"--cluster=localhost:{port},2,{index}"]
+        runs.append(subprocess.Popen(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE))
+        request.addfinalizer(runs[-1].kill)
+    printed, _ = (run.communicate(timeout=600)[0].decode() for run in runs)
+    assert [run.returncode for run in runs] == [0, 0]
+    first, *_, last = map(float, re.findall(r"loss ([\d.]+)", printed))
+    assert last < first - 1
+
+    base = read_gguf(tmp_path / "tuned.gguf", llama["HUB_NAMES"])
+    params = {"base": base, "adapters": llama["init_adapters"](base, 1)}  # which add zero
+    logits = jax.jit(lambda params: llama["apply"](CONFIG, params, tokens[:, :-1]))(params)
+    loss = optax.softmax_cross_entropy_with_integer_labels(logits, tokens[:, 1:]).mean()
+    # The last learning rate is almost zero; what differs is the file's 8-bit embedding.
+    assert loss == pytest.approx(last, abs=0.02)
