@@ -115,6 +115,7 @@ def beam_search(
     max_symbols_per_frame: int | None = 4,
     max_labels: int | None = None,
     durations: Sequence[int] | None = None,
+    limit_to_frames: bool = False,
 ) -> NBest:
     """Finds a transducer's likeliest label sequences by beam search; call it inside `jax.jit`.
 
@@ -138,6 +139,8 @@ def beam_search(
             frame on average if that is None too.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
+        limit_to_frames: without `max_labels`, whether a sequence has at most as many labels as its
+            utterance has frames. That is faster, and enough if labels are longer than frames.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
@@ -177,7 +180,7 @@ def beam_search(
     batch, num_frames, _ = encoded.shape
     nbest = beam if nbest is None else nbest
     lengths = jnp.sum(encoded_paddings == 0, axis=1)[:, None]  # [batch, 1]
-    labels_per_frame = max_symbols_per_frame or _LABELS_PER_FRAME
+    labels_per_frame = 1 if limit_to_frames else max_symbols_per_frame or _LABELS_PER_FRAME
     label_limit = max_labels or labels_per_frame * lengths
     room = max_labels or labels_per_frame * num_frames
     waits = timing.find_waits(timing.check(durations))

@@ -239,7 +239,10 @@ def _decode_together(
     network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
     if beam > 1:
         fusion = None if language_models is None else language_models.fusion()
-        return beam_search(**network._asdict(), beam=beam, nbest=nbest, fusion=fusion)
+        # With this limit, stored models keep their transcripts.
+        return beam_search(
+            **network._asdict(), beam=beam, nbest=nbest, fusion=fusion, limit_to_frames=True
+        )
     hypotheses = greedy_decode(**network._asdict())
     return NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
 

@@ -78,6 +78,7 @@ class BeamSearch:
             with this many equal last labels, only the best goes on; see `prefixes.Recombination`.
         ratio: a language model that replaces the transducer's own.
         bias: hotwords.
+        limit_to_frames: whether a sequence has at most as many labels as the recording has frames.
     """
 
     def __init__(
@@ -96,7 +97,9 @@ class BeamSearch:
         context: int | None = None,
         ratio: InternalRatio | None = None,
         bias: TextBias | None = None,
+        limit_to_frames: bool = False,
     ):
+        self._limit_to_frames = limit_to_frames
         self._joiner, self._beam, self._nbest = joiner, beam, nbest
         self._length_reward, self._prune = length_reward, prune
         self._max_symbols, self._ratio, self._bias = max_symbols_per_frame, ratio, bias
@@ -169,7 +172,7 @@ class BeamSearch:
             self._waiting = np.roll(self._waiting, -1, axis=1)
             self._step += 1
             return
-        joined = self._join(_rows(prefixes), frames)
+        joined = self._join(_rows(prefixes), frames, length)
 
         # A hypothesis stays as it is if it waits, or takes a blank.
         staying = np.full_like(self._waiting, -math.inf)
@@ -203,7 +206,7 @@ class BeamSearch:
             if rest < self._complete[-1].score:  # what is left sums to less than any of the result
                 self._texts = []
 
-    def _join(self, rows: np.ndarray, frames: np.ndarray) -> _Joined:
+    def _join(self, rows: np.ndarray, frames: np.ndarray, length: int | None) -> _Joined:
         """Runs the joiner for the hypotheses that are due, given the rows and frames of all."""
         due_scores = self._waiting[:, 0]
         is_likely = due_scores >= self._scores[0] - self._prune
@@ -236,7 +239,8 @@ class BeamSearch:
             scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
         for row, place in enumerate(places.tolist()):
             text = self._texts[place]
-            if self._is_closed(text, frames[place]):
+            is_full = self._limit_to_frames and len(text.emissions) == length
+            if is_full or self._is_closed(text, frames[place]):
                 scores[row] = -math.inf
             elif self._bias is not None:
                 scores[row] += self._bias.gains(text.bias_state, log_probs[row])
