@@ -20,5 +20,4 @@ from .training.label_noise import bernoulli_switchout as bernoulli_switchout
 from .training.label_noise import nbest_smooth as nbest_smooth
 from .training.label_noise import top_k_sampling as top_k_sampling
 from .training.transducer_loss import joint_transducer_loss as joint_transducer_loss
-from .training.transducer_loss import transducer_loss as transducer_loss
 from .transcript import Word as Word

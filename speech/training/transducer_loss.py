@@ -77,7 +77,7 @@ def transducer_loss(
         ValueError: if shapes disagree, or a label or `blank_id` is outside the vocabulary.
 
     Example:
-        >>> from gossamer.speech import transducer_loss
+        >>> from gossamer.speech.training.transducer_loss import transducer_loss
         >>> logits = jnp.zeros((1, 2, 2, 3))  # 2 alignments of 3 symbols, each symbol 1/3
         >>> transducer_loss(logits, jnp.zeros((1, 2)), jnp.array([[1]]), jnp.zeros((1, 1)))
         Array([2.6026897], dtype=float32)

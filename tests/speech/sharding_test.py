@@ -14,6 +14,7 @@ from jax.sharding import AxisType
 from gossamer import speech
 from gossamer.speech import decoding, features
 from gossamer.speech.training.banded_loss import banded_transducer_loss, ctc_centers
+from gossamer.speech.training.transducer_loss import transducer_loss
 
 DEVICES, BATCH, FRAMES, LABELS, SIZE = 2, 6, 11, 4, 8  # SIZE is also that of the vocabulary
 DURATIONS = (0, 1, 2)
@@ -83,7 +84,7 @@ LOSSES = {
     "joint_transducer_loss-durations": lambda x: joint_loss(
         x, durations=DURATIONS, frames_per_tile=1
     ),
-    "transducer_loss": lambda x: speech.transducer_loss(
+    "transducer_loss": lambda x: transducer_loss(
         join(x, x.frames[:, :, None], x.predicted[:, None]), x.paddings, x.labels, x.label_paddings
     ),
     "banded_transducer_loss": lambda x: joint_loss(

@@ -14,7 +14,7 @@ from gossamer import speech
 from gossamer.speech.training import label_noise
 from gossamer.speech.training.banded_loss import banded_transducer_loss, ctc_centers
 from gossamer.speech.training.sparse_loss import sparse_transducer_loss
-from gossamer.speech.training.transducer_loss import joint_arc_log_probs
+from gossamer.speech.training.transducer_loss import joint_arc_log_probs, transducer_loss
 
 pytestmark = pytest.mark.slow
 
@@ -126,7 +126,7 @@ def join(kernel, frames, prefixes):
 
 def untiled(kernel, encoded, predicted, *targets, **options):
     logits = join(kernel, encoded[:, :, None], predicted[:, None])
-    return speech.transducer_loss(logits, *targets, **options)
+    return transducer_loss(logits, *targets, **options)
 
 
 def tiled(kernel, *arrays, **options):
@@ -184,9 +184,9 @@ def test_the_blank_may_be_last_and_a_label_out_of_range_gives_nan(loss):
 def test_bad_values_are_errors_outside_jit():
     logits, paddings = np.zeros((1, 1, 2, 5)), np.zeros((1, 1))
     with pytest.raises(ValueError, match="from 0 to 4, got 900"):
-        speech.transducer_loss(logits, paddings, np.array([[900]]), paddings)
+        transducer_loss(logits, paddings, np.array([[900]]), paddings)
     with pytest.raises(ValueError, match="`fastemit_lambda` must be at least 0"):
-        speech.transducer_loss(logits, paddings, np.array([[1]]), paddings, fastemit_lambda=-1)
+        transducer_loss(logits, paddings, np.array([[1]]), paddings, fastemit_lambda=-1)
 
 
 @pytest.mark.parametrize("loss", [untiled, tiled])
