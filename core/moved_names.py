@@ -45,6 +45,8 @@ KEPT = {
     ("core", "core.training"): ("diagnostics", "host_memory", "landscape", "moving_average",
         "weight_noise"),
     ("core.asynchrony", "core.asynchrony.peers"): ("peer",),
+    ("core.gossip", "core.replicas"): ("collectives", "first_weights", "in_place", "lean_steps",
+        "pieces", "savings", "shards", "surroundings", "unmapped"),
     ("core.quantization", "core"): ("integers",),
     ("core.quantization", "core.quantization.files"): ("model_size", "network_file", "packed_file",
         "packing"),

@@ -13,8 +13,9 @@ import jax
 import numpy as np
 import optax
 
+from gossamer.core.replicas import reductions
+
 from ...core import learners, processes
-from ...core.gossip import mixing
 from ...core.gradient_compression import four_bits
 from . import transformer, worker
 from .scratch_tasks import TASKS
@@ -63,7 +64,7 @@ def _work(num_weights: int, index: int, result: str) -> None:
     vectors = np.random.default_rng(0).standard_normal((NODES, num_weights), np.float32)
     vectors = learners.place(vectors, NODES, engine="shard_map")
     means = {
-        "float32": lambda x: mixing.mean_over_learners(x, "learner"),
+        "float32": lambda x: reductions.mean_over_learners(x, "learner"),
         "four bits": lambda x: four_bits.mean_of_vector(x, "learner"),
     }
     found = {}

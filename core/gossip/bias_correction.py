@@ -31,7 +31,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from . import gossip, mixing, mixing_analysis, savings, surroundings, unmapped
+from ..replicas import non_finite, reductions, savings, surroundings, unmapped
+from . import gossip, mixing, mixing_analysis
 from .topology import Topology
 
 
@@ -69,7 +70,7 @@ def track(
         mixing.check_learners(params, topology.num_learners, axis)
         unmapped.check(axis, state, own_state=state.correction)
         savings.note_gradients(updates, axis)
-        updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
+        updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
         cause = "gradient tracking sends gradients as well as weights; `d2` sends only weights"
         savings.note_cause(cause, updates, axis, warns=True)
         return _integrate(updates, state, topology, axis)
@@ -148,7 +149,7 @@ def d2(
         mixing.check_learners(params, topology.num_learners, axis)
         unmapped.check(axis, state, own_state=state.correction)
         savings.note_gradients(updates, axis)
-        updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
+        updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
         moved = optax.apply_updates(params, updates)
         _, state = _integrate(moved, state, topology, axis)
         return _add(updates, state.correction), state

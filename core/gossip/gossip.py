@@ -39,7 +39,18 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
-from . import frozen, mixing, pieces, savings, shards, surroundings, unmapped
+from ..replicas import (
+    buckets,
+    frozen,
+    non_finite,
+    pieces,
+    reductions,
+    savings,
+    shards,
+    surroundings,
+    unmapped,
+)
+from . import mixing
 from .topology import Topology, complete
 
 Order = Literal["awc", "atc"]  # Whether learners average before or after their update; see `mix`.
@@ -133,7 +144,7 @@ def mix_by(
         mixing.check_learners(params, num_learners, axis)
         unmapped.check(axis, state, own_weights=params)
         savings.note_gradients(updates, axis)
-        updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
+        updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
         mixed = exchange(frozen.hide(updates), frozen.hide(params), state.step, known_specs, axis)
         return frozen.put_back(mixed, updates), next_state
 
@@ -152,7 +163,7 @@ def mix_by(
     def add_pull(updates, params, step, packed=False):
         weights = params if order == "awc" else optax.apply_updates(params, updates)
         if packed:
-            corrections = mixing.map_packed(lambda vector: pull(vector, step), weights)
+            corrections = buckets.map_packed(lambda vector: pull(vector, step), weights)
         else:
             corrections = pull(weights, step)
         return jax.tree.map(lambda u, c: (u + c).astype(u.dtype), updates, corrections)
@@ -254,7 +265,7 @@ def of_good_gradients(
     """Wraps an optimizer so that a gradient that is not finite counts as zero; adds no state."""
 
     def update(updates, state, params=None, **extra_args):
-        return optimizer.update(mixing.leave_out_bad(updates), state, params, **extra_args)
+        return optimizer.update(non_finite.leave_out_bad(updates), state, params, **extra_args)
 
     return optax.GradientTransformationExtraArgs(optimizer.init, update)
 
@@ -286,8 +297,8 @@ def all_reduce(
         surroundings.check(axis)
         savings.note_gradients(updates, axis)
         savings.note_cause("`all_reduce` sends whole gradients", updates, axis, warns=False)
-        updates = mixing.leave_out_bad(updates)
-        means = mixing.divided_mean(frozen.hide(updates), axis, dtype)
+        updates = non_finite.leave_out_bad(updates)
+        means = reductions.divided_mean(frozen.hide(updates), axis, dtype)
         return frozen.put_back(means, updates), state
 
     return optax.GradientTransformation(lambda params: MeanState(), update)

@@ -28,7 +28,8 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from . import gossip, mixing, savings, surroundings
+from ..replicas import buckets, non_finite, reductions, savings, surroundings
+from . import gossip, mixing
 from .mixing_matrix import Topology, check_positive
 from .topology_algebra import node_stages
 
@@ -84,7 +85,7 @@ def all_reduce_inside(
     def average(x, axis_name):
         groups = _groups(size, axis_name)
         if not surroundings.are_simulated(axis_name):
-            return mixing.mean_over_learners(x, axis_name, groups=groups)
+            return reductions.mean_over_learners(x, axis_name, groups=groups)
         # `jax.vmap` knows no groups; to gather costs nothing where all learners are in one place.
         learners = jax.lax.all_gather(x, axis_name).reshape(len(groups), size, *x.shape)
         return jnp.mean(learners, axis=1)[jax.lax.axis_index(axis_name) // size]
@@ -96,7 +97,7 @@ def all_reduce_inside(
         if size > 1 and surroundings.are_nodes():
             cause = "groups of nodes average gradients too; `dpsgd` alone does so inside each node"
             savings.note_cause(cause, updates, axis, warns=True)
-        return mixing.map_once(lambda x: average(x, axis), mixing.leave_out_bad(updates), axis)
+        return buckets.map_once(lambda x: average(x, axis), non_finite.leave_out_bad(updates), axis)
 
     return optax.stateless(average_all)
 
@@ -127,7 +128,7 @@ def mix_across(
         exchange = functools.partial(
             _exchange, between=between, size=learners_per_node, step=step, axis_name=name
         )
-        return mixing.map_packed(exchange, weights, name)
+        return buckets.map_packed(exchange, weights, name)
 
     return gossip.mix_by(pull, between.num_learners, axis_name, order)
 

@@ -28,8 +28,18 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
+from ..replicas import (
+    collectives,
+    first_weights,
+    frozen,
+    lean_steps,
+    non_finite,
+    savings,
+    surroundings,
+    unmapped,
+)
 from ..wire import notes
-from . import first_weights, frozen, gossip, lean_steps, mixing, savings, surroundings, unmapped
+from . import gossip
 from .mixing_matrix import Topology, check_positive
 
 
@@ -193,7 +203,7 @@ def outer_step(
         is_first = _shared(state.step, axis_name) == 0
         state = state._replace(anchor=first_weights.adopt(state.anchor, params, is_first, axis))
 
-        updates = mixing.leave_out_bad(updates)
+        updates = non_finite.leave_out_bad(updates)
         updates, inner_state = inner.update(updates, state.inner, params, **extra_args)
 
         updates = _widen(updates)
@@ -228,4 +238,6 @@ def _is_due(step: jax.Array, num_steps: int, axis_name: str | None) -> jax.Array
 
 
 def _shared(step: jax.Array, axis_name: str | None) -> jax.Array:
-    return step if axis_name is None else mixing.share_step(step, surroundings.resolve(axis_name))
+    return (
+        step if axis_name is None else collectives.share_step(step, surroundings.resolve(axis_name))
+    )

@@ -15,7 +15,6 @@ on these functions.
 
 import functools
 import itertools
-import math
 from collections.abc import Callable
 from typing import Any
 
@@ -23,13 +22,17 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import shared_devices
 from ..programs import collective_order
+from ..replicas import collectives, savings, surroundings
+from ..replicas.buckets import map_once, map_packed
+from ..replicas.collectives import share_step
+from ..replicas.non_finite import leave_out_bad as leave_out_bad  # released under this path
+from ..replicas.reductions import divided_mean, rounded
+from ..replicas.surroundings import have_devices
+from ..replicas.unmapped import check_own
 from ..wire.volume import all_reduce_bytes
-from . import collectives, frozen, savings, shards, surroundings
 from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
-from .surroundings import have_devices
 
 _FEW = 3  # learners whose complete graph is a ring: a gather sends what a ring does
 
@@ -102,177 +105,8 @@ def choose(
     return functools.partial(jax.lax.switch, index, branches)
 
 
-def share_step(step: jax.Array, axis_name: str) -> jax.Array:
-    """The step counter, known to be the same for all learners; it sends nothing.
-
-    All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
-    otherwise compute every step-dependent branch for every learner.
-    """
-    if shared_devices.are_shared():
-        step = jax.lax.pmax(step, shared_devices.LOCAL_AXIS)
-    return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step
-
-
-def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> Any:
-    """The mean over the learners, sent in `dtype`; in float16 a sum would overflow before it."""
-
-    def mean(x: jax.Array) -> jax.Array:
-        sent = x.dtype if dtype is None else dtype
-        number = len(groups[0]) if groups else jax.lax.axis_size(axis_name)
-        if jnp.dtype(sent) == jnp.float16:
-            return total((x / number).astype(sent)).astype(x.dtype)
-        return (total(x.astype(sent)) / number).astype(x.dtype)
-
-    def total(x: jax.Array) -> jax.Array:
-        if groups is None:
-            return collectives.psum(x, axis_name)
-        return jax.lax.psum(x, axis_name, axis_index_groups=groups)
-
-    if collectives.use_gloo(axis_name):  # where each array would wait for round trips of its own
-        return _map_vectors(mean, tree)
-    return jax.tree.map(mean, tree)
-
-
-def packed_mean(tree: Any, axis_name: str) -> Any:
-    """Averages many small arrays as one message, of which each device of a learner sends a part."""
-    if shards.inner_axes(axis_name):
-        mean = functools.partial(mean_over_learners, axis_name=axis_name)
-        return _map_vectors(lambda x: shards.map_divided(mean, x, axis_name), tree)
-    if not have_devices(axis_name) or collectives.use_gloo(axis_name):  # which packs any mean
-        return mean_over_learners(tree, axis_name)
-    return _map_vectors(lambda x: mean_over_learners(x, axis_name), tree)
-
-
-def divided_mean(tree: Any, axis_name: str, dtype: Any = None) -> Any:
-    """`mean_over_learners`, of which no two devices of a node send the same element."""
-    mean = functools.partial(mean_over_learners, axis_name=axis_name, dtype=dtype)
-    return map_once(mean, tree, axis_name) if shards.inner_axes(axis_name) else mean(tree)
-
-
-def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) -> Any:
-    """``jax.tree.map`` of an elementwise exchange, for which each element leaves a node once.
-
-    `across_nodes` divides most arrays among the devices of a node. Those that are too small for
-    that, or of odd shapes, are joined here into one vector, of which each device moves a part.
-    """
-    axes = shards.inner_axes(axis_name)
-    if not axes or not surroundings.are_nodes():
-        return jax.tree.map(move, tree)
-    leaves, structure = jax.tree.flatten(tree)
-    undivided = [None if shards.is_divided_alone(x, axes) else x for x in leaves]
-    moved = _map_vectors(lambda vector: shards.map_divided(move, vector, axis_name), undivided)
-    return structure.unflatten(
-        move(x) if result is None else result for x, result in zip(leaves, moved, strict=True)
-    )
-
-
-def rounded(x: jax.Array) -> jax.Array:
-    """The value x, rounded to its dtype.
-
-    XLA may contract a product and a following sum to one operation with a single rounding; whether
-    it does depends on its fusions, which differ between engines.  A selection keeps the two apart.
-    """
-    return jnp.where(jnp.isnan(x), jnp.nan, x)
-
-
-def leave_out_bad(updates: Any) -> Any:
-    """Updates of one learner, or zeros if any of them is not finite.
-
-    What learners exchange passes through it, so that one learner's bad batch harms nobody: its
-    gradient counts as zero in that step, and its weights still take part in the averages.
-    """
-    # Frozen arrays decide nothing, so that their gradients need not even be computed.
-    whole = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
-    updates = frozen.hide(updates)
-    # x - x is zero, or else NaN. A sum needs no array of flags, and compiles to fewer kernels.
-    finite = jnp.array([jnp.isfinite(jnp.sum(x - x)) for x in jax.tree.leaves(updates)], bool)
-
-    # On a CPU XLA would fuse anything but a loop with each array's selection, and recompile it. It
-    # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
-    def in_turn(finite: jax.Array) -> jax.Array:
-        first = jnp.all(finite[:1])
-        return jax.lax.scan(lambda so_far, leaf: (so_far & leaf, None), first, finite)[0]
-
-    is_good = jax.lax.platform_dependent(finite, cpu=in_turn, default=jnp.all)
-    # A zero that XLA does not know: for GPUs it would store a constant one, as large as `updates`.
-    updates = jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
-    return frozen.put_back(updates, whole)
-
-
-def map_packed(
-    move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str | None = None
-) -> Any:
-    """``jax.tree.map`` of an elementwise function over vectors, one for all arrays of a dtype.
-
-    Messages have latency, and compilers allow only a few in flight, XLA for TPU five: sent one by
-    one, most arrays of a model would leave after the gradient is done.  Simulated learners send
-    nothing, so their arrays are not packed, which would cost a copy and compile time.
-
-    Args:
-        move: function of a vector; what it gives may have further axes before that of the vector.
-        tree: pytree of arrays.
-        axis_name: the axis of learners; None packs in any case.
-
-    Returns:
-        A pytree like `tree`; axes that `move` has added stand first in each array.
-    """
-    if axis_name is not None and not have_devices(axis_name):
-        return jax.tree.map(lambda leaf: _unpack(move(leaf.ravel()), leaf.shape), tree)
-    return _map_vectors(move, tree)
-
-
-def _map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
-    """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector."""
-    leaves, structure = jax.tree.flatten(tree)
-    moved = list(leaves)
-    for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):
-        group = [i for i, leaf in enumerate(leaves) if leaf.dtype == dtype]
-        vector = move(jnp.concatenate([leaves[i].ravel() for i in group]))
-        for i, part in zip(group, split(vector, [leaves[i].shape for i in group]), strict=True):
-            moved[i] = part
-    return structure.unflatten(moved)
-
-
-def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
-    """Cuts the last axis of a packed vector into arrays of these shapes."""
-    if len(shapes) == 1:
-        return [_unpack(vector, shapes[0])]
-    sizes = [math.prod(shape) for shape in shapes]
-    starts = np.cumsum([0, *sizes[:-1]], dtype=np.int64)
-
-    def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
-        return jnp.split(vector, starts[1:], axis=-1)
-
-    if sum(sizes) > np.iinfo(np.int32).max:  # more than the offsets below can count
-        return list(map(_unpack, at_known_offsets(vector), shapes))
-    starts = starts.astype(np.uint32)
-
-    # XLA for CPUs fuses a slice with what follows, and compiles that anew for each offset that it
-    # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
-    # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
-    def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
-        is_nonzero = (vector != 0).any()  # `vector.any()` would ignore imaginary parts
-        vector, offsets = jax.lax.cond(
-            is_nonzero, lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
-        )
-        cut = functools.partial(jax.lax.dynamic_slice_in_dim, vector, axis=vector.ndim - 1)
-        return list(map(cut, offsets, sizes))
-
-    parts = jax.lax.platform_dependent(vector, cpu=at_unknown_offsets, default=at_known_offsets)
-    return list(map(_unpack, parts, shapes))
-
-
-def _unpack(vector: jax.Array, shape: tuple[int, ...]) -> jax.Array:
-    return vector.reshape(*vector.shape[:-1], *shape)
-
-
 def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
-    """Refuses parameters that are no learner's own, and an axis of the wrong size.
-
-    Under ``jax.shard_map`` with its type checks, ``check_vma=True``, the gradient with respect to
-    parameters that all devices share is silently the sum over the devices.  Those checks' types
-    reveal which arrays are shared; without them gradients are local, and nothing is refused.
-    """
+    """Refuses parameters that are no learner's own (`check_own`), and an axis of the wrong size."""
     check_own(params, axis_name)
     axis_size = jax.lax.axis_size(axis_name)
     if axis_size != num_learners:
@@ -281,27 +115,6 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
             f"{num_learners} learners on an axis of size {axis_size}; build the topology for "
             f"{axis_size} learners."
         )
-
-
-def check_own(params: Any, axis_name: str) -> None:
-    """Refuses parameters that the learners share, see `check_learners`, and missing learners."""
-    surroundings.check(axis_name)
-    if not _varies(jax.lax.axis_index(axis_name), axis_name):
-        return  # Not even the position varies, hence types are not checked.
-    for path, leaf in jax.tree_util.tree_leaves_with_path(params):
-        if not _varies(leaf, axis_name):
-            raise ValueError(
-                f"`params` must be each learner's own, got an array at "
-                f"{jax.tree_util.keystr(path) or 'the root'} that all positions on the axis "
-                f"{axis_name!r} share; its gradient under jax.shard_map with check_vma=True is the "
-                "sum over the learners. Give parameters a leading axis of learners, or take "
-                f'gradients at jax.lax.pcast(params, "{axis_name}", to="varying"), or use '
-                "`learners.parallelize`."
-            )
-
-
-def _varies(x: Any, axis_name: str) -> bool:
-    return axis_name in jax.typeof(x).manual_axis_type.varying
 
 
 @functools.cache

@@ -30,7 +30,8 @@ import numpy as np
 import optax
 from scipy.sparse import csgraph, csr_array
 
-from . import gossip, mixing, mixing_analysis, savings, surroundings, unmapped
+from ..replicas import buckets, collectives, non_finite, reductions, savings, surroundings, unmapped
+from . import gossip, mixing, mixing_analysis
 
 
 class PushSumState(NamedTuple):
@@ -83,11 +84,11 @@ def push_sum(
         unmapped.check(axis, state, own_state=state.weight, own_weights=params)
         savings.note_gradients(updates, axis)
         savings.check_gossip(params, float(np.mean(list(map(_count_hops, matrices)))), axis)
-        updates = jax.tree.map(mixing.rounded, mixing.leave_out_bad(updates))
+        updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
         if order == "atc":
             updates = _divide(updates, state.weight)
             params = optax.apply_updates(params, updates)
-        index = mixing.share_step(state.step, axis) % len(matrices)
+        index = collectives.share_step(state.step, axis) % len(matrices)
         branches = [functools.partial(_push, shares=p, axis_name=axis) for p in matrices]
         pulls, weight = jax.lax.switch(index, branches, params, state.weight)
         if order == "awc":
@@ -106,15 +107,15 @@ def _push(z: Any, weight: jax.Array, *, shares: np.ndarray, axis_name: str):
     for hop in range(len(shares)):
         handed_out = shares[(senders + hop) % len(shares), senders]  # P_ij for i = j + hop
         if handed_out.any():
-            mass = mixing.rounded(jnp.asarray(handed_out, weight.dtype)[mine] * weight)
+            mass = reductions.rounded(jnp.asarray(handed_out, weight.dtype)[mine] * weight)
             hops.append(hop)
             masses.append(_send(mass, hop, axis_name))
     new_weight = functools.reduce(jnp.add, masses)
-    shares_received = [mixing.rounded(mass / new_weight) for mass in masses]
+    shares_received = [reductions.rounded(mass / new_weight) for mass in masses]
 
     shares_of_others = {hop: x for hop, x in zip(hops, shares_received, strict=True) if hop}
     received = [
-        mixing.map_once(functools.partial(_send, hop=hop, axis_name=axis_name), z, axis_name)
+        buckets.map_once(functools.partial(_send, hop=hop, axis_name=axis_name), z, axis_name)
         for hop in shares_of_others
     ]
 
@@ -123,7 +124,7 @@ def _push(z: Any, weight: jax.Array, *, shares: np.ndarray, axis_name: str):
         total = jnp.zeros(x.shape, wide)
         for other, share in zip(others, shares_of_others.values(), strict=True):
             difference = other.astype(wide) - x.astype(wide)
-            total = total + mixing.rounded(share.astype(wide) * difference)
+            total = total + reductions.rounded(share.astype(wide) * difference)
         return total
 
     return jax.tree.map(pull, z, *received), new_weight
@@ -143,8 +144,8 @@ def _send(x: jax.Array, hop: int, axis_name: str) -> jax.Array:
 
 def _divide(updates: Any, weight: jax.Array) -> Any:
     # XLA may turn divisions by one scalar into products with its inverse; here it has no choice.
-    inverse = mixing.rounded(1.0 / weight)
-    return jax.tree.map(lambda u: mixing.rounded((u * inverse).astype(u.dtype)), updates)
+    inverse = reductions.rounded(1.0 / weight)
+    return jax.tree.map(lambda u: reductions.rounded((u * inverse).astype(u.dtype)), updates)
 
 
 def _checked(matrix: np.ndarray) -> np.ndarray:

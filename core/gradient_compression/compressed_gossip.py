@@ -27,9 +27,19 @@ import jax.numpy as jnp
 import optax
 
 from .. import integers, trees
-from ..gossip import collectives, first_weights, mixing, savings, shards, surroundings, unmapped
+from ..gossip import mixing
 from ..gossip.messages import Message, find_messages
 from ..gossip.mixing_matrix import Topology
+from ..replicas import (
+    buckets,
+    collectives,
+    first_weights,
+    non_finite,
+    savings,
+    shards,
+    surroundings,
+    unmapped,
+)
 from .selection import CHUNKWISE, Selection
 
 # The `pull` of a state that has taken no step, which counts as zero. States have no other field
@@ -178,7 +188,7 @@ def compressed_mix(
         savings.note_gradients(updates, axis)
         state = _begin_at(params, state, axis)
         specs = shards.find_specs(params, known_specs or {}, axis)
-        updates = mixing.leave_out_bad(updates)
+        updates = non_finite.leave_out_bad(updates)
         local = optax.tree.add(jax.tree.map(_widen, params), updates)
 
         def exchange_by(matrix):
@@ -210,7 +220,7 @@ def _begin_at(params: Any, state: Any, axis_name: str) -> Any:
     if not pulls:
         return state
     is_unused = jnp.all(min(pulls, key=jnp.size) == _UNUSED)
-    is_first = mixing.share_step(is_unused.astype(jnp.int32), axis_name) == 1
+    is_first = collectives.share_step(is_unused.astype(jnp.int32), axis_name) == 1
     publics = [copy.public for copy in copies]
     publics = first_weights.adopt(publics, [params] * len(copies), is_first, axis_name)
     copies = tuple(
@@ -244,7 +254,7 @@ def _exchange(
     change, pull = decode(sent), copy.pull
     for sources, weights in messages:
         receive = functools.partial(collectives.receive, sources=sources, axis_name=axis_name)
-        difference = optax.tree.sub(decode(mixing.map_packed(receive, sent, axis_name)), change)
+        difference = optax.tree.sub(decode(buckets.map_packed(receive, sent, axis_name)), change)
         weight = jnp.asarray(weights)[jax.lax.axis_index(axis_name)]
         pull = optax.tree.add_scale(pull, weight, difference)
     return CompressedState(optax.tree.add(copy.public, change), pull)

@@ -1,6 +1,6 @@
 """DiLoCo with tuned defaults: the recommended optimizer for low-bandwidth links.
 
-The outer loop is `gossip.lean_steps`. This file chooses what runs inside it, so that the learning
+The outer loop is `lean_steps`. This file chooses what runs inside it, so that the learning
 rate and weight decay of dense training can stay. docs/experiments/slow_links.md has the results.
 """
 
@@ -12,7 +12,7 @@ import jax
 import optax
 
 from .. import trees
-from ..gossip import frozen, lean_steps, surroundings
+from ..replicas import frozen, lean_steps, surroundings
 from . import four_bits, matrices, muon
 
 

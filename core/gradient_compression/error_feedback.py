@@ -32,7 +32,16 @@ import optax
 from jax.core import Tracer
 
 from .. import trees
-from ..gossip import frozen, mixing, savings, shards, surroundings, unmapped
+from ..replicas import (
+    collectives,
+    frozen,
+    non_finite,
+    reductions,
+    savings,
+    shards,
+    surroundings,
+    unmapped,
+)
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes
 
@@ -140,13 +149,13 @@ def error_feedback(
             surroundings.warn_if_averaged(updates)
             return updates, state._replace(step=next_step)
         axis = surroundings.resolve(axis_name)
-        mixing.check_own(updates if params is None else params, axis)
+        unmapped.check_own(updates if params is None else params, axis)
         unmapped.check(axis, state, own_state=state.residual)
-        leaves, tree = jax.tree.flatten(mixing.leave_out_bad(updates))
+        leaves, tree = jax.tree.flatten(non_finite.leave_out_bad(updates))
         rates = resolve_rates(updates, rate, _dense_in(state) if dense is None else dense)
         gradients, kept_rates = _compressed(leaves, rates)
         gradients = [g.astype(_wide(g)) for g in gradients]
-        step = mixing.share_step(state.step, axis)
+        step = collectives.share_step(state.step, axis)
         if specs is None:
             leaf_specs = shards.find_specs(updates, known_specs or {}, axis)
         else:
@@ -157,7 +166,7 @@ def error_feedback(
             _check_saving(updates, rates, compressor, axis)
 
         def plain(gradients, residual, memory):
-            return mixing.divided_mean(gradients, axis), residual, memory
+            return reductions.divided_mean(gradients, axis), residual, memory
 
         def warm_up(*arguments):
             with notes.at_the_start():
@@ -372,12 +381,12 @@ def _find_misses(
 
 def _mean_of_whole(arrays: list[jax.Array], specs: list[jax.P], axis_name: str) -> list[jax.Array]:
     """The means of uncompressed arrays, small ones in one message; large ones stay sharded."""
-    mean = functools.partial(mixing.packed_mean, axis_name=axis_name)
+    mean = functools.partial(reductions.packed_mean, axis_name=axis_name)
     are_small = all(x.size < _PACKED for x in arrays)
     if are_small or not shards.inner_axes(axis_name):
         return mean(arrays)
     if surroundings.are_nodes():  # whose large arrays are divided already
-        return mixing.divided_mean(arrays, axis_name)
+        return reductions.divided_mean(arrays, axis_name)
     return shards.on_shards(mean, (specs,), specs)(arrays)
 
 

@@ -20,7 +20,7 @@ import jax
 import jax.numpy as jnp
 
 from .. import trees
-from ..gossip import collectives, mixing, shards, surroundings
+from ..replicas import buckets, collectives, shards, surroundings
 
 BLOCK = 64  # elements that share a scale, which adds a quarter of a bit to each
 BLOCK_BYTES = BLOCK // 2 + 2  # its codes, and its scale in bfloat16
@@ -41,7 +41,7 @@ def mean(arrays: list[jax.Array], axis_name: str) -> tuple[list[jax.Array], list
     exchange = functools.partial(_exchange, axis_name=axis_name)
 
     def unpack(blocks: jax.Array) -> list[jax.Array]:
-        parts = mixing.split(blocks.ravel(), [x.shape for x in padded])
+        parts = buckets.split(blocks.ravel(), [x.shape for x in padded])
         return [part[: x.size].reshape(x.shape) for part, x in zip(parts, arrays, strict=True)]
 
     means, contributions = shards.map_divided(exchange, blocks, axis_name)

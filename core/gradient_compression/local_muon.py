@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import jax
 import optax
 
-from ..gossip import frozen
-from ..gossip.lean_steps import lean_steps
+from ..replicas import frozen
+from ..replicas.lean_steps import lean_steps
 from . import four_bits, muon
 from .diloco_recipe import local_decay
 from .error_feedback import error_feedback, resolve_rates

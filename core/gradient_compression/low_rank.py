@@ -22,7 +22,7 @@ import optax
 
 from .. import trees
 from ..accelerators import precise
-from ..gossip import mixing, shards
+from ..replicas import buckets, reductions, shards
 from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
 
 _TINY = 1e-20
@@ -133,10 +133,10 @@ def power_sgd(seed: int = 0) -> Compressor:
         matrices = [None if q is None else x for x, q in zip(arrays, memory, strict=True)]
         trees.refuse_complex(matrices, "PowerSGD")
         # None is no leaf: these trees hold compressed matrices only.
-        p = mixing.packed_mean(jax.tree.map(_left_factor, matrices, memory), axis_name)
+        p = reductions.packed_mean(jax.tree.map(_left_factor, matrices, memory), axis_name)
         p = _orthonormalize_by_shape(p)
         whole = [x if q is None else None for x, q in zip(arrays, memory, strict=True)]
-        q, whole_mean = mixing.packed_mean(
+        q, whole_mean = reductions.packed_mean(
             (jax.tree.map(_right_factor, matrices, p), whole), axis_name
         )
         mean = [
@@ -195,7 +195,7 @@ def _orthonormalize_by_shape(factors: list[jax.Array | None]) -> list[jax.Array 
     results = list(factors)
     for alike in places.values():
         stack = jax.vmap(orthonormalize)(jnp.stack([jnp.asarray(factors[i]) for i in alike]))
-        unstacked = mixing.split(stack.ravel(), [stack.shape[1:]] * len(alike))
+        unstacked = buckets.split(stack.ravel(), [stack.shape[1:]] * len(alike))
         for place, factor in zip(alike, unstacked, strict=True):
             results[place] = factor
     return results

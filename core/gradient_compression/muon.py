@@ -19,7 +19,7 @@ import optax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import trees
-from ..gossip import surroundings
+from ..replicas import surroundings
 from ..wire import notes
 from . import whole_matrices
 

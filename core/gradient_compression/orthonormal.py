@@ -26,7 +26,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..accelerators import precise
-from ..gossip import mixing, shards
+from ..replicas import buckets, shards
 
 # Zeros that a stack may hold: a megabyte, which costs less than the kernels of a further stack.
 _MAX_PADDING = 2**18
@@ -56,7 +56,7 @@ def find_bases(matrices: list[jax.Array], axis_name: str) -> list[Basis]:
         on_accelerators = functools.partial(by_products, is_padding=is_padding, axis_name=axis_name)
         stack = shards.on_every_device(stack)
         found = jax.lax.platform_dependent(stack, cpu=by_reflections, default=on_accelerators)
-        parts = mixing.split(shards.on_every_device(found).ravel(), [found.shape[1:]] * len(found))
+        parts = buckets.split(shards.on_every_device(found).ravel(), [found.shape[1:]] * len(found))
         for i, part in zip(members, parts, strict=True):
             bases[i] = _crop(part, *matrices[i].shape)
     return [bases[i] for i in range(len(matrices))]

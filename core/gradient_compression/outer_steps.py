@@ -25,7 +25,18 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
-from ..gossip import first_weights, frozen, mixing, pieces, savings, shards, surroundings, unmapped
+from ..replicas import (
+    buckets,
+    collectives,
+    first_weights,
+    frozen,
+    non_finite,
+    pieces,
+    savings,
+    shards,
+    surroundings,
+    unmapped,
+)
 from ..wire import notes
 from . import four_bits
 
@@ -78,17 +89,17 @@ def four_bit_outer_steps(
         updates: Any, state: Any, params: Any = None, *, known_specs: Any = None, **extra_args: Any
     ) -> tuple[Any, FourBitOuterState]:
         axis = surroundings.resolve(axis_name)
-        mixing.check_own(surroundings.check_average(params), axis)
+        unmapped.check_own(surroundings.check_average(params), axis)
         if not jax.tree.leaves(params):  # an empty part of an `optax.partition`
             return updates, state
         unmapped.check(axis, state, own_state=state.residual, own_weights=params)
         savings.note_gradients(updates, axis)
-        step = mixing.share_step(state.step, axis)
+        step = collectives.share_step(state.step, axis)
         anchor = first_weights.adopt(state.anchor, params, step == 0, axis)
         arrays = params, anchor, state.velocity, state.residual
         before = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 
-        gradients = mixing.leave_out_bad(updates)
+        gradients = non_finite.leave_out_bad(updates)
         extra_args["known_specs"] = known_specs
         updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
         moves = list(map(_widen, jax.tree.leaves(updates)))
@@ -144,8 +155,8 @@ def _outer_step(weights: list[_Weight], *, momentum: float, axis_name: str) -> l
         return optax.tree.cast_like(_Weight(anchor, anchor, velocity, residual), weight)
 
     shapes = [change.shape for change in changes]
-    residuals = mixing.split(joined - sent, shapes)
-    return list(map(advance, weights, mixing.split(means, shapes), residuals))
+    residuals = buckets.split(joined - sent, shapes)
+    return list(map(advance, weights, buckets.split(means, shapes), residuals))
 
 
 def _jumps(before: list[_Weight], after: list[_Weight]) -> list[jax.Array]:

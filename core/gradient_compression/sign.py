@@ -17,7 +17,7 @@ import jax.numpy as jnp
 
 from .. import trees
 from ..accelerators import precise
-from ..gossip import collectives, mixing
+from ..replicas import buckets, collectives
 from .error_feedback import Compressor, Reduced
 
 
@@ -42,7 +42,7 @@ def sign_compressor() -> Compressor:
             for x, magnitude in zip(arrays, magnitudes, strict=True)
         ]
         gather = functools.partial(collectives.all_gather, axis_name=axis_name)
-        all_bits, all_magnitudes = mixing.map_packed(gather, (bits, magnitudes), axis_name)
+        all_bits, all_magnitudes = buckets.map_packed(gather, (bits, magnitudes), axis_name)
         mean = list(map(_decode, all_bits, all_magnitudes, arrays))
         return Reduced(mean, rest, memory)
 

@@ -30,7 +30,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import collectives, mixing
+from ..replicas import buckets, collectives, reductions
 from . import selection
 from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
 from .selection import CHUNKWISE, SORTED, Selection
@@ -144,7 +144,7 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
 
     def reduce(arrays, rates, memory, step, axis_name):
         leads = jax.lax.axis_index(axis_name) == step % jax.lax.axis_size(axis_name)
-        indices = mixing.map_packed(
+        indices = buckets.map_packed(
             lambda x: collectives.psum(jnp.where(leads, x, jnp.zeros_like(x)), axis_name),
             _choose(selection, arrays, rates),
             axis_name,
@@ -177,13 +177,13 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
         values = _values(arrays, positions)
         gather = functools.partial(collectives.all_gather, axis_name=axis_name)
         all_positions = _locate(
-            selection, mixing.map_packed(gather, indices, axis_name), arrays, rates
+            selection, buckets.map_packed(gather, indices, axis_name), arrays, rates
         )
         n = jax.lax.axis_size(axis_name)
         means = [
             _scatter(x, where.reshape(-1), value.reshape(-1)) / n
             for x, where, value in zip(
-                arrays, all_positions, mixing.map_packed(gather, values, axis_name), strict=True
+                arrays, all_positions, buckets.map_packed(gather, values, axis_name), strict=True
             )
         ]
         return Reduced(means, _without(arrays, positions), memory)
@@ -208,7 +208,7 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
 
     def reduce(arrays, rates, memory, step, axis_name):
         del step
-        means = mixing.mean_over_learners(arrays, axis_name)
+        means = reductions.mean_over_learners(arrays, axis_name)
         positions = _locate(selection, _choose(selection, means, rates), arrays, rates)
         kept = _scatter_all(arrays, positions, _values(means, positions))
         return Reduced(kept, _without(arrays, positions), memory)
@@ -250,8 +250,8 @@ def gtop_k() -> Compressor:
             swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
             theirs = zip(
                 arrays,
-                mixing.map_packed(swap, positions, axis_name),
-                mixing.map_packed(swap, values, axis_name),
+                buckets.map_packed(swap, positions, axis_name),
+                buckets.map_packed(swap, values, axis_name),
                 strict=True,
             )
             sums = [
@@ -332,7 +332,9 @@ def _message_bytes(selection: Selection, arrays, rates) -> int:
 def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
     """The mean over the learners of elements at common positions."""
     values = _values(arrays, positions)
-    means = mixing.map_packed(lambda x: mixing.mean_over_learners(x, axis_name), values, axis_name)
+    means = buckets.map_packed(
+        lambda x: reductions.mean_over_learners(x, axis_name), values, axis_name
+    )
     return Reduced(_scatter_all(arrays, positions, means), _without(arrays, positions), memory)
 
 

@@ -32,7 +32,7 @@ import numpy as np
 from jax.core import Tracer
 
 from .. import processes
-from ..gossip import shards
+from ..replicas import shards
 from ..wire.volume import all_reduce_bytes
 from . import four_bits, orthonormal
 from .error_feedback import SMALL, Compressor, Reduced

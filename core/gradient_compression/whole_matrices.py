@@ -18,7 +18,7 @@ import numpy as np
 from optax.contrib import MuonDimensionNumbers
 
 from ..annotations import as_axes
-from ..gossip import in_place, shards
+from ..replicas import in_place, shards
 from . import newton_schulz
 from .newton_schulz import Arithmetic
 

@@ -11,7 +11,7 @@ from typing import Any
 import jax
 
 from .. import annotations, trees
-from ..gossip.lean_steps import LeanState
+from ..replicas.lean_steps import LeanState
 from . import paths
 from .paths import Arrays, Path
 from .state import PER_NODE, without_mark

@@ -13,7 +13,7 @@ import jax.numpy as jnp
 import optax
 
 from .. import annotations, trees
-from ..gossip import frozen, in_place, mixing, savings, shards, surroundings
+from ..replicas import frozen, in_place, non_finite, reductions, savings, shards, surroundings
 from . import paths
 from .mapping import Nodes, on_each_node
 from .paths import Arrays, Path
@@ -121,7 +121,7 @@ class Exchange:
         def on_node(weights: list[jax.Array]) -> list[jax.Array]:
             wide = [x[0].astype(jnp.promote_types(x.dtype, jnp.float32)) for x in weights]
             with surroundings.axis_alias(self._optimizer_axis, axis_name):
-                means = mixing.divided_mean(_divide(wide, layouts), axis_name)
+                means = reductions.divided_mean(_divide(wide, layouts), axis_name)
             return _put_back(optax.tree.cast_like(means, weights), layouts)
 
         with jax.named_scope(SCOPE):
@@ -151,7 +151,7 @@ class Exchange:
         accumulates = isinstance(state, optax.MultiStepsState)
         if accumulates:  # optax clears its sum by a factor of 0, which would keep a NaN forever.
             with frozen.declare(self._sharing.frozen):
-                gradients = mixing.leave_out_bad(gradients)
+                gradients = non_finite.leave_out_bad(gradients)
 
         def update() -> tuple[Any, Any]:
             updates, new_state = self._optimizer.update(

@@ -11,7 +11,7 @@ from typing import Any
 import jax
 
 from .. import annotations
-from ..gossip import surroundings
+from ..replicas import surroundings
 from . import paths
 from .mapping import Nodes
 from .state import is_per_node

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from jax.core import Tracer
 
-from ..gossip import surroundings
+from ..replicas import surroundings
 from .paths import Path
 
 _JIT, _TRACING = "jax._src.pjit", "jax._src.interpreters.partial_eval"  # modules of JAX

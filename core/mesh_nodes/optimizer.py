@@ -13,7 +13,7 @@ import numpy as np
 import optax
 
 from .. import annotations, trees
-from ..gossip import frozen, savings, surroundings
+from ..replicas import frozen, savings, surroundings
 from ..wire import notes
 from . import anchors, paths, reassignment, sharing, skips, stray_arrays
 from .exchange import Exchange

@@ -19,7 +19,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import in_place, savings
+from ..replicas import in_place, savings
 from ..wire import notes, volume
 from . import paths
 from .mapping import keep_own

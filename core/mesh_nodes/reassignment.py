@@ -9,7 +9,7 @@ just the mean offset. If so, the offsets give that mean up, and no node's weight
 import jax
 import jax.numpy as jnp
 
-from ..gossip import in_place
+from ..replicas import in_place
 from ..wire import notes
 from . import paths
 from .partitioning.conversions import mean_of_nodes

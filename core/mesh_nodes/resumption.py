@@ -21,7 +21,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..gossip import shards
+from ..replicas import shards
 from . import paths, shared_state
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, without_mark

@@ -13,7 +13,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import frozen
+from ..replicas import frozen
 from . import influence, masks, partial_evaluation, paths
 from .mapping import Nodes
 from .ownership import Ownership, find_ownership
@@ -27,7 +27,7 @@ _OWN_COPIES = {"previous", "float_params"}
 class Sharing(NamedTuple):
     """What the nodes share. The lists have a flag for each weight."""
 
-    frozen: frozenset[str]  # the names that `gossip.frozen` keeps out of the exchanges
+    frozen: frozenset[str]  # the names that `replicas.frozen` keeps out of the exchanges
     needs_gradient: list[bool]  # whether the optimizer reads it, so that dense training sends it
     differs: list[bool]  # between the nodes
     stored: Ownership  # which arrays of the state are stored per node; which weights have offsets

@@ -8,7 +8,7 @@ import optax
 from jax.extend.core import JaxprEqn
 
 from .. import annotations, jaxprs, trees
-from ..gossip.lean_steps import DilocoState
+from ..replicas.lean_steps import DilocoState
 from ..wire import notes
 from .dependence import NO_LABELS, Labels, propagate
 from .mapping import Nodes

@@ -25,9 +25,10 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
-from ..gossip import local_sgd, surroundings
+from ..gossip import local_sgd
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
+from ..replicas import surroundings
 from ._tracing.editions import Edition
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge

@@ -6,7 +6,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..gossip import mixing
+from ..replicas import collectives
 
 Diagnostics = Callable[[Any, Any, jax.Array, Any], dict[str, jax.Array]]
 """``(state, batch, key, gradients) -> {name: scalar}`` for one learner: the `training.TrainState`
@@ -28,7 +28,7 @@ def periodic(measure: Diagnostics, every: int, axis_name: str = "learner") -> Di
         raise ValueError(f"`every` must be at least 1, got {every}.")
 
     def diagnostics(state, batch, key, gradients):
-        state = state._replace(step=mixing.share_step(state.step, axis_name))
+        state = state._replace(step=collectives.share_step(state.step, axis_name))
         arguments = state, batch, key, gradients
         return measure_if((state.step + 1) % every == 0 if every > 1 else True, measure, *arguments)
 

@@ -22,9 +22,9 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import mixing
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..gradient_compression.selection import CHUNKWISE, Selection
+from ..replicas import collectives
 from ..trees import find
 from .diagnostics import Diagnostics, periodic
 
@@ -114,7 +114,7 @@ def diagnose(
         residual = jax.tree.leaves(feedback.residual)
         kept = _compressed(gradients, feedback.residual)
         sums = optax.tree.add(residual, kept)
-        step = mixing.share_step(feedback.step, axis_name)
+        step = collectives.share_step(feedback.step, axis_name)
         return {
             "hamming_distance": hamming_distance(
                 sums, rate, step, selection=selection, axis_name=axis_name

@@ -21,8 +21,9 @@ import numpy as np
 import optax
 
 from .. import learners, processes
-from ..gossip import gossip, mixing
+from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
+from ..replicas import collectives
 from .diagnostics import Diagnostics, measure_if
 
 Loss = Callable[[Any, Any, jax.Array], tuple[jax.Array, Any]]
@@ -300,7 +301,7 @@ def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) ->
     def measure(params: Any) -> jax.Array:
         return _widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
 
-    is_due = mixing.share_step(state.step, axis_name) % every == 0 if every > 1 else True
+    is_due = collectives.share_step(state.step, axis_name) % every == 0 if every > 1 else True
     return measure_if(is_due, measure, state.params)
 
 

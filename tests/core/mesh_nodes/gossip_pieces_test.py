@@ -6,7 +6,8 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.gossip import pieces, topology
+from gossamer.core.gossip import topology
+from gossamer.core.replicas import pieces
 
 from .programs import make_mesh
 

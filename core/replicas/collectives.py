@@ -97,3 +97,14 @@ def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
     index = jax.lax.axis_index(axis_name)
     is_alone = jnp.asarray(partners)[index] == index
     return jax.lax.bitcast_convert_type(jnp.where(is_alone, bits, total - bits), x.dtype)
+
+
+def share_step(step: jax.Array, axis_name: str) -> jax.Array:
+    """The step counter, known to be the same for all learners; it sends nothing.
+
+    All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
+    otherwise compute every step-dependent branch for every learner.
+    """
+    if shared_devices.are_shared():
+        step = jax.lax.pmax(step, shared_devices.LOCAL_AXIS)
+    return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step

@@ -10,7 +10,8 @@ import pytest
 
 import gossamer
 from gossamer.core import learners
-from gossamer.core.gossip import collectives, gossip, mixing, surroundings, topology
+from gossamer.core.gossip import gossip, mixing, topology
+from gossamer.core.replicas import collectives, surroundings
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.gossip import lean_steps, pieces
 from gossamer.core.gradient_compression import four_bits
+from gossamer.core.replicas import lean_steps, pieces
 
 from ..gradient_compression.outer_steps_test import LEARNERS, PERIOD, SHAPES, diloco, draw_gradients
 
@@ -37,7 +37,7 @@ def train(gradients, average, *, momentum, overlap=False, dtype=jnp.float32, eng
 )
 def test_it_is_diloco(overlap, in_pieces, engine, monkeypatch):
     if in_pieces:  # as for billions of weights
-        monkeypatch.setattr("gossamer.core.gossip.pieces._SMALLEST_PIECE", 1)
+        monkeypatch.setattr("gossamer.core.replicas.pieces._SMALLEST_PIECE", 1)
         monkeypatch.setattr(pieces, "_LARGEST_INDEX", 50)
     gradients = draw_gradients(10)
     options = {"momentum": 0.5, "overlap": overlap, "engine": engine}

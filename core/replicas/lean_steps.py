@@ -25,11 +25,14 @@ import optax
 from .. import trees
 from ..wire import notes
 from . import (
+    buckets,
+    collectives,
     first_weights,
     frozen,
     in_place,
-    mixing,
+    non_finite,
     pieces,
+    reductions,
     savings,
     shards,
     surroundings,
@@ -66,7 +69,7 @@ class _Weight(NamedTuple):
 
 def exact_mean(change: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
     """Is the `Average` that compresses nothing."""
-    return mixing.mean_over_learners(change, axis_name), change
+    return reductions.mean_over_learners(change, axis_name), change
 
 
 def lean_steps(
@@ -106,7 +109,7 @@ def lean_steps(
         # Behind the barrier each array is written from itself and these, which XLA does in place.
         vectors = jax.lax.optimization_barrier((stride - sent, stride, inertia))
         shapes = [weight.own.shape for weight in weights]
-        return list(map(_advance, weights, *(mixing.split(x, shapes) for x in vectors)))
+        return list(map(_advance, weights, *(buckets.split(x, shapes) for x in vectors)))
 
     def all_pieces(weights: list[_Weight]) -> list[_Weight]:
         num_pieces = pieces.count(sum(weight.own.size for weight in weights))
@@ -126,16 +129,16 @@ def lean_steps(
         **extra_args: Any,
     ) -> tuple[Any, LeanState]:
         axis = surroundings.resolve(axis_name)
-        mixing.check_own(surroundings.check_average(params), axis)
+        unmapped.check_own(surroundings.check_average(params), axis)
         if not jax.tree.leaves(params):  # an empty part of an `optax.partition`
             return updates, state
         unmapped.check(axis, state, own_weights=params)
         savings.note_gradients(updates, axis)
-        step, anchor = mixing.share_step(state.step, axis), state.anchor
+        step, anchor = collectives.share_step(state.step, axis), state.anchor
         if not anchor_is_current:
             anchor = first_weights.adopt(anchor, params, step == 0, axis)
 
-        gradients = mixing.leave_out_bad(updates)
+        gradients = non_finite.leave_out_bad(updates)
         extra_args["known_specs"] = known_specs
         updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
         arrays = params, jax.tree.map(_widen, updates), anchor, state.inertia

@@ -18,7 +18,7 @@ from gossamer.core.gossip import (
 from gossamer.core.gradient_compression import compressed_gossip, sparsification
 from gossamer.core.training.moving_average import moving_average
 
-from .gossip_cases import one_update, random_tree
+from ..gossip.gossip_cases import one_update, random_tree
 
 RING = topology.ring(4)
 MEANS = {

@@ -91,3 +91,29 @@ def _find_call(axis_name: str) -> _Call | None:
             maps_all_results = all(map(names_axis, jax.tree.leaves(names["out_specs"])))
             return _Call(structure.unflatten(parts), is_mapped, maps_all_results)
     return None
+
+
+def check_own(params: Any, axis_name: str) -> None:
+    """Refuses parameters that the learners share, and missing learners.
+
+    Under ``jax.shard_map`` with its type checks, ``check_vma=True``, the gradient with respect to
+    parameters that all devices share is silently the sum over the devices.  Those checks' types
+    reveal which arrays are shared; without them gradients are local, and nothing is refused.
+    """
+    surroundings.check(axis_name)
+    if not _varies(jax.lax.axis_index(axis_name), axis_name):
+        return  # Not even the position varies, hence types are not checked.
+    for path, leaf in jax.tree_util.tree_leaves_with_path(params):
+        if not _varies(leaf, axis_name):
+            raise ValueError(
+                f"`params` must be each learner's own, got an array at "
+                f"{jax.tree_util.keystr(path) or 'the root'} that all positions on the axis "
+                f"{axis_name!r} share; its gradient under jax.shard_map with check_vma=True is the "
+                "sum over the learners. Give parameters a leading axis of learners, or take "
+                f'gradients at jax.lax.pcast(params, "{axis_name}", to="varying"), or use '
+                "`learners.parallelize`."
+            )
+
+
+def _varies(x: Any, axis_name: str) -> bool:
+    return axis_name in jax.typeof(x).manual_axis_type.varying

@@ -1,0 +1,26 @@
+"""What all distributed transforms share: gossip, gradient compression and `across_nodes`.
+
+Communication:
+
+    collectives     sums, gathers and permutations over the replica axis
+    reductions      means
+    buckets         many arrays as one message
+    shards, pieces  one array divided among a replica's devices, or among steps
+    in_place        large arrays without a second copy
+
+What is left out of an exchange:
+
+    frozen          arrays that an optax mask freezes
+    non_finite      gradients with NaN or infinity
+
+Local steps:
+
+    first_weights   starts the global parameters at the first step's weights
+    lean_steps      the outer loop of `diloco`
+
+Checks of the caller:
+
+    surroundings    the axis, the devices and the rest of the optax chain
+    unmapped        per-replica arrays that a map declares as replicated
+    savings         a configuration that sends as much as dense training
+"""

@@ -1,0 +1,97 @@
+"""Joins arrays into one vector per dtype, so that they travel as one message."""
+
+import functools
+import math
+from collections.abc import Callable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from . import shards, surroundings
+from .surroundings import have_devices
+
+
+def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) -> Any:
+    """``jax.tree.map`` of an elementwise exchange, for which each element leaves a node once.
+
+    `across_nodes` divides most arrays among the devices of a node. Those that are too small for
+    that, or of odd shapes, are joined here into one vector, of which each device moves a part.
+    """
+    axes = shards.inner_axes(axis_name)
+    if not axes or not surroundings.are_nodes():
+        return jax.tree.map(move, tree)
+    leaves, structure = jax.tree.flatten(tree)
+    undivided = [None if shards.is_divided_alone(x, axes) else x for x in leaves]
+    moved = map_vectors(lambda vector: shards.map_divided(move, vector, axis_name), undivided)
+    return structure.unflatten(
+        move(x) if result is None else result for x, result in zip(leaves, moved, strict=True)
+    )
+
+
+def map_packed(
+    move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str | None = None
+) -> Any:
+    """``jax.tree.map`` of an elementwise function over vectors, one for all arrays of a dtype.
+
+    Messages have latency, and compilers allow only a few in flight, XLA for TPU five: sent one by
+    one, most arrays of a model would leave after the gradient is done.  Simulated learners send
+    nothing, so their arrays are not packed, which would cost a copy and compile time.
+
+    Args:
+        move: function of a vector; what it gives may have further axes before that of the vector.
+        tree: pytree of arrays.
+        axis_name: the axis of learners; None packs in any case.
+
+    Returns:
+        A pytree like `tree`; axes that `move` has added stand first in each array.
+    """
+    if axis_name is not None and not have_devices(axis_name):
+        return jax.tree.map(lambda leaf: _unpack(move(leaf.ravel()), leaf.shape), tree)
+    return map_vectors(move, tree)
+
+
+def map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
+    """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector."""
+    leaves, structure = jax.tree.flatten(tree)
+    moved = list(leaves)
+    for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):
+        group = [i for i, leaf in enumerate(leaves) if leaf.dtype == dtype]
+        vector = move(jnp.concatenate([leaves[i].ravel() for i in group]))
+        for i, part in zip(group, split(vector, [leaves[i].shape for i in group]), strict=True):
+            moved[i] = part
+    return structure.unflatten(moved)
+
+
+def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
+    """Cuts the last axis of a packed vector into arrays of these shapes."""
+    if len(shapes) == 1:
+        return [_unpack(vector, shapes[0])]
+    sizes = [math.prod(shape) for shape in shapes]
+    starts = np.cumsum([0, *sizes[:-1]], dtype=np.int64)
+
+    def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
+        return jnp.split(vector, starts[1:], axis=-1)
+
+    if sum(sizes) > np.iinfo(np.int32).max:  # more than the offsets below can count
+        return list(map(_unpack, at_known_offsets(vector), shapes))
+    starts = starts.astype(np.uint32)
+
+    # XLA for CPUs fuses a slice with what follows, and compiles that anew for each offset that it
+    # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
+    # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
+    def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
+        is_nonzero = (vector != 0).any()  # `vector.any()` would ignore imaginary parts
+        vector, offsets = jax.lax.cond(
+            is_nonzero, lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
+        )
+        cut = functools.partial(jax.lax.dynamic_slice_in_dim, vector, axis=vector.ndim - 1)
+        return list(map(cut, offsets, sizes))
+
+    parts = jax.lax.platform_dependent(vector, cpu=at_unknown_offsets, default=at_known_offsets)
+    return list(map(_unpack, parts, shapes))
+
+
+def _unpack(vector: jax.Array, shape: tuple[int, ...]) -> jax.Array:
+    return vector.reshape(*vector.shape[:-1], *shape)
