@@ -27,17 +27,16 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
 from ..replicas import (
     collectives,
     first_weights,
     frozen,
     lean_steps,
-    non_finite,
-    savings,
+    outer_loop,
     surroundings,
     unmapped,
 )
+from ..replicas.outer_loop import widen
 from ..wire import notes
 from . import gossip
 from .mixing_matrix import Topology, check_positive
@@ -146,7 +145,10 @@ def every(
 
     def acts(step, **extra_args):
         del extra_args
-        return _is_due(jnp.asarray(step), num_steps, axis_name)
+        step = jnp.asarray(step)
+        if axis_name is not None:
+            step = collectives.share_step(step, surroundings.resolve(axis_name))
+        return outer_loop.is_due(step, num_steps)
 
     def update(updates, state, params=None):
         with notes.once_in(num_steps):
@@ -185,7 +187,7 @@ def outer_step(
     inner, outer = optax.with_extra_args_support(inner), optax.with_extra_args_support(outer)
 
     def init(params):
-        anchor = jax.tree.map(jnp.copy, _widen(trees.materialize(params)))
+        anchor = outer_loop.copy_as_anchor(params)
         zero = jnp.zeros([], jnp.int32)
         return OuterState(zero, inner.init(params), outer.init(anchor), anchor)
 
@@ -195,49 +197,34 @@ def outer_step(
         axis = None if axis_name is None else surroundings.resolve(axis_name)
         if axis is None:
             surroundings.warn_if_averaged(updates)
+            step = state.step
         else:
             surroundings.check(axis)
             if num_steps > 1:
                 unmapped.check(axis, state, own_weights=params)
-            savings.note_gradients(updates, axis)
-        is_first = _shared(state.step, axis_name) == 0
-        state = state._replace(anchor=first_weights.adopt(state.anchor, params, is_first, axis))
+            step = outer_loop.begin_step(updates, state.step, axis)
+        state = state._replace(anchor=first_weights.adopt(state.anchor, params, step == 0, axis))
 
-        updates = non_finite.leave_out_bad(updates)
-        updates, inner_state = inner.update(updates, state.inner, params, **extra_args)
-
-        updates = _widen(updates)
+        updates, inner_state = outer_loop.local_step(
+            inner, updates, state.inner, params, **extra_args
+        )
 
         @notes.once_in(num_steps)
         def synchronize():
-            local = optax.apply_updates(_widen(params), updates)
+            local = optax.apply_updates(widen(params), updates)
             way_back = frozen.where(jnp.zeros_like, optax.tree.sub(state.anchor, local))
             moves, outer_state = outer.update(way_back, state.outer, state.anchor, **extra_args)
             anchor = optax.apply_updates(state.anchor, moves)
-            jump = optax.tree.sub(_widen(optax.tree.cast_like(anchor, params)), _widen(params))
+            jump = optax.tree.sub(widen(optax.tree.cast_like(anchor, params)), widen(params))
             jump = frozen.put_back(frozen.hide(jump), updates)
             return optax.tree.cast_like(jump, updates), outer_state, anchor
 
         def go_on():
             return updates, state.outer, state.anchor
 
-        is_due = _is_due(state.step, num_steps, axis_name)
+        is_due = outer_loop.is_due(step, num_steps)
         updates, outer_state, anchor = jax.lax.cond(is_due, synchronize, go_on)
         step = jnp.asarray(optax.safe_increment(state.step))
         return updates, OuterState(step, inner_state, outer_state, anchor)
 
     return optax.GradientTransformationExtraArgs(init, update)
-
-
-def _widen(tree: Any) -> Any:
-    return jax.tree.map(lambda x: jnp.asarray(x, jnp.promote_types(jnp.result_type(x), "f4")), tree)
-
-
-def _is_due(step: jax.Array, num_steps: int, axis_name: str | None) -> jax.Array:
-    return _shared(step, axis_name) % num_steps == num_steps - 1
-
-
-def _shared(step: jax.Array, axis_name: str | None) -> jax.Array:
-    return (
-        step if axis_name is None else collectives.share_step(step, surroundings.resolve(axis_name))
-    )

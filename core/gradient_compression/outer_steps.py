@@ -24,19 +24,13 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
 from ..replicas import (
     buckets,
-    collectives,
     first_weights,
-    frozen,
-    non_finite,
-    pieces,
-    savings,
-    shards,
-    surroundings,
+    outer_loop,
     unmapped,
 )
+from ..replicas.outer_loop import widen
 from ..wire import notes
 from . import four_bits
 
@@ -80,7 +74,7 @@ def four_bit_outer_steps(
     inner = optax.with_extra_args_support(inner)
 
     def init(params: Any) -> FourBitOuterState:
-        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), trees.materialize(params))
+        anchor = outer_loop.copy_as_anchor(params)
         velocity, residual = optax.tree.zeros_like(anchor), optax.tree.zeros_like(anchor)
         step = jnp.zeros([], jnp.int32)
         return FourBitOuterState(step, inner.init(params), anchor, velocity, residual)
@@ -88,34 +82,24 @@ def four_bit_outer_steps(
     def update(
         updates: Any, state: Any, params: Any = None, *, known_specs: Any = None, **extra_args: Any
     ) -> tuple[Any, FourBitOuterState]:
-        axis = surroundings.resolve(axis_name)
-        unmapped.check_own(surroundings.check_average(params), axis)
+        axis = outer_loop.check_axis(params, axis_name)
         if not jax.tree.leaves(params):  # an empty part of an `optax.partition`
             return updates, state
         unmapped.check(axis, state, own_state=state.residual, own_weights=params)
-        savings.note_gradients(updates, axis)
-        step = collectives.share_step(state.step, axis)
+        step = outer_loop.begin_step(updates, state.step, axis)
         anchor = first_weights.adopt(state.anchor, params, step == 0, axis)
         arrays = params, anchor, state.velocity, state.residual
         before = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 
-        gradients = non_finite.leave_out_bad(updates)
-        extra_args["known_specs"] = known_specs
-        updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
-        moves = list(map(_widen, jax.tree.leaves(updates)))
+        updates, inner_state = outer_loop.local_step(
+            inner, updates, state.inner, params, known_specs=known_specs, **extra_args
+        )
+        moves = jax.tree.leaves(updates)
 
         outer_step = functools.partial(_outer_step, momentum=momentum, axis_name=axis)
-        is_frozen = frozen.find(params)
-        specs = frozen.select(is_frozen, shards.find_specs(params, known_specs or {}, axis))
-
-        def exchange(function: Any, weights: list[_Weight], *scalars: jax.Array) -> list[_Weight]:
-            if trained := frozen.select(is_frozen, weights):
-                trained = pieces.on_devices(function, specs, axis, trained, *scalars)
-            return frozen.merge(is_frozen, trained, weights)
-
+        trained = outer_loop.TrainedWeights(params, known_specs, axis)
         if overlap:
-            of_piece = functools.partial(pieces.on_piece, outer_step, num_steps)
-            after = exchange(of_piece, before, step % num_steps)
+            after = trained.apply_to_chunk(outer_step, before, step, num_steps)
             moves = optax.tree.add(moves, _jumps(before, after))
         else:
 
@@ -123,10 +107,10 @@ def four_bit_outer_steps(
             def synchronize() -> tuple[Any, list[_Weight]]:
                 pairs = zip(before, moves, strict=True)
                 moved = [x._replace(own=(x.own + move).astype(x.own.dtype)) for x, move in pairs]
-                after = exchange(outer_step, moved)
+                after = trained.apply(outer_step, moved)
                 return _jumps(before, after), after
 
-            is_due = step % num_steps == num_steps - 1
+            is_due = outer_loop.is_due(step, num_steps)
             moves, after = jax.lax.cond(is_due, synchronize, lambda: (moves, before))
 
         return jax.tree.structure(updates).unflatten(moves), FourBitOuterState(
@@ -143,7 +127,7 @@ def four_bit_outer_steps(
 def _outer_step(weights: list[_Weight], *, momentum: float, axis_name: str) -> list[_Weight]:
     """Takes the outer step for all elements of these arrays, in one exchange."""
     # Weights of half precision have begun at the rounded anchor, and that rounding is no progress.
-    changes = [_widen(x.anchor.astype(x.own.dtype)) - x.own + x.residual for x in weights]
+    changes = [widen(x.anchor.astype(x.own.dtype)) - x.own + x.residual for x in weights]
     # Padding each small piece would cost more bytes than it has, so neighbors share a block and its
     # scale. The few elements that this rounds coarsely catch up by their residuals.
     joined = jnp.concatenate([change.ravel() for change in changes])
@@ -161,8 +145,4 @@ def _outer_step(weights: list[_Weight], *, momentum: float, axis_name: str) -> l
 
 def _jumps(before: list[_Weight], after: list[_Weight]) -> list[jax.Array]:
     """Returns the updates that lead to the new weights; in half precision they would miss them."""
-    return [_widen(new.own) - _widen(old.own) for old, new in zip(before, after, strict=True)]
-
-
-def _widen(array: Any) -> jax.Array:
-    return jnp.asarray(array, jnp.promote_types(jnp.result_type(array), jnp.float32))
+    return [widen(new.own) - widen(old.own) for old, new in zip(before, after, strict=True)]

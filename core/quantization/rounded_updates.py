@@ -25,10 +25,9 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
-from ..gossip import local_sgd
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
-from ..replicas import surroundings
+from ..replicas import outer_loop, surroundings
 from ._tracing.editions import Edition
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
@@ -362,7 +361,7 @@ def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Ar
 
 def _check_is_last() -> None:
     def changes_updates(frame: FrameType) -> bool:
-        takes_outer_steps = frame.f_globals.get("__name__") == local_sgd.__name__
+        takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
         return takes_outer_steps or bool(surroundings.list_later_links(frame))
 
     if any(map(changes_updates, surroundings.callers())):

@@ -15,6 +15,7 @@ What is left out of an exchange:
 
 Local steps:
 
+    outer_loop      the checks and the schedule of outer steps
     first_weights   starts the global parameters at the first step's weights
     lean_steps      the outer loop of `diloco`
 

@@ -14,7 +14,6 @@ With overlap, each step does this for the next H-th of every array, from the wei
 step began, so that its message needs no gradient.
 """
 
-import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -22,22 +21,18 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
 from ..wire import notes
 from . import (
     buckets,
-    collectives,
     first_weights,
-    frozen,
     in_place,
-    non_finite,
+    outer_loop,
     pieces,
     reductions,
-    savings,
-    shards,
     surroundings,
     unmapped,
 )
+from .outer_loop import widen
 
 # From a learner's vector and the axis to the mean over the learners, and its own share in that.
 Average = Callable[[jax.Array, str], tuple[jax.Array, jax.Array]]
@@ -96,7 +91,7 @@ def lean_steps(
     inner = optax.with_extra_args_support(inner)
 
     def init(params: Any) -> LeanState:
-        anchor = jax.tree.map(lambda x: jnp.copy(_widen(x)), trees.materialize(params))
+        anchor = outer_loop.copy_as_anchor(params)
         step = jnp.zeros([], jnp.int32)
         return LeanState(step, inner.init(params), anchor, optax.tree.zeros_like(anchor))
 
@@ -128,32 +123,25 @@ def lean_steps(
         anchor_is_current: bool = False,
         **extra_args: Any,
     ) -> tuple[Any, LeanState]:
-        axis = surroundings.resolve(axis_name)
-        unmapped.check_own(surroundings.check_average(params), axis)
+        axis = outer_loop.check_axis(params, axis_name)
         if not jax.tree.leaves(params):  # an empty part of an `optax.partition`
             return updates, state
         unmapped.check(axis, state, own_weights=params)
-        savings.note_gradients(updates, axis)
-        step, anchor = collectives.share_step(state.step, axis), state.anchor
+        step, anchor = outer_loop.begin_step(updates, state.step, axis), state.anchor
         if not anchor_is_current:
             anchor = first_weights.adopt(anchor, params, step == 0, axis)
 
-        gradients = non_finite.leave_out_bad(updates)
-        extra_args["known_specs"] = known_specs
-        updates, inner_state = inner.update(gradients, state.inner, params, **extra_args)
-        arrays = params, jax.tree.map(_widen, updates), anchor, state.inertia
+        updates, inner_state = outer_loop.local_step(
+            inner, updates, state.inner, params, known_specs=known_specs, **extra_args
+        )
+        arrays = params, updates, anchor, state.inertia
         weights = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 
-        is_frozen = frozen.find(params)
-        trained = frozen.select(is_frozen, weights)
-        specs = frozen.select(is_frozen, shards.find_specs(params, known_specs or {}, axis))
-        if trained and overlap:
-            of_piece = functools.partial(pieces.on_piece, outer_step, num_steps)
-            trained = pieces.on_devices(of_piece, specs, axis, trained, step % num_steps)
-        elif trained:
-            is_due = step % num_steps == num_steps - 1
-            trained = pieces.on_devices(if_due, specs, axis, trained, is_due)
-        weights = frozen.merge(is_frozen, trained, weights)
+        trained = outer_loop.TrainedWeights(params, known_specs, axis)
+        if overlap:
+            weights = trained.apply_to_chunk(outer_step, weights, step, num_steps)
+        else:
+            weights = trained.apply(if_due, weights, outer_loop.is_due(step, num_steps))
 
         return jax.tree.structure(updates).unflatten(x.move for x in weights), state._replace(
             step=jnp.asarray(optax.safe_increment(state.step)),
@@ -167,7 +155,7 @@ def lean_steps(
 
 def _change(weight: _Weight, overlap: bool) -> jax.Array:
     """Returns x - z; weights of half precision began at the rounded anchor, which is no change."""
-    own = _widen(weight.own) if overlap else weight.own + weight.move
+    own = widen(weight.own) if overlap else weight.own + weight.move
     return own - _as_held(weight.anchor, weight)
 
 
@@ -181,8 +169,4 @@ def _advance(weight: _Weight, jump: jax.Array, stride: jax.Array, inertia: jax.A
 
 def _as_held(array: jax.Array, weight: _Weight) -> jax.Array:
     """Rounds an array as the weight's dtype does, and returns it in float32 or better."""
-    return _widen(array.astype(weight.own.dtype))
-
-
-def _widen(array: Any) -> jax.Array:
-    return jnp.asarray(array, jnp.promote_types(jnp.result_type(array), jnp.float32))
+    return widen(array.astype(weight.own.dtype))
