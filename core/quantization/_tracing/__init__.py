@@ -62,13 +62,5 @@ Rounding and multiplying:
     products            dot products, ragged products and convolutions, as rows times matrices
     convolutions        the methods for packed kernels
 
-The reader has a second job, speed on CPUs. With a `Planner`, it replaces equations by faster ones:
-
-    inlining            a jaxpr as one list of equations, in which patterns show
-    attention_patterns  recognizes attention, whose axes `labels` follows
-    attention           plans and calls the native kernel for it
-    gelu                a faster form of the exact GELU
-    recurrence          small LSTM layers in their native kernel
-
-`gelu` matches its equations by hand. Write a new pattern as a function, as `fusion.idioms` does.
+The reader has a second job, speed on CPUs. With a `Planner`, it applies `cpu_rewrites`.
 """

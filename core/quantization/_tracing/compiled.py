@@ -10,7 +10,7 @@ import numpy as np
 from jax.extend.core import Literal
 
 from . import activations
-from .attention import Planner
+from .cpu_rewrites.attention import Planner
 from .editions import Edition
 from .operands import Concatenation, WeightView, list_views
 from .products import Rounding, Use

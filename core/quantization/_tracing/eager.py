@@ -15,7 +15,7 @@ import numpy as np
 from jax.core import Trace, Tracer, eval_context
 from jax.extend.core import set_current_trace, take_current_trace
 
-from .inlining import FlatProgram
+from .cpu_rewrites.inlining import FlatProgram
 from .operands import is_tracked
 
 

@@ -32,19 +32,9 @@ from ...jaxprs import (
 )
 from ..granularity import CHANNEL
 from ..quantizer import Params
-from . import (
-    all_gathers,
-    attention,
-    convolutions,
-    editions,
-    layer_slices,
-    products,
-    recurrence,
-    sharding,
-    shards,
-    views,
-)
-from .attention import AttentionStep, Planner
+from . import all_gathers, convolutions, editions, layer_slices, products, sharding, shards, views
+from .cpu_rewrites import attention, recurrence
+from .cpu_rewrites.attention import AttentionStep, Planner
 from .editions import CURRENT_EDITION, Edition
 from .forwarding import find_forwarded
 from .layer_slices import FloatWeights

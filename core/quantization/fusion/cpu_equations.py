@@ -7,7 +7,7 @@ from jax.extend.core import JaxprEqn
 
 from ...jaxprs import called_jaxpr
 from ...kernels.choice import native_branch
-from .._tracing.inlining import FlatProgram, inline_calls
+from .._tracing.cpu_rewrites.inlining import FlatProgram, inline_calls
 
 
 def list_equations(closed: Any) -> FlatProgram:

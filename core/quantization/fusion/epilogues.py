@@ -17,9 +17,9 @@ from jax.extend.core import JaxprEqn
 
 from ...jaxprs import bind
 from ...kernels import calls, library
-from .._tracing import labels
-from .._tracing.inlining import FlatProgram, variables_among
-from .._tracing.labels import Layout, finest, shape_of
+from .._tracing.cpu_rewrites import labels
+from .._tracing.cpu_rewrites.inlining import FlatProgram, variables_among
+from .._tracing.cpu_rewrites.labels import Layout, finest, shape_of
 from .idioms import ACTIVATIONS, Step
 
 _BIAS, _FACTOR, _RESIDUAL = range(3)  # in the order in which the kernel applies them

@@ -15,8 +15,8 @@ import numpy as np
 from jax.extend.core import JaxprEqn, Literal
 
 from ...kernels import calls, library
-from .._tracing.inlining import FlatProgram, drop_unused
-from .._tracing.labels import Producers
+from .._tracing.cpu_rewrites.inlining import FlatProgram, drop_unused
+from .._tracing.cpu_rewrites.labels import Producers
 from .cpu_equations import list_equations
 
 

@@ -16,7 +16,8 @@ from jax.extend.core import JaxprEqn, jaxpr_as_fun
 
 from ... import depthwise
 from ...jaxprs import PLAIN_CALLS, bind, called_jaxpr, interpret, split_scan
-from .._tracing import recurrence, views
+from .._tracing import views
+from .._tracing.cpu_rewrites import recurrence
 from .._tracing.program import Program
 
 # Calls with a custom rule stay whole, since their bodies need not be fit for `grad` or `vmap`.

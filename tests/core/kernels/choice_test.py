@@ -19,7 +19,7 @@ from gossamer.core.gossip import gossip
 from gossamer.core.kernels import calls
 from gossamer.core.layers import attention, native_recurrence
 from gossamer.core.quantization import fixed, groups, matmul, max_abs, pack
-from gossamer.core.quantization._tracing import recurrence
+from gossamer.core.quantization._tracing.cpu_rewrites import recurrence
 
 from ...arrays import draw
 from ..mesh_nodes.quantized_programs import BATCH, build, place

@@ -29,7 +29,7 @@ sys.exit(status)
         "core/kernels/library_test.py",
         "core/layers/attention_test.py",
         "core/layers/native_recurrence_test.py",
-        "core/quantization/_tracing/attention_test.py",
+        "core/quantization/_tracing/cpu_rewrites/attention_test.py",
         "core/quantization/convolution_test.py",
         "core/quantization/native/packed_codes_test.py",
         "physics/spins/crystals/sweeps_test.py",

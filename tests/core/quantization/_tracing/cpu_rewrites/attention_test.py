@@ -13,7 +13,7 @@ from flax import nnx
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import CHANNEL, Policy, deployed, max_abs, quantize
 
-from ....arrays import draw
+from .....arrays import draw
 
 pytestmark = pytest.mark.skipif(not calls.register(), reason="the kernels are not built")
 

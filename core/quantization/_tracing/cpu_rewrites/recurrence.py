@@ -13,9 +13,9 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ...kernels import calls
-from ...kernels.choice import native_on_cpu
-from ...onnx_graphs._operators.recurrent import plain_lstm_frames
+from ....kernels import calls
+from ....kernels.choice import native_on_cpu
+from ....onnx_graphs._operators.recurrent import plain_lstm_frames
 
 # With AVX2 and 400 frames, the kernel takes 0.74 of the scan's time for 32 units, 0.83 for 64, as
 # long for 96, and three times as long for 512. With 64 units, it wins from about 200 frames on.

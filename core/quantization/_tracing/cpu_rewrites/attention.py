@@ -18,10 +18,10 @@ import numpy as np
 from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
-from ...jaxprs import called_jaxpr, context_of, open_jaxpr
-from ...kernels import calls
-from ...kernels.choice import native_on_cpu
-from ...onnx_graphs.guarded_softmax import is_guarded_softmax
+from ....jaxprs import called_jaxpr, context_of, open_jaxpr
+from ....kernels import calls
+from ....kernels.choice import native_on_cpu
+from ....onnx_graphs.guarded_softmax import is_guarded_softmax
 from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention
 from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among
