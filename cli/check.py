@@ -13,8 +13,8 @@ import tyro
 from ..core import installation
 from ..core.files import whole_file
 from ..core.guards.texts import show
-from ..devices import comparison, report
-from ..devices.check import Check, Devices
+from ._devices import comparison, report
+from ._devices.check import Check, Devices
 from ._parsing import parse
 
 DESCRIPTION = """Check that gossamer computes on your GPU or TPU what it does on the CPU.
@@ -44,7 +44,7 @@ def main(words: list[str]) -> int:
     arguments = parse(_Arguments, words, "check", DESCRIPTION)
     whole_file.check_folder(arguments.output)
     devices, of_cpu = comparison.find_devices()
-    from ..devices import catalog  # late: it imports flax and the fields
+    from ._devices import catalog  # late: it imports flax and the fields
 
     checks, faults = catalog.choose(arguments.checks), installation.find_faults()
     machine = report.describe_machine(devices)

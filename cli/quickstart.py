@@ -11,11 +11,11 @@ from ..core import spellings
 from ..core.files import locks
 from ..core.guards.texts import show
 from ..core.runs.progress import Amount
-from ..quickstart import own_files
 from ._parsing import parse
+from ._quickstart import own_files
 
 if TYPE_CHECKING:
-    from ..quickstart.training import Method, Result
+    from ._quickstart.training import Method, Result
 
 DESCRIPTION = """Train one network on four simulated nodes: dense, by ScaleCom, by gossip, and by
 MuLoCo in four bits. Compare accuracy, bytes between nodes and the size of the file, and then
@@ -46,7 +46,7 @@ def main(words: list[str]) -> int:
     own_files.check(folder, [_PAGE])  # at once; the other names need the seconds of an import
     with locks.sole_writer(folder), tempfile.TemporaryDirectory() as drafts:
         show("1. One network learns to classify clothes, on simulated nodes:\n")
-        from ..quickstart import report, training
+        from ._quickstart import report, training
 
         methods = training.list_methods()
         own_files.check(folder, map(training.name_file, methods))
@@ -67,7 +67,7 @@ def main(words: list[str]) -> int:
 
 def _train(method: "Method", folder: Path) -> "Result":
     """Trains by one method, with its progress on standard error."""
-    from ..quickstart import training
+    from ._quickstart import training
 
     show(f"{method.name}: compiling, and then training", file=sys.stderr)
     with Amount(training.STEPS, "steps", lines=_LOG_LINES) as amount:

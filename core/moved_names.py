@@ -15,11 +15,13 @@ from types import ModuleType
 
 # Folders that are gone; their modules are in the table below.
 PACKAGES = [
+    "devices",
     "physics.interactions",
     "physics.magnetism",
     "physics.optics",
     "physics.polar",
     "physics.samplers",
+    "quickstart",
     "speech.hybrids",
 ]
 
@@ -51,6 +53,8 @@ KEPT = {
     ("core.quantization", "core.quantization.files"): ("model_size", "network_file", "packed_file",
         "packing"),
     ("core.quantization.native", "core.kernels"): ("calls", "library"),
+    ("devices", "cli._devices"): ("catalog", "check", "comparison", "exchanges", "fields",
+        "four_bits", "networks", "report"),
     ("language", "benchmarks.analysis"): ("agreement",),
     ("language", "language.classification"): ("classifier", "losses", "text_gradients", "training"),
     ("language", "language.explanation"): ("spans",),
@@ -67,6 +71,7 @@ KEPT = {
     ("physics.samplers", "physics.spins.observables"): ("runs",),
     ("physics.samplers", "physics.spins.samplers"): ("clusters", "dynamics", "multispin", "sampler",
         "sharding", "sweeps", "tempering"),
+    ("quickstart", "cli._quickstart"): ("own_files", "report", "training"),
     ("speech", "benchmarks.analysis"): ("operations",),
     ("speech", "core.layers"): ("recurrence",),
     ("speech", "speech.audio"): ("pauses", "waveform_batches"),

@@ -25,9 +25,9 @@ from gossamer.benchmarks import _programs
 from gossamer.benchmarks._harness import plain_errors, turns
 from gossamer.benchmarks._programs import packed_products
 from gossamer.benchmarks._programs.program import Program
+from gossamer.cli._devices import catalog, comparison
+from gossamer.cli._devices.check import Check
 from gossamer.core import learners
-from gossamer.devices import catalog, comparison
-from gossamer.devices.check import Check
 
 CHECKS = {f"readme_{name}": check for name, check in catalog.OF_THE_README.items()}
 # Both are estimates, which no accelerator has confirmed. Unrelated results differ by 1 or more.

@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 from gossamer.cli import benchmark_scripts
+from gossamer.cli._devices import catalog, comparison
+from gossamer.cli._devices.check import Check, Trial
 from gossamer.cli.main import main
 from gossamer.core import installation
-from gossamer.devices import catalog, comparison
-from gossamer.devices.check import Check, Trial
 
-from ..devices import stand_ins
+from ._devices import stand_ins
 
 
 @pytest.fixture(autouse=True)

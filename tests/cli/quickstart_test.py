@@ -7,8 +7,8 @@ from pathlib import Path
 import jax
 import pytest
 
+from gossamer.cli._quickstart import training
 from gossamer.cli.main import main
-from gossamer.quickstart import training
 
 FOLDER = Path("runs/quickstart")
 

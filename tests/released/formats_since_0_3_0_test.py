@@ -8,10 +8,10 @@ import jax
 import numpy as np
 import pytest
 
+from gossamer.cli._quickstart import own_files
 from gossamer.cli.main import main
 from gossamer.core.files import cache_entries
 from gossamer.core.runs import metrics
-from gossamer.quickstart import own_files
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
 from gossamer.speech.pipeline import journal

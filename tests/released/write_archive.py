@@ -29,11 +29,11 @@ import numpy as np
 import safetensors.numpy
 
 import gossamer
+from gossamer.cli._quickstart import own_files
 from gossamer.cli.main import main
 from gossamer.language.classification import classifier
 from gossamer.language.hub import bert
 from gossamer.language.texts import data
-from gossamer.quickstart import own_files
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.decoding import hybrid, recognizer
 from gossamer.speech.hub import whisper, whisper_files

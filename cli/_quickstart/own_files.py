@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ..core.files import whole_file
+from ...core.files import whole_file
 
 RECORD = ".gossamer-quickstart"
 

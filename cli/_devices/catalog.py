@@ -5,14 +5,14 @@ from functools import partial
 
 import optax
 
-from ..core.gossip import gossip, topology
-from ..core.gradient_compression import diloco, low_rank_adamw, muloco, scalecom, sparse_adamw
+from ...core.gossip import gossip, topology
+from ...core.gradient_compression import diloco, low_rank_adamw, muloco, scalecom, sparse_adamw
 from . import exchanges, fields, four_bits, networks
 from .check import Check
 from .exchanges import LEARNING_RATE
 
 # Each is at least twice the distance on a CPU that imitates a TPU's products and takes a GPU's
-# branches (tests/devices/stand_ins.py). No real accelerator has confirmed them.
+# branches (tests/cli/_devices/stand_ins.py). No real accelerator has confirmed them.
 _TRAINING = 0.03  # networks at the default precision, in which rounding makes choices
 _FULL_PRECISION = 0.005  # float32 in another order, with other approximations of exp and log
 

@@ -10,7 +10,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from ..testing.simulation import simulate_devices
+from ...testing.simulation import simulate_devices
 from .check import Check, Devices, Timed, Trial
 
 _MAX_DEVICES = 4  # two nodes of two have every kind of message

@@ -16,8 +16,8 @@ from typing import Any
 
 import jax
 
-from .. import __version__
-from ..core.kernels import calls
+from ... import __version__
+from ...core.kernels import calls
 from .check import Check, Devices
 from .comparison import Comparison
 
@@ -26,7 +26,7 @@ Entry = dict[str, Any]
 PASSED = "passed"
 _PACKAGES = "jax", "jaxlib", "flax", "optax", "numpy"
 _PLUGINS = "jax-cuda12-plugin", "jax-cuda13-plugin", "libtpu"
-_ROOT = Path(__file__).parents[1]
+_ROOT = Path(__file__).parents[2]
 _STATUS_OF_XLA = re.compile(
     "INTERNAL|UNIMPLEMENTED|RESOURCE_EXHAUSTED|INVALID_ARGUMENT|FAILED_PRECONDITION|NOT_FOUND"
 )

@@ -5,8 +5,8 @@ import functools
 import jax
 import numpy as np
 
-from ..physics import excitons, spins
-from ..speech.training.transducer_loss import transducer_loss
+from ...physics import excitons, spins
+from ...speech.training.transducer_loss import transducer_loss
 from .check import Devices, Trial, draw_normal
 
 

@@ -9,8 +9,8 @@ import numpy as np
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator, PercentFormatter
 
-from ..core.files import page, text_table
-from ..vision.data import ATTRIBUTION
+from ...core.files import page, text_table
+from ...vision.data import ATTRIBUTION
 from . import training
 from .training import Result
 

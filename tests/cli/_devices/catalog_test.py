@@ -4,7 +4,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.devices import catalog, comparison
+from gossamer.cli._devices import catalog, comparison
 
 from . import stand_ins
 

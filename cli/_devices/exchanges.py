@@ -8,11 +8,11 @@ import jax
 import numpy as np
 import optax
 
-from ..core import learners
-from ..core.gossip import gossip
-from ..core.mesh_nodes.meshes import make_mesh
-from ..core.mesh_nodes.optimizer import across_nodes
-from ..core.mesh_nodes.step import per_node
+from ...core import learners
+from ...core.gossip import gossip
+from ...core.mesh_nodes.meshes import make_mesh
+from ...core.mesh_nodes.optimizer import across_nodes
+from ...core.mesh_nodes.step import per_node
 from . import networks
 from .check import Devices, Timed, Trial, draw_normal
 

@@ -1,7 +1,7 @@
 import pytest
 
+from gossamer.cli._quickstart import own_files
 from gossamer.core.files import whole_file
-from gossamer.quickstart import own_files
 
 
 def test_own_files_are_replaced_and_others_stay(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 from flax import serialization
 
 import gossamer
-from gossamer.quickstart import training
+from gossamer.cli._quickstart import training
 
 SOURCE = Path(training.__file__).read_text(encoding="utf-8")
 WEIGHT_BYTES = 4 * (784 * 32 + 32 + 32 * 10 + 10)  # with one hidden layer of 32
