@@ -11,17 +11,7 @@ from pathlib import Path
 
 from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
-PACKAGES = (
-    "core",
-    "speech",
-    "vision",
-    "language",
-    "physics",
-    "papers",
-    "quickstart",
-    "testing",
-    "cli",
-)
+PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "testing", "cli")
 KEPT = "# Kept for programs of earlier releases, outside the reference."
 
 

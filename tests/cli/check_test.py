@@ -67,7 +67,7 @@ def test_texts_of_errors_and_warnings_are_shown_but_not_stored(offer, capsys):
     assert all("alice" in text for text in capsys.readouterr())
     first, second = read_report()["checks"].values()
     assert (first["error"], first["warnings"]) == ("RuntimeError INTERNAL", ["UserWarning"])
-    assert {place.split("/")[0] for place in first["places"]} == {"cli", "devices"}
+    assert {place.rpartition("/")[0] for place in first["places"]} == {"cli", "cli/_devices"}
     assert "alice" not in str(read_report())
     assert second["outcome"] == "passed"
 

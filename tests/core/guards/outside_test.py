@@ -104,7 +104,7 @@ def test_the_manual_names_each_switch_and_no_other_module_does():
     names = [*outside.SWITCHES, *(name for name in outside.ray_switches() if name != "HOME")]
     manual = (ROOT / "docs/network.md").read_text(encoding="utf-8")
     assert [name for name in names if name not in manual] == []
-    folders = "benchmarks", "cli", "core", "devices", "language", "physics", "speech", "vision"
+    folders = "benchmarks", "cli", "core", "language", "physics", "speech", "vision"
     sources = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
     quoted = re.compile('"(' + "|".join(names) + ')"')
     assert [x.name for x in sources if quoted.search(x.read_text("utf-8"))] == ["outside.py"]

@@ -301,7 +301,8 @@ def test_clips_collectives_and_links_after_it_are_refused():
     with pytest.raises(ValueError, match="needs a named axis"):
         gossamer.straight_through(sgd, lambda w: jax.lax.pmean(loss(w, X), "data")).init(PARAMS)
     ring = gossamer.topology.ring(2)
-    for outer in gossamer.dpsgd(wrap(sgd), ring), gossamer.local_steps(wrap(sgd), 2):
+    outer_loops = [gossamer.local_steps(wrap(sgd), 2, lean=lean) for lean in (False, True)]
+    for outer in gossamer.dpsgd(wrap(sgd), ring), *outer_loops:
         start = gossamer.replicate((PARAMS, outer.init(PARAMS), X), 2)
         with pytest.raises(ValueError, match="must be around the whole optimizer"):
             gossamer.parallelize(make_step(outer), 2)(*start)
