@@ -19,6 +19,7 @@ from .core.gradient_compression import scalecom as scalecom
 from .core.gradient_compression import sparse_adamw as sparse_adamw
 from .core.gradient_compression import sparse_sgd as sparse_sgd
 from .core.gradient_compression.low_rank import low_rank as low_rank
+from .core.guards.user_warnings import GossamerUserWarning as GossamerUserWarning
 from .core.learners import average as average
 from .core.learners import parallelize as parallelize
 from .core.learners import replicate as replicate

@@ -5,10 +5,10 @@ import io
 import re
 import sys
 import time
-import warnings
 from pathlib import Path
 from typing import Any
 
+from ..core.guards import user_warnings
 from ..core.guards.texts import show
 from ..speech import api, audio
 from ..speech.corpora import manifest_file
@@ -81,10 +81,9 @@ def warn_of_numbers(corpus: str) -> None:
             if isinstance(x, dict)
         ]
     if number := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
-        warnings.warn(
+        user_warnings.warn(
             f"{corpus}: numbers such as {number[0]} are compared digit by digit; `--normalizer "
-            "whisper` compares them as numbers.",
-            stacklevel=2,
+            "whisper` compares them as numbers."
         )
 
 

@@ -1,13 +1,13 @@
 """Decoding options shared by several commands."""
 
 import dataclasses
-import warnings
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import tyro
 
+from ..core.guards import user_warnings
 from ..speech.config import bundled, hybrid_folder
 from ..speech.decoding.options import BiasOptions, ParakeetOptions, WhisperOptions
 from ..speech.decoding.options import GraphOptions as GraphOptions
@@ -127,7 +127,7 @@ def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> 
             mismatch = f"`{flag}` is for {owners}, and {model} is {family.name}"
             if name not in _IGNORED_BY_HYBRIDS or hybrid_folder.find(model) is None:
                 raise ValueError(f"{mismatch}; {family.advice}.")
-            warnings.warn(f"{mismatch}, so it has no effect; {family.advice}.", stacklevel=2)
+            user_warnings.warn(f"{mismatch}, so it has no effect; {family.advice}.")
     return taken
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import tyro
 
 from ..core import spellings
+from ..core.guards import user_warnings
 from ..core.guards.texts import show
 from ._parsing import parse
 from .quantities import Energy, Field
@@ -278,10 +279,9 @@ def _open_folder(folder: Path, config: dict[str, Any], arguments: Arguments) -> 
     except OSError as error:
         if arguments.run is not None:
             raise
-        warnings.warn(
+        user_warnings.warn(
             f"no tables and no page are written, as runs/ cannot be ({error.strerror}); give a "
-            "folder with `--run`.",
-            stacklevel=1,
+            "folder with `--run`."
         )
         return None
 

@@ -20,7 +20,6 @@ learner differentiates its own loss, under every engine, whatever the function c
 
 import functools
 import sys
-import warnings
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Literal, get_args
 
@@ -30,6 +29,7 @@ import numpy as np
 from jax.core import Tracer
 
 from . import annotations, processes, shared_devices
+from .guards import user_warnings
 from .programs.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
@@ -323,10 +323,9 @@ def _check_has_learners(arrays: list[Any]) -> None:
     placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
     are_learners = _spec_of(placed)[:1] == ("learner",)  # several to a device
     if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
-        warnings.warn(
+        user_warnings.warn(
             f"`average` takes the first dimension of each array for {len(placed)} learners, on a "
-            f"mesh of {dict(placed.sharding.mesh.shape)}; {remedy}.",
-            stacklevel=3,
+            f"mesh of {dict(placed.sharding.mesh.shape)}; {remedy}."
         )
 
 
@@ -351,10 +350,9 @@ def _share_or_simulate(share: Callable[[], Any], simulate: Callable[[], Any]) ->
         # An error in the user's function is raised again here, before any warning.
         results = simulate()
         reason = f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(".")
-    warnings.warn(
+    user_warnings.warn(
         'engine="auto" falls back to "vmap", which may use only one device, because tracing with '
-        f'several learners per device failed ({reason}). Pass engine="vmap" to silence this.',
-        stacklevel=2,
+        f'several learners per device failed ({reason}). Pass engine="vmap" to silence this.'
     )
     return results
 

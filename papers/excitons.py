@@ -36,9 +36,9 @@ CAPTION = (
     "energies of the named states."
 )
 CHANGED_RULES = (
-    "The bar of a tenth was set with an earlier computation of these areas in view.",
-    "The controls were added to known results. They took the growth of the photocurrent from "
-    '"shown" to "not testable": in our model every state that ionizes gives more current.',
+    "The 10% threshold was chosen after seeing a computation of these areas.",
+    "The controls were added after seeing results. They make the growth of the photocurrent "
+    "untestable: in our model, every state that ionizes produces more current.",
 )
 
 # meV from the gap. The first border lies halfway between 2s and the lowest state of n = 3.

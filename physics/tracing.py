@@ -5,13 +5,14 @@ Their checks of traced values run with the compiled function, by a callback. Fun
 be traced say so, with a remedy.
 """
 
-import warnings
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
+
+from ..core.guards import user_warnings
 
 
 def is_traced(*trees: Any) -> bool:
@@ -38,16 +39,15 @@ def require_concrete(name: str, *trees: Any, remedy: str) -> None:
         )
 
 
-def warn_if(condition: Any, message: str, result: Any, *, stacklevel: int = 2) -> Any:
+def warn_if(condition: Any, message: str, result: Any) -> Any:
     """Returns `result`, and warns if a scalar `condition` holds; at run time if that is traced.
 
-    The caller must use the returned value, or the compiler removes the check. `stacklevel` counts
-    from the caller, as if that had called `warnings.warn`.
+    The caller must use the returned value, or the compiler removes the check.
     """
 
     def warn(conditions: Any) -> np.ndarray:
         if np.asarray(conditions).any():
-            warnings.warn(message, stacklevel=stacklevel + 2)
+            user_warnings.warn(message)
         return np.ones(np.shape(conditions), np.float32)
 
     if not is_traced(condition):

@@ -3,7 +3,6 @@
 import dataclasses
 import os
 import statistics
-import warnings
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Literal, get_args
@@ -11,6 +10,7 @@ from typing import Any, BinaryIO, Literal, get_args
 import numpy as np
 
 from ..core.files import whole_file
+from ..core.guards import user_warnings
 from . import families
 from .audio import channel_choice, downmix, reading
 from .pipeline import formats, inputs
@@ -310,10 +310,9 @@ class SpeechRecognizer:
         words, phones = aligned
         confidence = statistics.fmean(word.confidence or 0.0 for word in words)
         if confidence < _MIN_ALIGNED_CONFIDENCE:
-            warnings.warn(
+            user_warnings.warn(
                 f"{source.path}: the text does not fit the audio (mean confidence "
-                f"{confidence:.2f}); is it the right text?",
-                stacklevel=2,
+                f"{confidence:.2f}); is it the right text?"
             )
         return Alignment(words, phones, seconds)
 

@@ -14,13 +14,13 @@ import logging
 import os
 import pathlib
 import re
-import warnings
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..core.files.folder_walk import count_by_suffix
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.images import SUFFIXES
+from ..core.guards import user_warnings
 from . import copies, holdout
 from .holdout import TEST_SHARE as TEST_SHARE
 
@@ -61,7 +61,7 @@ def list_images(
     if has_test_set(path, rules):
         if held_out is None and (same := copies.find_identical(train, test)):
             total = sum(map(len, test.values()))
-            warnings.warn(copies.word_warning(len(same), total, min(same)), stacklevel=2)
+            user_warnings.warn(copies.word_warning(len(same), total, min(same)))
         return rows
     keys = held_out
     if keys is None:
@@ -148,10 +148,9 @@ def find_images(root: pathlib.Path) -> list[pathlib.Path]:
     _warn_of(unread, "whose format is not read; save them as JPEG or PNG")
     others = sorted(set(files) - {*images, *unread})
     if images and others:  # Without images, the caller's error says it all.
-        warnings.warn(
+        user_warnings.warn(
             f"Left out {len(others)} files such as {others[0]}, which are not named as images: "
-            f"{count_by_suffix(others)}.",
-            stacklevel=2,
+            f"{count_by_suffix(others)}."
         )
     return images
 
@@ -283,9 +282,8 @@ def _list_classes(root: pathlib.Path, split: str) -> list[Row]:
         reason = "which seem to be a test set; to use it, move the classes into a folder `train`"
         _warn_of(classes.pop(held_out.name), reason)
     if empty := [name for name, files in classes.items() if not files]:
-        warnings.warn(
-            f"Left out {len(empty)} classes of {root}, in which no image is read: {empty!s:.200}.",
-            stacklevel=2,
+        user_warnings.warn(
+            f"Left out {len(empty)} classes of {root}, in which no image is read: {empty!s:.200}."
         )
     labeled = {_name_class(root / name): files for name, files in classes.items()}
     return [Row(split, label, file) for label, files in labeled.items() for file in files]
@@ -298,7 +296,7 @@ def _name_class(folder: pathlib.Path) -> str:
 
 def _warn_of(files: list[pathlib.Path], reason: str) -> None:
     if files:
-        warnings.warn(f"Left out {len(files)} images such as {files[0]}, {reason}.", stacklevel=2)
+        user_warnings.warn(f"Left out {len(files)} images such as {files[0]}, {reason}.")
 
 
 def _choose_split(file: pathlib.Path) -> str:

@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import warnings
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -12,6 +11,7 @@ from PIL import Image
 from scipy import special
 
 from ..core.files import images as decoder
+from ..core.guards import user_warnings
 from . import classifier, folders
 from .classifier import Classifier
 
@@ -100,6 +100,6 @@ def _read_all(
             if on_error == "raise":
                 raise
             reason = f"{file}: {error.strerror}." if isinstance(error, OSError) else str(error)
-            warnings.warn(reason, stacklevel=2)
+            user_warnings.warn(reason)
             continue
         yield file, classifier.prepare(model, decoder.to_pixels(image, len(model.scale.mean)))

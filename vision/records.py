@@ -12,7 +12,6 @@ import importlib
 import json
 import os
 import pathlib
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
@@ -22,7 +21,7 @@ from PIL import Image
 from ..core.files import data_folder, images, record_folder, whole_file
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.images import SUFFIXES as SUFFIXES
-from ..core.guards import paths
+from ..core.guards import paths, user_warnings
 from . import prepared_sets
 from ._rows import SPLITS, class_names, generate
 from ._rows import decode as decode
@@ -78,7 +77,7 @@ def open_with_rows(
     skipped = stored.skipped
     if skipped:
         reasons = "".join(f"\n  {message}" for message in skipped[:3])
-        warnings.warn(f"Left out {len(skipped)} of {len(rows)} images:{reasons}", stacklevel=4)
+        user_warnings.warn(f"Left out {len(skipped)} of {len(rows)} images:{reasons}")
     kept = [row for row in rows if not any(x.startswith(f"{row.path}: ") for x in skipped)]
     opened = {}
     for split in SPLITS:

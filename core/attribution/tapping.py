@@ -4,7 +4,6 @@ A *tap* is an array of zeros that is added to a layer's output: the gradient wit
 is the gradient with respect to that output. Taps are inserted into a plain loss, or hand-written.
 """
 
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -12,6 +11,7 @@ import jax
 import jax.numpy as jnp
 
 from .. import jaxprs
+from ..guards import user_warnings
 from ..trees import named_leaves
 from .directional import Loss
 from .layer_search import MAX_FEATURES, find_layers
@@ -44,10 +44,9 @@ def insert_taps(loss: Loss, params: Any, example: Any) -> Tapped:
             f'EK-FAC found no linear layer in `loss`. {_SUPPORTED} Use `method="cg"` instead.'
         )
     if missed:
-        warnings.warn(
+        user_warnings.warn(
             f"EK-FAC uses only the diagonal of the curvature for {len(missed)} weight arrays, such "
-            f'as {missed[:3]}. {_SUPPORTED} Compare with `method="cg"` on a few queries.',
-            stacklevel=2,
+            f'as {missed[:3]}. {_SUPPORTED} Compare with `method="cg"` on a few queries.'
         )
     calls = [call for of_layer in products.values() for call in of_layer]
     number_of = {id(call.equation): number for number, call in enumerate(calls)}

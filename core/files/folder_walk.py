@@ -5,9 +5,10 @@
 
 import collections
 import os
-import warnings
 from collections.abc import Iterable
 from pathlib import Path
+
+from ..guards import user_warnings
 
 _MOST_SUFFIXES = 5  # that a count names, so that it stays one line
 
@@ -20,7 +21,7 @@ def list_files(folder: Path) -> list[Path]:
     """
 
     def warn(error: OSError) -> None:
-        warnings.warn(f"{error.filename}: is left out: {error.strerror}.", stacklevel=2)
+        user_warnings.warn(f"{error.filename}: is left out: {error.strerror}.")
 
     # Links wait until the end, so that a folder which has a path of its own is listed by that.
     files, visited, roots = [], set(), collections.deque([folder])

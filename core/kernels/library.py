@@ -10,13 +10,12 @@ import functools
 import hashlib
 import os
 import threading
-import warnings
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from ..guards import resources
+from ..guards import resources, user_warnings
 
 SETS = ("amx", "vnni", "avx512", "avxvnni", "avx2", "dotprod", "plain")  # best first; see sets.h
 LINE = 64  # bytes of four inputs, see products.cpp
@@ -313,7 +312,7 @@ def warn_unusable(reason: str) -> None:
 def _warn_once(message: str) -> None:
     if not HAS_WARNED.is_set():
         HAS_WARNED.set()
-        warnings.warn(message, stacklevel=3)
+        user_warnings.warn(message)
 
 
 def _at(array: np.ndarray | None) -> ctypes.c_void_p:

@@ -16,7 +16,6 @@ smaller batch than it thinks, and gossip leads different weights together.
 import hashlib
 import json
 import math
-import warnings
 from collections.abc import Collection
 from typing import Any
 
@@ -24,6 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ..guards import user_warnings
 from . import paths, state
 from .jit_arguments import find_given
 from .mapping import Nodes
@@ -85,7 +85,7 @@ def warn_if_processes_differ(
     for kind, warning in _WARNINGS.items():
         if differing := _find_differing(ours[kind], theirs[kind]):
             message = warning.format(*sorted([own, other]), differing[0], spec=spec)
-            warnings.warn(message, stacklevel=3)
+            user_warnings.warn(message)
 
 
 def _choose_other_process(nodes: Nodes) -> int | None:

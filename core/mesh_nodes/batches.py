@@ -1,6 +1,5 @@
 """Finds the examples among a step's arguments, and deals them to the nodes."""
 
-import warnings
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -8,6 +7,7 @@ import jax
 from jax.extend.core import JaxprEqn, Literal
 
 from .. import jaxprs
+from ..guards import user_warnings
 from . import paths, state
 from .mapping import Nodes
 from .partitioning.distributions import (
@@ -87,11 +87,10 @@ def warn_if_nodes_are_unread(
             x for first, last in spans for x in range(first // held.block, last // held.block + 1)
         }
         if 0 < len(read) < nodes.number:
-            warnings.warn(
+            user_warnings.warn(
                 f"the step reads the examples of only {len(read)} of {nodes.number} nodes from "
                 f"{paths.show(path)}, since its indices count in the whole batch. If they are "
-                "meant for each node's own part, pass `local_batch=True` to `per_node`.",
-                stacklevel=3,
+                "meant for each node's own part, pass `local_batch=True` to `per_node`."
             )
             return
 

@@ -1,9 +1,9 @@
 """Tells how a divided step differs from the unchanged one, and what it sends uncompressed."""
 
 import logging
-import warnings
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from ..guards import user_warnings
 from ..wire import notes, volume
 from . import paths, state
 from .division import DividedStep, is_summed
@@ -106,11 +106,10 @@ def _warn_of_carried_state(step: DividedStep, means: Sequence[paths.Path]) -> No
     ]
     if carried := deviations.find_carried(step.traced, means, shared):
         names = paths.show_all(carried)
-        warnings.warn(
+        user_warnings.warn(
             f"with `local_batch`, each node writes its own examples into {names}, "
             "and the step returns the average of the nodes. That corrupts a queue or a replay "
-            "buffer: return the new entries, and write them outside `per_node`.",
-            stacklevel=3,
+            "buffer: return the new entries, and write them outside `per_node`."
         )
 
 
@@ -158,9 +157,8 @@ def _warn_if_much(sent: Sequence[notes.Miss], dense_bytes: float, way_out: str) 
         total = sum(miss.num_bytes for miss in alike)
         if total > max(share * dense_bytes, _NEGLIGIBLE_BYTES):
             largest = max(alike, key=lambda miss: miss.num_bytes)
-            warnings.warn(
+            user_warnings.warn(
                 f"the step may send {total:,.0f} bytes uncompressed, and dense gradients take "
                 f"{dense_bytes:,.0f}: {largest.name} {reason}. To send less, {_REMEDIES[reason]}."
-                f"{way_out}",
-                stacklevel=3,
+                f"{way_out}"
             )

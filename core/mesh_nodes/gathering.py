@@ -5,12 +5,12 @@ a second compilation would be dear, so they are read from the ``jax.jit`` on the
 that fails, as under a version of JAX whose frames look different, `measure_traffic` still tells.
 """
 
-import warnings
 from typing import Any
 
 import jax
 
 from .. import annotations
+from ..guards import user_warnings
 from ..replicas import surroundings
 from . import paths
 from .mapping import Nodes
@@ -27,12 +27,11 @@ def warn_if_gathered(result: Any, nodes: Nodes) -> None:
         sharding = next((prescribed[start] for start in starts if start in prescribed), None)
         spec = getattr(sharding, "spec", sharding)
         if isinstance(spec, jax.P) and not _keeps_with_nodes(spec, nodes.axis_name):
-            warnings.warn(
+            user_warnings.warn(
                 f"this step saves no bytes: its `out_shardings` gather {paths.show(path)} from all "
                 "nodes. Shard the first dimension of the arrays under `per_node` over "
                 f"{nodes.axis_name!r}, if need be by a logical rule from that axis to itself, or "
-                "give None as the sharding of the optimizer's state.",
-                stacklevel=3,
+                "give None as the sharding of the optimizer's state."
             )
             return
 

@@ -4,12 +4,12 @@ whole batch    `partitioning` divides the unchanged program, by a rule for each 
 own examples   each node runs the step on its part, see `local_batch`; that needs no rules
 """
 
-import warnings
 from collections.abc import Collection
 from typing import NamedTuple
 
 import jax
 
+from ..guards import user_warnings
 from . import batches, division, findings, tracing
 from .arguments import Call
 from .division import DividedStep
@@ -63,7 +63,7 @@ def on_own_examples(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     if task.nodes.number == 1:  # whose part is the whole
         return on_whole_batch(task, options)
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
-        warnings.warn(f"`local_batch` divides all arrays of the batch: {doubt}", stacklevel=3)
+        user_warnings.warn(f"`local_batch` divides all arrays of the batch: {doubt}")
     return _run_parts(task, options)
 
 
@@ -81,11 +81,10 @@ def _fall_back(task: Task, options: Options, obstacle: Exception) -> tuple[Divid
             )
         raise obstacle from None
     cause = str(obstacle).strip().partition("\n")[0].rstrip(".")
-    warnings.warn(
+    user_warnings.warn(
         "each node runs this step on its own examples, so sums, contrastive terms and the balance "
         "of experts in its loss see a node's part. Pass `local_batch=True` to `per_node` to accept "
-        f"that. The step cannot be divided as a whole: {cause}.",
-        stacklevel=4,
+        f"that. The step cannot be divided as a whole: {cause}."
     )
     return divided, outputs
 

@@ -3,13 +3,14 @@
 import contextlib
 import math
 import os
-import warnings
 from collections.abc import Sequence
 from typing import Any
 
 import jax
 import numpy as np
 from jax.experimental import mesh_utils
+
+from ..guards import user_warnings
 
 DEFAULT_AXIS = "learner"  # of all transforms; in a mesh without it, it stands for the slow axis
 _DATA_AXES = ("replica", "data", "batch", "dp")  # what programs call their data-parallel axis
@@ -70,10 +71,9 @@ def make_mesh(
 
     mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=kinds)
     if (found := find_slow_axis(mesh)) != names[0]:
-        warnings.warn(
+        user_warnings.warn(
             f"both {names[0]!r} and {found!r} join machines, and by its name {found!r} is taken "
-            f"for the slow axis. Pass {names[0]!r} to `across_nodes`, or call that axis 'replica'.",
-            stacklevel=2,
+            f"for the slow axis. Pass {names[0]!r} to `across_nodes`, or call that axis 'replica'."
         )
     return mesh
 
@@ -97,13 +97,12 @@ def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
         return
     inside = {**mesh.shape, axis_name: -(-num_nodes // num_machines)}
     new_axis = "machine" if DEFAULT_AXIS in inside else DEFAULT_AXIS
-    warnings.warn(
+    user_warnings.warn(
         f"the mesh axis {axis_name!r} makes {num_nodes} nodes of {num_machines} machines, which "
         "sends more bytes between the machines and lets more replicas drift apart. For one node "
         f"per machine, use gossamer.make_mesh({(num_machines, *inside.values())}, "
         f"{(new_axis, *inside)}), pass {new_axis!r} to `across_nodes`, and shard the batch over "
-        f"{(new_axis, axis_name)}.",
-        stacklevel=3,
+        f"{(new_axis, axis_name)}."
     )
 
 
@@ -143,10 +142,9 @@ def _warn_of_idle_hosts(mesh: jax.sharding.Mesh, devices: Sequence[Any]) -> None
     """Warns if a mesh for a part of a slice has no device of some process."""
     used = {device.process_index for device in mesh.devices.flat}
     if idle := {device.process_index for device in devices} - used:
-        warnings.warn(
+        user_warnings.warn(
             f"the mesh {dict(mesh.shape)} leaves {len(idle)} of {len(idle) + len(used)} processes "
-            f"without a device; to use them all, give `axis_shapes` the product {len(devices)}.",
-            stacklevel=3,
+            f"without a device; to use them all, give `axis_shapes` the product {len(devices)}."
         )
 
 
@@ -177,9 +175,8 @@ def _enough_devices(number: int) -> list[Any]:
             f"devices or processes, or start Python with JAX_NUM_CPU_DEVICES={number}; a notebook "
             "must be restarted."
         )
-    warnings.warn(
+    user_warnings.warn(
         f"the mesh needs {number} devices, and this machine has {len(devices)} of the kind "
-        f"{devices[0].device_kind}, so it is simulated on the CPU.",
-        stacklevel=3,
+        f"{devices[0].device_kind}, so it is simulated on the CPU."
     )
     return simulated[:number]

@@ -3,7 +3,6 @@
 import functools
 import itertools
 import logging
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -13,6 +12,7 @@ import numpy as np
 import optax
 
 from .. import annotations, trees
+from ..guards import user_warnings
 from ..replicas import frozen, savings, surroundings
 from ..wire import notes
 from . import anchors, paths, reassignment, sharing, skips, stray_arrays
@@ -337,8 +337,7 @@ def _check_accumulation(is_own: Any) -> None:
                 "finite are left out anyway."
             )
         if accumulation is not is_own:
-            warnings.warn(
+            user_warnings.warn(
                 "`optax.MultiSteps` sends gradients for every microbatch unless it is the "
-                "outermost part of the optimizer; put the other transforms inside it.",
-                stacklevel=4,
+                "outermost part of the optimizer; put the other transforms inside it."
             )

@@ -3,7 +3,6 @@
 import dataclasses
 import hashlib
 import json
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ import tokenizers
 
 from .. import hub, hub_names
 from ..files import caching
+from ..guards import user_warnings
 from . import lora, tensor_files
 
 WEIGHTS = "model.safetensors"
@@ -103,11 +103,10 @@ class ModelFiles:
             elif is_offline:
                 unreachable.append(names[0])
         if unreachable:
-            warnings.warn(
+            user_warnings.warn(
                 f"{self.name}: could not download {', '.join(unreachable)}. gossamer works "
                 "without; to open the trained model in transformers, copy them from the hub into "
-                "its folder `model`.",
-                stacklevel=2,
+                "its folder `model`."
             )
         return paths
 

@@ -5,7 +5,6 @@ narrowed, and what does not fit is an error if it changes an output. What NumPy 
 traces keeps all bits.
 """
 
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -13,6 +12,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ..guards import user_warnings
 from . import _guards
 from .graph import DTYPES, Node
 
@@ -73,9 +73,8 @@ def agree(narrow_outputs: Any, wide_outputs: Any) -> bool:
 
 def warn_of_float64() -> None:
     """Says that digits are lost."""
-    warnings.warn(
-        f"The network computes in float64, and JAX in float32; for all digits, {REMEDY}.",
-        stacklevel=2,
+    user_warnings.warn(
+        f"The network computes in float64, and JAX in float32; for all digits, {REMEDY}."
     )
 
 
@@ -87,12 +86,11 @@ def check_operands(node: Node, operands: Sequence[Any]) -> None:
         if _guards.is_recording():
             _guards.require(jnp.asarray(False), _TOO_LARGE, is_of_precision=True)
         else:
-            warnings.warn(f"{node.operator} may be wrong: {_TOO_LARGE}.", stacklevel=2)
+            user_warnings.warn(f"{node.operator} may be wrong: {_TOO_LARGE}.")
     if node.operator == "Mul" and not _guards.is_recording() and any(map(_may_hash, operands)):
-        warnings.warn(
+        user_warnings.warn(
             f"Mul, which makes {node.outputs[0]!r}, may overflow unnoticed in a compiled program; "
-            f"call `apply.check_inputs` first, or {REMEDY}.",
-            stacklevel=2,
+            f"call `apply.check_inputs` first, or {REMEDY}."
         )
     if np.dtype(np.float64) in _stated_types(node, operands) and is_narrowed(np.float64):
         warn_of_float64()

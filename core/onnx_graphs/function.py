@@ -3,7 +3,6 @@
 import dataclasses
 import functools
 import os
-import warnings
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -12,6 +11,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ..guards import user_warnings
 from . import _guards, _inputs, _interpreter, _precision
 from ._masking import fuse_masked_softmax
 from ._reading import read_graph
@@ -105,7 +105,7 @@ class GraphFunction:
         if not failure.is_of_precision:
             raise ValueError(failure.message)
         if _inputs.is_traced(outputs):  # as under `grad`, where they cannot be compared
-            warnings.warn(f"The result may be wrong: {failure.message}", stacklevel=3)
+            user_warnings.warn(f"The result may be wrong: {failure.message}")
             return outputs
         # The graph may discard or clip what did not fit; a run with all bits shows whether it does.
         with jax.enable_x64(True):

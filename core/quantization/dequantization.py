@@ -2,12 +2,12 @@
 
 import dataclasses
 import math
-import warnings
 from typing import Any
 
 import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
+from ..guards import user_warnings
 from ..trees import named_leaves
 from ._q4_0 import Q4Zero
 from ._tracing.recipes import abridge
@@ -36,11 +36,10 @@ def warn_of_split_groups(params: Any) -> None:
         if is_trainable(leaf) and isinstance(leaf.rounding, Recipe) and _splits_group(leaf.rounding)
     ]
     if names:
-        warnings.warn(
+        user_warnings.warn(
             f"`q4_0` rounds {abridge(names)} in parts whose inputs are no multiple of 32. If these "
             "are shards of one matrix, a converter forms other groups, and rounds it a second "
-            "time. Give each device runs of 32 inputs, or name the weight in `keep`.",
-            stacklevel=3,
+            "time. Give each device runs of 32 inputs, or name the weight in `keep`."
         )
 
 

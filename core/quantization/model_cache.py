@@ -4,7 +4,6 @@ import contextlib
 import dataclasses
 import os
 import sys
-import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ import jax
 import numpy as np
 
 from ..files import cache_entries, cache_kinds, caching, locks, whole_file
+from ..guards import user_warnings
 from ..guards.texts import show
 from ..kernels import calls
 from ..models.quantized_files import QuantizedFiles
@@ -30,10 +30,9 @@ def choose_bits(model_name: str, bits: int) -> int:
     # XLA alone would unpack all weights for each token.
     if bits == 32 or jax.default_backend() != "cpu" or calls.register():
         return bits
-    warnings.warn(
+    user_warnings.warn(
         f"without native kernels {model_name} runs in 32 bits; install gossamer with a C++ "
-        "compiler.",
-        stacklevel=3,
+        "compiler."
     )
     return 32
 

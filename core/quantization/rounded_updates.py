@@ -15,7 +15,6 @@ References:
 
 import dataclasses
 import functools
-import warnings
 from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any, NamedTuple
@@ -25,6 +24,7 @@ import jax.numpy as jnp
 import optax
 
 from .. import trees
+from ..guards import user_warnings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ..replicas import outer_loop, surroundings
@@ -193,13 +193,12 @@ class Rounding:
     def warn_of_unseen_arrays(self) -> None:
         """Warns if the function closes over arrays that training may have replaced since."""
         if shapes := self._quantized.closed_over_shapes:
-            warnings.warn(
+            user_warnings.warn(
                 "The function of `straight_through` closes over arrays that the optimizer does not "
                 f"see, with the shapes {abridge([*map(str, shapes)])}. If they are batch "
                 "statistics or other variables, the packed model lacks their trained values. Use "
                 "`pack_model(tx, opt_state, module=model)`, and for Linen add "
-                '`variables={"batch_stats": ...}`. Make constants NumPy arrays to silence this.',
-                stacklevel=3,
+                '`variables={"batch_stats": ...}`. Make constants NumPy arrays to silence this.'
             )
 
     def _may_be_params(self, tree: Any) -> bool:

@@ -4,12 +4,12 @@ The cause goes into the report of `measure_traffic`. Under `across_nodes` it is 
 unless the transform was asked to send that much.
 """
 
-import warnings
 from typing import Any
 
 import jax
 
 from .. import trees
+from ..guards import user_warnings
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes
 from . import surroundings
@@ -42,7 +42,7 @@ def note_cause(cause: str, tree: Any, axis_name: str, *, warns: bool) -> None:
         return
     notes.note(notes.Cause(cause))
     if warns and surroundings.are_nodes() and count_bytes(tree) >= _NOTABLE_BYTES:
-        warnings.warn(f"this optimizer saves no bytes: {cause}.", stacklevel=2)
+        user_warnings.warn(f"this optimizer saves no bytes: {cause}.")
 
 
 def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:

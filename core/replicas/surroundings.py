@@ -7,7 +7,6 @@ while JAX traces the program.
 import contextlib
 import contextvars
 import inspect
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any
@@ -15,6 +14,7 @@ from typing import Any
 import jax
 import optax
 
+from ..guards import user_warnings
 from ..programs import collective_order
 
 RULES = ("scale", "add_", "clip", "trace", "ema", "normalize")  # how names of optax begin
@@ -91,11 +91,10 @@ def warn_if_averaged(updates: Any) -> None:
     """Warns a transform without an axis of learners whose gradients come from several devices."""
     meshes = (jax.typeof(x).sharding.mesh for x in jax.tree.leaves(updates))
     if any(mesh.size > 1 and not mesh.manual_axes for mesh in meshes):
-        warnings.warn(
+        user_warnings.warn(
             "with `axis_name=None` nothing is saved: on several devices jax.jit has already "
             "averaged the gradients, and sent every byte of them. Name the slow axis of the mesh, "
-            "and use `gossamer.across_nodes` and `gossamer.per_node`.",
-            stacklevel=2,
+            "and use `gossamer.across_nodes` and `gossamer.per_node`."
         )
 
 

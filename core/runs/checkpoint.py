@@ -13,7 +13,6 @@ misses it), and the error for another model names the leaves that differ. Nothin
 import json
 import shutil
 import sys
-import warnings
 import zlib
 from pathlib import Path
 from typing import Any
@@ -24,7 +23,7 @@ import numpy as np
 
 from .. import learners, processes
 from ..gradient_compression import error_feedback
-from ..guards import paths
+from ..guards import paths, user_warnings
 from ..guards.texts import show
 from . import _orbax_errors
 
@@ -116,10 +115,9 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         try:
             leaves, content = _read(folder, step)
         except Exception as error:  # A store can break in as many ways as it has layers.
-            warnings.warn(
+            user_warnings.warn(
                 f"checkpoint {Path(folder) / str(step)} is damaged "
-                f"({_orbax_errors.reason(error)}); trying the one before.",
-                stacklevel=2,
+                f"({_orbax_errors.reason(error)}); trying the one before."
             )
             continue
         state = _unflatten(template, leaves, content["leaves"], Path(folder) / str(step))

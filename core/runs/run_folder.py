@@ -17,7 +17,6 @@ import json
 import os
 import platform
 import re
-import warnings
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ import numpy as np
 
 from .. import processes
 from ..files import locks, whole_file
+from ..guards import user_warnings
 from . import data_digest
 
 PACKAGES = ("gossamer", "jax", "jaxlib", "flax", "optax", "orbax-checkpoint", "grain", "numpy")
@@ -202,10 +202,9 @@ def _warn_of_other_versions(folder: Path) -> None:
         if stored.get(name) != current[name]
     ]
     if different:
-        warnings.warn(
+        user_warnings.warn(
             f"the run in {folder} continues under other versions, so that its results may differ "
-            f"in the last bits: {', '.join(different)}.",
-            stacklevel=3,
+            f"in the last bits: {', '.join(different)}."
         )
 
 

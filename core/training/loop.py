@@ -10,7 +10,6 @@ import dataclasses
 import signal as signals
 import sys
 import time
-import warnings
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -20,6 +19,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import interruption, processes
+from ..guards import user_warnings
 from ..guards.texts import show
 from ..runs import checkpoint, folder_lock, metrics, progress, run_start, shared_folder
 from ..runs.watchdog import Watchdog
@@ -260,7 +260,7 @@ def _check_shared(folder: Path) -> None:
             f"`run_folder` must have the same checkpoint on all hosts, but {problem}; {remedy}."
         )
     if processes.is_first():
-        warnings.warn(f"{problem}; {remedy}.", stacklevel=2)
+        user_warnings.warn(f"{problem}; {remedy}.")
 
 
 def _resume(

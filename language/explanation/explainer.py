@@ -26,7 +26,6 @@ import contextlib
 import functools
 import os
 import sys
-import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -35,6 +34,7 @@ import numpy as np
 from scipy.special import expit, softmax
 
 from ...core.files.data_folder import cache_dir
+from ...core.guards import user_warnings
 from ...core.guards.texts import show
 from ...core.runs.progress import Amount
 from ..config import Columns
@@ -257,10 +257,9 @@ class Explainer:
             )
         # A model that does worse than chance on its training texts was not trained on these labels.
         if (share := np.mean(index.log_odds > 0)) < 1 / max(len(self.model.classes), 2):
-            warnings.warn(
+            user_warnings.warn(
                 f"the model is sure of the labels of only {share:.0%} of the texts; are they its "
-                "training texts, with the classes in its order? `--classes` sets that.",
-                stacklevel=4,
+                "training texts, with the classes in its order? `--classes` sets that."
             )
         return index
 

@@ -12,13 +12,13 @@ References:
 """
 
 import dataclasses
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from ...core.attribution import Blocks, directional_scores, example_gradients
+from ...core.guards import user_warnings
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Nll
 from ..hub.minilm import SentenceEncoder
@@ -169,10 +169,9 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
     """
     labels = np.array([text.label for text in corpus.train])
     if relabel and not measure_agreement(found, labels).is_enough:
-        warnings.warn(
+        user_warnings.warn(
             "no label is changed, since the judging models do too little better than the commonest "
-            "label; give `judge_labels` more texts, or an `encoder`.",
-            stacklevel=2,
+            "label; give `judge_labels` more texts, or an `encoder`."
         )
         relabel = 0
     classes = corpus.classes

@@ -42,10 +42,10 @@ CAPTION = (
     "that of SSGD is 1. Right: the share of seeds that converge."
 )
 CHANGED_RULES = (
-    "Claim (c) was first read at the lowest rate at which SSGD mostly fails, where DPSGD can "
-    'hardly lose, and was "shown". It now counts losses as it counts gains, and is not shown.',
-    "The controls and the allowance for three networks were added to known results. The allowance "
-    'took the CNN from "not shown" to "too small".',
+    "The criterion for (c), which counts DPSGD's losses as well as its wins, was chosen after "
+    "seeing results.",
+    "The controls and the correction for comparing three networks were added after seeing "
+    "results. The CNN's result is inconclusive only with this correction.",
 )
 
 LEARNERS = 6

@@ -24,12 +24,12 @@ CAPTION = (
     "is a fold of speakers."
 )
 CHANGED_RULES = (
-    "The bar for exposure bias was zero, which the control meets too. It is now twice what n-best "
-    "smoothing does to the bias in the long form. Claims (a) and (b) meet both bars.",
-    "Word errors were held against a gain of 5%, with the interval of a single comparison. They "
-    "now have the paper's gains and the interval of one of six. No verdict changed.",
-    "Both methods together, which the paper does not try, are no longer tested. They gained 0.8% "
-    "(-6.2 to 7.8), and still count among the six comparisons.",
+    "The threshold for exposure bias, twice the effect of n-best smoothing in the long form, was "
+    "chosen after seeing that the control also passes a threshold of zero.",
+    "The WER thresholds, which are the paper's gains, and the correction for six comparisons were "
+    "chosen after seeing results. They change no verdict.",
+    "The combination of both methods, which the paper does not try, was dropped after it gained "
+    "0.8% (-6.2 to 7.8). It still counts among the six comparisons.",
     comparison.OVERFITTING_RULE,
 )
 LEAST_BIAS_REDUCTION = 20.0  # percent; regularizers that do not aim at the bias take off 5 to 10

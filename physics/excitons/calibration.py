@@ -13,7 +13,6 @@ References:
 """
 
 import dataclasses
-import warnings
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ import jax
 import numpy as np
 from numpy.typing import ArrayLike
 
+from ...core.guards import user_warnings
 from ..tracing import require_concrete
 from ._photocurrent import maps, search
 from ._photocurrent.maps import Map
@@ -142,7 +142,7 @@ def fit_photocurrent(
             "2p. Check `material` and its `band_gap` (`--material`, `--band-gap`)."
         )
     for note in notes:
-        warnings.warn(note, stacklevel=2)
+        user_warnings.warn(note)
     return fit
 
 

@@ -7,7 +7,6 @@ lines determine them.
 
 import dataclasses
 import functools
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -15,6 +14,7 @@ import jax
 import numpy as np
 from scipy.optimize import least_squares
 
+from ...core.guards import user_warnings
 from ..tracing import require_concrete
 from .materials import LEAST_ENERGY, Material, check_energy
 from .solver import LETTERS, Basis, solve_exciton
@@ -134,20 +134,18 @@ def fit_material(
     material = _replace(start, free, solution.x)
     for name, (least, most) in PLAUSIBLE.items():
         if name in free and not least <= float(getattr(material, name)) <= most:
-            warnings.warn(
+            user_warnings.warn(
                 f"`{name}` came out as {float(getattr(material, name)):.3g}, where monolayers have "
-                f"{least:g} to {most:g}: check names and units of the lines, or fit less.",
-                stacklevel=2,
+                f"{least:g} to {most:g}: check names and units of the lines, or fit less."
             )
     unbounded = solution.x - np.linalg.lstsq(solution.jac, solution.fun, rcond=None)[0]
     if (
         dict(zip(free, unbounded, strict=True)).get("dielectric", 0) < -1e-3
         and float(material.dielectric) < 1.001
     ):
-        warnings.warn(
+        user_warnings.warn(
             "`dielectric` ended at 1, which is vacuum: the lines lie further apart than this mass "
-            "and screening length allow.",
-            stacklevel=2,
+            "and screening length allow."
         )
     deviations = {
         name: float(error * _slope(material, name))

@@ -18,7 +18,6 @@ References:
 
 import dataclasses
 import functools
-import warnings
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -28,6 +27,7 @@ import numpy as np
 from jax.typing import ArrayLike
 
 from ...core.accelerators import precise
+from ...core.guards import user_warnings
 from ..tracing import is_traced
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances
@@ -372,17 +372,15 @@ def _warn(spectrum: Spectrum) -> None:
         error = np.asarray(spectrum.convergence)[..., place].reshape(-1)
         if not error.max() < TOLERANCE:
             field = fields[np.argmax(error)]
-            warnings.warn(
+            user_warnings.warn(
                 f"{name} is converged to {error.max():.2g} meV only, at {field:g} V/um; raise "
-                "`radial` or `angular` of `basis` (`--radial`, `--angular`).",
-                stacklevel=3,
+                "`radial` or `angular` of `basis` (`--radial`, `--angular`)."
             )
         # The smallest squared overlap across a step in field; at a half, another state may match.
         kept = np.asarray(spectrum.continuity)[..., place].reshape(-1)
         if not kept.min() > 0.5:
             field = fields[np.argmin(kept)]
-            warnings.warn(
+            user_warnings.warn(
                 f"{name} cannot be followed to {field:g} V/um: a step keeps only {kept.min():.0%} "
-                "of it, however small. Treat it as ionized there.",
-                stacklevel=3,
+                "of it, however small. Treat it as ionized there."
             )

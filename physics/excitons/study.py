@@ -83,7 +83,9 @@ def run_study(
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         spectrum = solve_exciton(material, fields, states=FOLLOWED, basis=basis)
-    notes = tuple(str(warning.message) for warning in caught if warning.category is UserWarning)
+    notes = tuple(
+        str(warning.message) for warning in caught if issubclass(warning.category, UserWarning)
+    )
     energies = _window(material, spectrum)
     lines = {"broadening": broadening, "disorder": disorder}
     absorbed, current = [], []

@@ -5,10 +5,9 @@ import pathlib
 import re
 import shutil
 import subprocess
-import warnings
 from typing import BinaryIO
 
-from ...core.guards import limits
+from ...core.guards import limits, user_warnings
 
 _STREAM = re.compile(r"^ {2,4}Stream #0:\d+\S*: Audio: .*", re.MULTILINE)
 _DURATION = re.compile(r"^  Duration: (\d+):(\d+):(\d+)", re.MULTILINE)
@@ -74,7 +73,7 @@ def decode(
     if run.returncode or not target.tell():
         raise ValueError(f"ffmpeg says: {message:.200}; convert it to FLAC or WAV")
     if lines:
-        warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {message:.200}.", stacklevel=2)
+        user_warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {message:.200}.")
 
 
 def find_seconds(path: pathlib.Path) -> int | None:

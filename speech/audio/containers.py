@@ -13,13 +13,13 @@ import math
 import os
 import pathlib
 import tempfile
-import warnings
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
 import numpy as np
 import soundfile
 
+from ...core.guards import user_warnings
 from ...core.guards.paths import as_bytes
 from . import _ffmpeg, _lengths, joined_files, mp3, ogg_chains, sphere
 from ._ffmpeg import TooLongError as TooLongError
@@ -208,7 +208,7 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
 
 def _warn(path: pathlib.Path, fault: str | None) -> None:
     if fault is not None:
-        warnings.warn(f"{path}: {fault}.", stacklevel=5)
+        user_warnings.warn(f"{path}: {fault}.")
 
 
 def _join_links(
@@ -230,9 +230,8 @@ def _join_links(
                         if joined.frames > max_frames:
                             raise TooLongError(f"it holds more than {upload_seconds:g} s")
             except soundfile.LibsndfileError:
-                warnings.warn(
-                    f"{path}: its stream {number} is damaged or no sound, and is left out.",
-                    stacklevel=4,
+                user_warnings.warn(
+                    f"{path}: its stream {number} is damaged or no sound, and is left out."
                 )
 
 

@@ -5,10 +5,11 @@ it is inverted. That is decided anew at each sample from all before it, and so d
 the lengths of the blocks.
 """
 
-import warnings
 from collections.abc import Iterable, Iterator
 
 import numpy as np
+
+from ...core.guards import user_warnings
 
 # Correlations with the first channel. That of two talkers stays within 0.3; see `channel_choice`.
 _INVERTED = (-0.8, -0.5)  # between these a channel's sign goes from -1 to 1, so that nothing clicks
@@ -40,11 +41,10 @@ def mix(blocks: Iterable[np.ndarray], name: object) -> Iterator[np.ndarray]:
         is_unrelated = is_audible & (np.abs(correlations[-1]) < _UNRELATED)
         if is_audible.sum() > 1 and is_unrelated.any() and not has_warned:
             has_warned = True
-            warnings.warn(
+            user_warnings.warn(
                 f"{name}: its channels differ, and a live stream mixes them, so words are lost "
                 "where two talk at once. For a call, stream each channel by itself, as by "
-                "`--channel 1`.",
-                stacklevel=2,
+                "`--channel 1`."
             )
         signs = np.interp(correlations, _INVERTED, (-1.0, 1.0))
         yield (signs * block).mean(1).astype(np.float32)

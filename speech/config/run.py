@@ -3,7 +3,6 @@
 `presets` has named configurations; `speech.training.recipe` builds the training from them.
 """
 
-import warnings
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
@@ -11,7 +10,7 @@ import tyro
 
 from ...core import spellings
 from ...core.files.table_rules import TableRules
-from ...core.guards import limits
+from ...core.guards import limits, user_warnings
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from . import schedules
 from .field_checks import check_ranges
@@ -311,8 +310,7 @@ class SpeechConfig:
 def warn_without_sides(data: DataConfig) -> None:
     """Warns if a model that normalizes by sides gets speech whose sides are not known."""
     if data.normalization == "side":
-        warnings.warn(
+        user_warnings.warn(
             "this model normalizes by whole sides of conversations, but here each piece of speech "
-            "is normalized alone, which may add errors; `gossamer evaluate` of a list takes sides.",
-            stacklevel=3,
+            "is normalized alone, which may add errors; `gossamer evaluate` of a list takes sides."
         )

@@ -8,11 +8,11 @@ recordings are never mistaken for prepared ones, and it appears only when it is 
 import functools
 import importlib
 import os
-import warnings
 from collections.abc import Sequence
 from typing import Any
 
 from ...core.files import record_folder
+from ...core.guards import user_warnings
 from ._rows import Reading as Reading
 from ._rows import Row as Row
 from ._rows import decode as decode
@@ -44,7 +44,7 @@ def warn_of_skipped(messages: Sequence[str], of: int) -> None:
     if messages:
         reasons = "".join(f"\n  {message}" for message in messages[:3])
         more = f"\n  and {len(messages) - 3} more" if len(messages) > 3 else ""
-        warnings.warn(f"Left out {len(messages)} of {of} utterances:{reasons}{more}", stacklevel=3)
+        user_warnings.warn(f"Left out {len(messages)} of {of} utterances:{reasons}{more}")
 
 
 def __getattr__(name: str) -> Any:

@@ -9,11 +9,11 @@ Titles above the headings of a table are left out.
 import csv
 import json
 import re
-import warnings
 from pathlib import Path
 from typing import NamedTuple
 
 from ...core.files import table_file
+from ...core.guards import user_warnings
 
 _COMMENT = re.compile(r"^\s*(#|//).*|\s#(\s.*)?$")  # but not the sign in "C#" or "Room #5"
 _KEPT_COMMA = "\0"  # stands for a comma within an entry while a line is split
@@ -278,7 +278,7 @@ def _restore_commas(text: str) -> str:
 
 
 def _warn(path: str | Path, message: str) -> None:
-    warnings.warn(f"{path}: {message}", stacklevel=2)
+    user_warnings.warn(f"{path}: {message}")
 
 
 def _read_json(path: str | Path, text: str) -> list[str]:

@@ -1,12 +1,12 @@
 """Hybrids: an acoustic model in NumPy or JAX, and a search in a graph of words."""
 
 import functools
-import warnings
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from ...core.guards import user_warnings
 from ..config import hybrid_folder
 from ..decoding.options import GraphOptions
 from ..pipeline.engine import Aligned, Engine, Piece, Result
@@ -80,11 +80,10 @@ def _as_graph_options(options: dict[str, Any], model: Model) -> GraphOptions:
     if "beam" in options:
         if "graph_beam" in options:
             raise ValueError(f"{model} is a hybrid; give `graph_beam`, and leave out `beam`.")
-        warnings.warn(
+        user_warnings.warn(
             f"{model} is a hybrid, where `beam` is no number of hypotheses but a threshold in "
             "nats, 14 by default; a lower one makes more errors. Leave it out, or write "
-            "`graph_beam`.",
-            stacklevel=5,  # the caller of `load`
+            "`graph_beam`."
         )
     elif "graph_beam" in options:
         options["beam"] = options.pop("graph_beam")

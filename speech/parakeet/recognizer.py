@@ -16,13 +16,13 @@ import functools
 import itertools
 import statistics
 import sys
-import warnings
 from collections.abc import Sequence
 from pathlib import Path
 
 import jax
 import numpy as np
 
+from ...core.guards import user_warnings
 from ...core.guards.texts import show
 from ...core.quantization import model_cache
 from ..decoding import biasing
@@ -177,9 +177,8 @@ def _warn_if_unsure(words: Sequence[Word]) -> None:
     if len(words) < _UNSURE_WORDS:
         return
     if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:
-        warnings.warn(
+        user_warnings.warn(
             "Parakeet is unsure of some of this speech. If that is in a language which it "
             "lacks, the text is nonsense; Whisper knows 99 languages: `--model "
-            "whisper-small`.",
-            stacklevel=2,
+            "whisper-small`."
         )

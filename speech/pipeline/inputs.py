@@ -5,7 +5,6 @@ import shutil
 import struct
 import sys
 import tempfile
-import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -15,7 +14,7 @@ import numpy as np
 import soundfile
 
 from ...core.files import folder_walk
-from ...core.guards import texts
+from ...core.guards import texts, user_warnings
 from .. import audio
 from ..audio import joined_files, ogg_chains, suffixes
 from ..audio.containers import Sequential, check_link
@@ -283,10 +282,9 @@ def _follow_files(first: Pipe) -> Iterator[Pipe]:
     while pipe is not None:
         yield pipe
         if (unread := pipe.skip_rest()) > MAX_STRAY_BYTES:
-            warnings.warn(
+            user_warnings.warn(
                 f"standard input: {unread:,} bytes after the end that its header declares are "
-                "left out; if they are sound, send raw samples with `--raw`.",
-                stacklevel=2,
+                "left out; if they are sound, send raw samples with `--raw`."
             )
         pipe = pipe.open_next()
 

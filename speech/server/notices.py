@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from ...core.guards import user_warnings
+
 UPLOAD_PREFIX = "gossamer-upload-"  # of the temporary copies of uploads, which warnings name
 _SPEECH_FOLDER = Path(__file__).parents[1]
 _collected: contextvars.ContextVar[list[str]] = contextvars.ContextVar("notices")
@@ -27,7 +29,10 @@ def route_warnings() -> Iterator[None]:
 
         def show(message: Warning | str, category: Any, filename: str, *others: Any) -> None:
             # Other warnings are about the installation, and may name paths of the server.
-            is_of_speech = category is UserWarning and Path(filename).is_relative_to(_SPEECH_FOLDER)
+            origin = Path(user_warnings.find_origin(message, filename))
+            is_of_speech = issubclass(category, UserWarning) and origin.is_relative_to(
+                _SPEECH_FOLDER
+            )
             is_for_client = is_of_speech or UPLOAD_PREFIX in str(message)
             if is_for_client and _collected.get(None) is not None:
                 tell(str(message))

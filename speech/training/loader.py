@@ -28,13 +28,13 @@ and, with ``num_learners``, a leading axis that gives every learner its own shar
 """
 
 import functools
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 
 import grain
 import numpy as np
 
+from ...core.guards import user_warnings
 from ...core.training.readers import ReadAhead
 from ..corpora.alternatives import Alternatives, check
 from ..corpora.corpus import Utterances
@@ -319,9 +319,8 @@ def _usable(
             "correct the list, or leave them out with `--data.on-error skip`."
         )
     if messages:
-        warnings.warn(
-            f"Left out {len(messages)} of {len(utterances)} utterances, first: {messages[0]}.",
-            stacklevel=3,
+        user_warnings.warn(
+            f"Left out {len(messages)} of {len(utterances)} utterances, first: {messages[0]}."
         )
     if not usable:
         raise ValueError("the list must hold at least one usable recording to train on, got none.")

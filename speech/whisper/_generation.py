@@ -5,10 +5,10 @@
 3. Else the forced ids name both: those of generation_config.json, else those of config.json.
 """
 
-import warnings
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ...core.guards import user_warnings
 from ..hub.whisper_files import Checkpoint
 from ..languages import find_code
 
@@ -44,10 +44,9 @@ def read(checkpoint: Checkpoint, languages: Mapping[str, int], translate_token: 
     code = next((code for code, token in languages.items() if token in forced), None)
     if code == "en" and pairs == config.get("forced_decoder_ids"):
         # OpenAI's own config.json has these ids, and fine-tuned models often keep them unawares.
-        warnings.warn(
+        user_warnings.warn(
             f"{checkpoint.name}: `forced_decoder_ids` of config.json make English its language; "
-            "`--language` names another.",
-            stacklevel=2,
+            "`--language` names another."
         )
     return Generation(code, translate_token in forced, *suppressed)
 

@@ -2,13 +2,13 @@
 
 import enum
 import math
-import warnings
 from collections.abc import Sequence
 from typing import Any
 
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ... import jaxprs
+from ...guards import user_warnings
 from . import candidates, constants, products, recipes
 from .program import Program
 from .survey import REARRANGING
@@ -29,11 +29,10 @@ def warn_of_matrices(program: Program, num_weights: int) -> None:
     shapes = sorted((x.shape for x in _find_multiplied(program)), key=math.prod, reverse=True)
     in_float = sum(map(math.prod, shapes))
     if in_float > _MAX_SHARE * (in_float + num_weights):
-        warnings.warn(
+        user_warnings.warn(
             f"{in_float / (in_float + num_weights):.0%} of the weights stay in float, since the "
             f"function closes over them; their shapes are {recipes.abridge([*map(str, shapes)])}. "
-            "Pass them among its parameters to have them rounded, or else among its inputs.",
-            stacklevel=2,
+            "Pass them among its parameters to have them rounded, or else among its inputs."
         )
 
 

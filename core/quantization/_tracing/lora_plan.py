@@ -1,9 +1,9 @@
 """What a model does about its LoRA adapters: it merges them, or warns that it does not."""
 
 import re
-import warnings
 from collections.abc import Iterable, Mapping
 
+from ...guards import user_warnings
 from ..policy import Policy
 from .lora import Adapter, Adapters, list_factors
 from .recipes import abridge
@@ -83,7 +83,7 @@ class LoraPlan:
     def _warn(self, message: str) -> None:
         if not self._has_warned:
             self._has_warned = True
-            warnings.warn(message, stacklevel=3)
+            user_warnings.warn(message)
 
 
 def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:

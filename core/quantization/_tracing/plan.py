@@ -7,13 +7,13 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 
 import functools
 import types
-import warnings
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
 
+from ...guards import user_warnings
 from ..audit import site_of
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
@@ -338,11 +338,10 @@ class Plan(Opaque):
             return
         differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
         if differs or (first and of_other_mesh and not shard.rounds_like(first)):
-            warnings.warn(
+            user_warnings.warn(
                 f"The first call took {name} whole or in other shards, and this one rounds it in "
                 "another way. `pack_model` follows the first, so let the call that trains come "
-                "first, if only under `jax.eval_shape`.",
-                stacklevel=2,
+                "first, if only under `jax.eval_shape`."
             )
 
     def _publish(self) -> None:
@@ -388,11 +387,10 @@ class Plan(Opaque):
                     "hold copies. If you map or scan over its first axis, do so within the model."
                 )
         if names := [x for x in unused if self.constants.get(x) in (None, constants.SPARSE)]:
-            warnings.warn(
+            user_warnings.warn(
                 f"No call in this process has used {recipes.abridge(names)}, so the file has "
                 "floats there. Before you pack, call each method that you trained; or name these "
-                "weights in `keep`.",
-                stacklevel=5,
+                "weights in `keep`."
             )
 
 
@@ -406,11 +404,10 @@ def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
     for key, decision in decisions.items():
         first = next((other[key] for other in earlier if key in other), decision)
         if not _agree(first, decision):
-            warnings.warn(
+            user_warnings.warn(
                 f"Another module of this class quantizes {key[0]} differently, since its first "
                 "call used it in other ways. If both take the same variables, make this one by "
-                "`model.clone(...)`, or call its `init` first.",
-                stacklevel=2,
+                "`model.clone(...)`, or call its `init` first."
             )
             return
 

@@ -2,7 +2,6 @@
 
 import functools
 import math
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -12,6 +11,7 @@ import numpy as np
 from jax.extend.core import JaxprEqn
 
 from ... import depthwise
+from ...guards import user_warnings
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
 from ..native.packed_codes import PackedCodes
@@ -124,11 +124,10 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     # The codes are laid out for another product of this weight, so this one dequantizes them.
     is_shard = any(pick.mesh_axes for pick in use.view.picks)
     if is_shard and rounding[0] is not None and stored.smoothing is not None:
-        warnings.warn(
+        user_warnings.warn(
             f"{use.name} was not rounded in these shards, so their products take its values in "
             "float, and inputs that are not rounded. That is slower, and gives other outputs than "
-            "the training did. Split it as it was trained, or fetch it whole by `all_gather`.",
-            stacklevel=2,
+            "the training did. Split it as it was trained, or fetch it whole by `all_gather`."
         )
     numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:

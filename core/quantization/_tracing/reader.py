@@ -7,7 +7,6 @@ On request, attention is recognized and computed by a native kernel.
 
 import dataclasses
 import functools
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from jax.extend.core import JaxprEqn
 from jax.sharding import PartitionSpec
 
 from ... import depthwise
+from ...guards import user_warnings
 from ...jaxprs import (
     CALLS,
     CHECKPOINTS,
@@ -238,10 +238,9 @@ class Reader:
         """Warns if the program is a quantized one itself, which takes codes for floats."""
         names = [x.name for x in list_views(operands) if x.floats is None]
         if names and call.params.get("name") in _ROUNDING_CALLS:
-            warnings.warn(
+            user_warnings.warn(
                 f"{names[0]} is quantized already, but the function rounds it once more, which "
-                "changes its outputs. Within `deployed`, call the float function or module.",
-                stacklevel=2,
+                "changes its outputs. Within `deployed`, call the float function or module."
             )
 
     def _trains(self, operands: list[Any]) -> bool:

@@ -3,10 +3,10 @@
 import collections
 import dataclasses
 import math
-import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from ...guards import user_warnings
 from .._gpu_formats import GpuFormat
 from .._q4_0 import Q4Zero
 from .._stepped import SingleStep, Stepped
@@ -140,10 +140,9 @@ def warn_of_floats(
     if in_float <= _MAX_FLOAT_SHARE * sum(sizes.values()):
         return False
     parts = [f"{abridge(names)} ({reason})" for reason, names in by_reason.items()]
-    warnings.warn(
+    user_warnings.warn(
         f"{in_float / sum(sizes.values()):.0%} of the weights stay in float: {'; '.join(parts)}. "
-        "If that is as you want it, name them in `keep`.",
-        stacklevel=2,
+        "If that is as you want it, name them in `keep`."
     )
     return True
 

@@ -7,13 +7,13 @@ that would not have followed it that far, so one survey gives the decisions of a
 
 import collections
 import dataclasses
-import warnings
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from jax.extend.core import Var
 
 from ... import jaxprs
+from ...guards import user_warnings
 from .._gpu_formats import Int4, Mxfp4, Nvfp4
 from .._q4_0 import Q4Zero
 from .._stepped import SingleStep
@@ -106,12 +106,11 @@ class ReleaseCheck:
         # All of them, since later calls may show further differences.
         choices = " or ".join(f'release="{edition.release}"' for edition in self.editions)
         self.editions = []
-        warnings.warn(
+        user_warnings.warn(
             f"This model was quantized differently by gossamer {releases}. {details} For a "
             f"checkpoint of an earlier release, pass that release to `quantize`: {choices}. "
             f'Otherwise pass release="{self._current.release}", which keeps the current results '
-            "and silences this warning.",
-            stacklevel=2,
+            "and silences this warning."
         )
 
 

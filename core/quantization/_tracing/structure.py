@@ -7,12 +7,12 @@ an input that are small because its unit is.
 A checkpoint does not show how it was rounded. So such weights are rounded like others, and named.
 """
 
-import warnings
 from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 
+from ...guards import user_warnings
 from .._stepped import Stepped
 from . import constants, recipes
 from .trainable import Recipe
@@ -35,18 +35,16 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]]) -> set[str]:
         elif _has_uneven_inputs(matrices):
             uneven.append(name)
     if with_zeros:
-        warnings.warn(
+        user_warnings.warn(
             f"The rotation of weights does not keep the zeros of {recipes.abridge(with_zeros)}. If "
             "they matter, as those of a causal matrix or a filter bank do, name the weight in "
-            "`keep`, or take the policy `q4_0()`, which rotates nothing.",
-            stacklevel=2,
+            "`keep`, or take the policy `q4_0()`, which rotates nothing."
         )
     if uneven:
-        warnings.warn(
+        user_warnings.warn(
             f"Some inputs of {recipes.abridge(uneven)} have weights {_MAX_UNEVENNESS} times "
             "smaller than the rest, or more. If those inputs are as much larger, their rounding "
-            "drowns all others: normalize the inputs, or name the weight in `keep`.",
-            stacklevel=2,
+            "drowns all others: normalize the inputs, or name the weight in `keep`."
         )
     return {*with_zeros, *uneven}
 

@@ -3,7 +3,6 @@
 import dataclasses
 import functools
 import math
-import warnings
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,6 +11,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
+from ...guards import user_warnings
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
 from ..policy import deploy
@@ -125,10 +125,9 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
     lost = np.abs(exact) - np.abs(np.asarray(numbers)).max(-2, keepdims=True)
     share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
     if share > _MAX_CLIPPED_SHARE:
-        warnings.warn(
+        user_warnings.warn(
             f"The clip of {name} cuts off {share:.0%} of it: it has outliers.  SAWB and learned "
-            "clips are for training; take `quantize_pretrained`, or max_abs(4, groups(32)).",
-            stacklevel=4,
+            "clips are for training; take `quantize_pretrained`, or max_abs(4, groups(32))."
         )
 
 

@@ -7,12 +7,12 @@ method runs on a copy that has the float classes again, so the calls within it a
 import dataclasses
 import inspect
 import sys
-import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import jax
 
+from ...guards import user_warnings
 from .._tracing import candidates
 from .._tracing.arguments import is_array
 from .._tracing.call import Call, run_call
@@ -111,10 +111,9 @@ def warn_of_added_layers(weights: Mapping[str, Any]) -> None:
     for parameter in new:
         parameter.plan.added.add(parameter.name)
     if new:
-        warnings.warn(
+        user_warnings.warn(
             f"The layer of {new[0].name} was put in after `quantize`. The model's methods quantize "
-            "it, but called on its own it runs in float; pass the model through `quantize` again.",
-            stacklevel=5,
+            "it, but called on its own it runs in float; pass the model through `quantize` again."
         )
 
 
@@ -237,10 +236,9 @@ def run_method(
     if not isinstance(changed, Parameter) or outputs is module:
         return outputs
     if any(map(is_array, walk(outputs))):  # so it is a forward pass
-        warnings.warn(
+        user_warnings.warn(
             f"`{name}` changes {changed.name}, so its own matrix multiplications are in "
             "float, and it cannot run once packed. Name that weight in `keep`, or change it in "
-            "a method of its own.",
-            stacklevel=4,
+            "a method of its own."
         )
     return outputs

@@ -9,7 +9,6 @@ import contextlib
 import functools
 import sys
 import threading
-import warnings
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -19,6 +18,7 @@ import numpy as np
 from flax import nnx
 from flax.nnx import reprlib
 
+from ...guards import user_warnings
 from .._tracing import objects
 from .._tracing.arguments import is_array, is_key
 from .._tracing.call import Call
@@ -90,7 +90,7 @@ def copy_in_float(module: Any, arrays: Mapping[str, Any]) -> Any:
             if isinstance(node, _TRANSIENT) and isinstance(value, jax.ShapeDtypeStruct):
                 value = jnp.zeros_like(value)  # of `nnx.eval_shape`; no file has it
                 if isinstance(node, nnx.Cache) and any(map(is_weight, arrays.values())):
-                    warnings.warn(_ZERO_CACHES, stacklevel=2)
+                    user_warnings.warn(_ZERO_CACHES)
             node.set_raw_value(value)
             # The arrays of a packed weight have other axes than its floats.
             old, new = (_AXIS_NAMES, _SET_ASIDE) if is_weight(value) else (_SET_ASIDE, _AXIS_NAMES)

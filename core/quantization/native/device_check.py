@@ -4,7 +4,6 @@ The kernels of GPUs and TPUs were written without such a device. So each shape o
 runs on made-up numbers, by the kernel and by XLA. The first failure ends the use of the kernel.
 """
 
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -12,6 +11,7 @@ import jax
 import numpy as np
 import scipy.linalg
 
+from ...guards import user_warnings
 from .operands import Format, Operands, Product
 
 _TOLERANCE = 1e-6  # relative: the sums are equal, and three products with scales are rounded
@@ -37,12 +37,11 @@ class DeviceCheck:
             return True
         self._has_failed = True
         (_, rows, inputs), outputs = shapes.x.shape, shapes.scale.shape[-1]
-        warnings.warn(
+        user_warnings.warn(
             f"gossamer's kernel for packed weights failed its check on {self._device.device_kind} "
             f"with jax {jax.__version__}, for [{rows}, {inputs}] x [{inputs}, {outputs}] in "
             f"{format.bits} bits: {flaw}. XLA multiplies them instead, which is right but slower. "
-            "Please report this; GOSSAMER_PALLAS=0 skips the kernel and its check.",
-            stacklevel=2,
+            "Please report this; GOSSAMER_PALLAS=0 skips the kernel and its check."
         )
         return False
 

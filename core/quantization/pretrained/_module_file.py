@@ -2,11 +2,11 @@
 
 import dataclasses
 import os
-import warnings
 from typing import Any
 
 import jax
 
+from ...guards import user_warnings
 from ...trees import named_leaves
 from .._tracing.traced import is_weight
 from ..files import network_file
@@ -46,16 +46,14 @@ def read(
         {n: x for n, x in leaves.items() if n not in added}, like, path
     )
     if added:
-        warnings.warn(
+        user_warnings.warn(
             f"{os.fspath(path)}: the module has no {', '.join(added[:3])}, which is left out. If a "
-            "call creates it and you need its value, call the module before loading.",
-            stacklevel=4,
+            "call creates it and you need its value, call the module before loading."
         )
     if recast := [name for name, x in own.items() if _differ_in_type(x, leaves[name])]:
-        warnings.warn(
+        user_warnings.warn(
             f"{os.fspath(path)}: {recast[0]} was packed as {leaves[recast[0]].dtype}, but the "
-            f"module has {own[recast[0]].dtype}; create it as it was trained.",
-            stacklevel=4,
+            f"module has {own[recast[0]].dtype}; create it as it was trained."
         )
     if numbers := notes.get("numbers"):
         numbers = {name: numbers.get(name, x) for name, x in _take_numbers(function.module).items()}

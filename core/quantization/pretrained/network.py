@@ -4,7 +4,6 @@ import dataclasses
 import functools
 import math
 import os
-import warnings
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ...guards import user_warnings
 from ...trees import join, named_leaves
 from .. import _serialization
 from .._tracing import convolutions, eager
@@ -160,10 +160,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
     def apply(params: Any, *inputs: Any, **keywords: Any) -> Any:
         weights = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if is_float_linen and not weights:
-            warnings.warn(
+            user_warnings.warn(
                 "none of these variables is quantized, so the module computes in float. Pass "
-                "`pack_model(model, variables).params`, or call the model that `quantize` gave.",
-                stacklevel=2,
+                "`pack_model(model, variables).params`, or call the model that `quantize` gave."
             )
         # Weights of the first format get their layout from the whole program.
         has_layouts = all(x.layout for x in weights.values() if is_stored(x))

@@ -17,7 +17,6 @@ import dataclasses
 import math
 import os
 import tempfile
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -28,6 +27,7 @@ import numpy as np
 from rich.console import Console
 
 from ...files import locks
+from ...guards import user_warnings
 from ...guards.texts import visible
 from ...trees import named_leaves
 from .._tracing.candidates import Batch, Candidate, find_candidates
@@ -264,10 +264,9 @@ def _measure_costs(
     try:
         of_parts = _sensitivity.measure_costs(cut, tapes, rounded, logits=logits, on_block=on_block)
     except (ValueError, NotImplementedError) as error:  # the forward pass has already run
-        warnings.warn(
+        user_warnings.warn(
             f"`apply` has no gradients ({str(error).split('. ')[0]}), so the weights that get "
-            "8 bits are chosen by their own errors, not by those of its outputs.",
-            stacklevel=3,
+            "8 bits are chosen by their own errors, not by those of its outputs."
         )
         of_parts = _sensitivity.relative_errors(cut, rounded)
     costs = dict.fromkeys((part.name for part in cut.candidates), 0.0)

@@ -1,12 +1,12 @@
 """Between packed codes and weights that an optimizer trains, in both directions."""
 
 import dataclasses
-import warnings
 from typing import Any, TypeVar, overload
 
 import jax
 import jax.numpy as jnp
 
+from ...guards import user_warnings
 from ...trees import join
 from .. import rounded_updates
 from .._tracing import plan, weights
@@ -252,10 +252,9 @@ def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, 
     elif params is not None:
         raise ValueError("the module holds its own weights; update it, and leave out `params`.")
     elif function.library is equinox_modules and equinox_modules.has_state(function.module):
-        warnings.warn(
+        user_warnings.warn(
             "The module's statistics are in an `equinox.nn.State`, which the file will lack; "
-            "write `pack_model(model, state)`.",
-            stacklevel=3,
+            "write `pack_model(model, state)`."
         )
     found = function.library.find_weights(function.module)
     trained = plan.attach_roundings(found)

@@ -2,12 +2,12 @@
 
 import dataclasses
 import os
-import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, BinaryIO
 
 import numpy as np
 
+from ...guards import user_warnings
 from ._texts import MASK, Batch
 
 WAVEFORM = "input_values"
@@ -87,11 +87,10 @@ class SoundReader:
         if not len(channels):
             raise ValueError(f"{os.fspath(path)}: has no sound; leave it out.")
         if unread_bytes > _MAX_UNREAD_BYTES:
-            warnings.warn(
+            user_warnings.warn(
                 f"{os.fspath(path)}: is read up to {len(channels) / rate:.1f} s, and its last "
                 f"{unread_bytes:,} bytes are left out; if they are sound, convert the file or its "
-                "parts to WAV.",
-                stacklevel=3,
+                "parts to WAV."
             )
         waveform = channels.mean(1)
         return (

@@ -19,7 +19,6 @@ References:
 """
 
 import functools
-import warnings
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -29,6 +28,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.typing import ArrayLike
 
+from ....core.guards import user_warnings
 from ...units import BOHR_MAGNETON, hbar_squared_over_mass, scales
 from .. import hamiltonian, laguerre, resonances
 from ..hamiltonian import Basis
@@ -192,8 +192,7 @@ def _warn(levels: dict[str, Level]) -> None:
             continue
         error = float(level.convergence.max())
         if not error < TOLERANCE:
-            warnings.warn(
+            user_warnings.warn(
                 f"{name.rstrip('+')} is converged to {error:.2g} meV only; raise `radial` of "
-                "`basis` (`--radial`).",
-                stacklevel=3,
+                "`basis` (`--radial`)."
             )

@@ -45,7 +45,7 @@ def run_study(material: Material, fields: np.ndarray, **options: Any) -> Study:
             name: jax.tree.map(lambda leaf: leaf[0], level) for name, level in levels.items()
         },
         options=options,
-        notes=tuple(str(note.message) for note in caught if note.category is UserWarning),
+        notes=tuple(str(note.message) for note in caught if issubclass(note.category, UserWarning)),
     )
 
 

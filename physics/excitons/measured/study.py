@@ -210,7 +210,11 @@ def _fit(start: Material, lines: Sequence[Line], free: Sequence[str]) -> tuple[F
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         fit = fit_material(start, lines, free or choose_free(start, lines))
-    notes = [*dict.fromkeys(str(note.message) for note in caught if note.category is UserWarning)]
+    notes = [
+        *dict.fromkeys(
+            str(note.message) for note in caught if issubclass(note.category, UserWarning)
+        )
+    ]
     freedom = len(lines) - len(fit.errors)
     errors = np.array([line.error for line in lines])
     scatter = np.sqrt(np.sum((fit.residuals / errors) ** 2) / max(freedom, 1))

@@ -11,13 +11,12 @@ in a warning; docs/couplings.md lists them.
 """
 
 import os
-import warnings
 from pathlib import Path
 
 import numpy as np
 
 from ....core.files.table_file import read_text
-from ....core.guards import limits
+from ....core.guards import limits, user_warnings
 from ... import units
 from ._formats import espins, mcsolver, parsing, tb2j, uppasd, vampire
 from ._formats.parsing import Sites as Sites
@@ -66,7 +65,7 @@ def read(
         reason = f"{error!s:.400}"
     else:
         for remark in dict.fromkeys(remarks):
-            warnings.warn(f"{os.fspath(path)}: {remark}", stacklevel=2)
+            user_warnings.warn(f"{os.fspath(path)}: {remark}")
         return crystal
     raise ValueError(f"{os.fspath(path)}: {reason}")
 

@@ -17,10 +17,10 @@ References:
 import dataclasses
 import functools
 import itertools
-import warnings
 
 import numpy as np
 
+from ....core.guards import user_warnings
 from ...tracing import require_concrete
 from ..model.applicability import SPIN_HALF, is_spin_half
 from ._derivatives import Expectation, differentiable, drop_zero_bonds
@@ -132,13 +132,12 @@ def _solve(waves: np.ndarray, crystal: Crystal) -> tuple[np.ndarray, Expectation
     vectors = waves @ reduced.cell.T
     if not spin_waves.is_stable(vectors):
         period = " x ".join(map(str, spin_waves.cell.period))
-        warnings.warn(
+        user_warnings.warn(
             f"the lowest state that repeats after {period} cells is not stable: the ground state "
-            "has another period, so these magnons are approximate. Unstable modes appear at 0 meV.",
-            stacklevel=4,
+            "has another period, so these magnons are approximate. Unstable modes appear at 0 meV."
         )
     if _has_anisotropic_spin_half(crystal):
-        warnings.warn(SPIN_HALF, stacklevel=4)
+        user_warnings.warn(SPIN_HALF)
     energies = np.array([spin_waves.energies(vector) for vector in vectors])
     return energies, functools.partial(expect_energies, spin_waves, vectors, energies)
 

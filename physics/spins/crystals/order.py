@@ -20,12 +20,12 @@ References:
 import dataclasses
 import itertools
 import math
-import warnings
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
+from ....core.guards import user_warnings
 from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..model.applicability import EASY_PLANE
@@ -223,7 +223,7 @@ def coarse_mean_field(crystal: Crystal) -> float:
 def _solve_mean_field(crystal: Crystal) -> tuple[float, _derivatives.Expectation]:
     """Returns the mean-field temperature in K, and the function that has its derivatives."""
     if _is_easy_plane_layer(isolate(crystal)):
-        warnings.warn(EASY_PLANE, stacklevel=4)
+        user_warnings.warn(EASY_PLANE)
     steps, leading = _search_waves(crystal, on_site=False)
     vector = steps[np.argmax(leading)] / _ALL_PERIODS
     values, states = np.linalg.eigh(transform(crystal, vector[None], on_site=False)[0])

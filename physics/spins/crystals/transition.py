@@ -23,7 +23,6 @@ are first cooled to see which they select; see `_analysis.cooling`.
 
 import dataclasses
 import os
-import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -32,6 +31,7 @@ import jax
 import numpy as np
 
 from ....core.files import locks
+from ....core.guards import user_warnings
 from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..observables.curie import INDEPENDENT
@@ -190,7 +190,7 @@ def transition_temperature(
     if scan.kind == "unknown":
         raise ValueError(f"{scan.reason}.")
     if scan.kind not in ("continuous", "first order"):
-        warnings.warn(f"{scan.reason}.", stacklevel=2)
+        user_warnings.warn(f"{scan.reason}.")
     return scan.transition
 
 
@@ -266,7 +266,7 @@ def scan_transition(
     directions = expectations.count_directions(crystal, large, large_tolerance)
     is_plane, is_isotropic = directions == 2, directions == 3
     if is_isotropic:
-        warnings.warn(f"{_NEARLY_ISOTROPIC}.", stacklevel=2)
+        user_warnings.warn(f"{_NEARLY_ISOTROPIC}.")
     if not all(crystal.dimensions):  # A layer orders only along its easy axis or in its easy plane.
         tolerance = large_tolerance if is_plane else EQUAL
     blocks = prepare(crystal, period, (small, large), tolerance)
@@ -394,10 +394,9 @@ def _choose_block(
         if not has_begun(folder, "survey", earlier_size):
             continue
         if np.any(np.mod(earlier_size, period)):
-            warnings.warn(
+            user_warnings.warn(
                 f"the run in {folder} continues with blocks of {earlier_size} cells, which do not "
-                f"fit the order's period of {period}. Use a new folder for blocks that do.",
-                stacklevel=4,
+                f"fit the order's period of {period}. Use a new folder for blocks that do."
             )
         return earlier_period, earlier_size
     return period, size
@@ -458,24 +457,22 @@ def _summarize(
         elif not finding.reason:
             reason += ". Give more `sites` or `measurements`"
     elif doubt := frustration.doubt_blocks(crystal, sizes[0]):
-        warnings.warn(f"{doubt}.", stacklevel=3)
+        user_warnings.warn(f"{doubt}.")
 
     num_measurements = last[0].order[0].size  # at one temperature, of all replicas
     autocorrelation_time = times.max()  # in measurements; a sample is independent after twice that
     is_short = num_measurements < 2 * INDEPENDENT * autocorrelation_time
     # Two phases take turns slowly however long a run is; their error comes from the replicas.
     if is_short and finding.kind not in ("first order", "unknown"):
-        warnings.warn(
+        user_warnings.warn(
             f"the order remembers {autocorrelation_time:.0f} of {num_measurements} measurements: "
-            "the temperature may be off by more than its error. Give more `measurements`.",
-            stacklevel=3,
+            "the temperature may be off by more than its error. Give more `measurements`."
         )
     dipoles, temperature = last[1].supercell.tables.dipoles, last[1].temperatures.mean()
     if dipoles is not None and dipoles.shift > _STIFF_DIPOLES * BOLTZMANN * temperature:
-        warnings.warn(
+        user_warnings.warn(
             "the dipoles are stronger than kT and let the spins move only slowly: the temperature "
-            "may be far too high. Compare with ten times the `measurements`.",
-            stacklevel=3,
+            "may be far too high. Compare with ten times the `measurements`."
         )
     transition = Transition(
         finding.temperature, finding.error, period, sizes, last[0].temperatures, cumulants,

@@ -21,13 +21,13 @@ by factors.  What differs:
 """
 
 import dataclasses
-import warnings
 from typing import Any, Literal, NamedTuple
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ....core.guards import user_warnings
 from ...tracing import is_traced
 from ...units import BOHR_MAGNETON
 from .lattice import Lattice
@@ -185,11 +185,10 @@ def warn_if_disordered(model: SpinModel) -> None:
         return
     isotropic = is_zero(model.exchange_anisotropy - 1)
     if isotropic and all(map(is_zero, (model.anisotropy, model.field, model.dmi))):
-        warnings.warn(
+        user_warnings.warn(
             "isotropic spins in two dimensions have no order at any temperature above zero "
             "(Mermin and Wagner): what a finite lattice shows moves to zero as it grows. Give "
-            "`anisotropy` or `exchange_anisotropy`.",
-            stacklevel=3,
+            "`anisotropy` or `exchange_anisotropy`."
         )
 
 

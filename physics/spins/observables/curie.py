@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
+from ....core.guards import user_warnings
 from ...tracing import require_concrete
 from ..model.applicability import as_scale
 from ..model.model import SpinModel, is_zero, warn_if_disordered
@@ -185,11 +186,10 @@ def _warn_if_short(averages: tuple[Averages, ...], num_measurements: int) -> Non
     ]
     if slow:
         worst = max(slow, key=lambda point: point.autocorrelation_time)
-        warnings.warn(
+        user_warnings.warn(
             f"at {worst.temperature:.4g} K the order remembers {worst.autocorrelation_time:.0f} of "
             f"{num_measurements} measurements: averages there are not those of equilibrium. Give "
-            "more `measurements`, or `sweeps` between them.",
-            stacklevel=4,
+            "more `measurements`, or `sweeps` between them."
         )
 
 

@@ -206,7 +206,7 @@ def _check_plane(model: SpinModel, result: Any) -> Any:
     is_bulk = model.lattice.layers > 1 and model.lattice.periodic[2]
     if is_bulk or model.dipolar or model.spin == "ising":
         return result
-    return warn_if(_anisotropy_gap(model) < 0, EASY_PLANE, result, stacklevel=3)
+    return warn_if(_anisotropy_gap(model) < 0, EASY_PLANE, result)
 
 
 def _check_spin(model: SpinModel, result: Any) -> Any:
@@ -215,7 +215,7 @@ def _check_spin(model: SpinModel, result: Any) -> Any:
     is_stated = model.moment is not DEFAULT_MOMENT and not is_traced(model.moment)
     if not is_stated or not is_spin_half(float(model.moment)):
         return result
-    return warn_if(as_floats(model.anisotropy).any(), SPIN_HALF, result, stacklevel=3)
+    return warn_if(as_floats(model.anisotropy).any(), SPIN_HALF, result)
 
 
 def _to_kelvin(kt: Any) -> Any:

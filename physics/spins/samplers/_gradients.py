@@ -9,7 +9,6 @@ so it gives NaN tangents and a warning.
 """
 
 import functools
-import warnings
 from typing import Any, NoReturn, TypeVar
 
 import jax
@@ -17,6 +16,7 @@ import jax.numpy as jnp
 from jax.extend.core import Primitive
 from jax.interpreters import ad, batching, mlir
 
+from ....core.guards import user_warnings
 from ...tracing import is_traced
 
 _Tree = TypeVar("_Tree")
@@ -74,7 +74,7 @@ def _warn_of_gradient_jvp(name, primals, tangents):
 
 
 def _warn_and_give_nan(tangent: jax.Array, *, sampler: str) -> jax.Array:
-    warnings.warn(_MESSAGE.format(sampler), stacklevel=2)
+    user_warnings.warn(_MESSAGE.format(sampler))
     return tangent * jnp.nan
 
 

@@ -18,6 +18,7 @@ import jax
 import numpy as np
 
 from ....core.files import whole_file
+from ....core.guards import user_warnings
 from ....core.trees import run_once
 from ..model.applicability import as_scale
 from ..model.materials import LAWS, Law, Magnet
@@ -94,7 +95,9 @@ def run_part(name: str, compute: Callable[[jax.Array], Part], seed: int) -> Part
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         part = compute(key)
-    notes = [str(warning.message) for warning in caught if warning.category is UserWarning]
+    notes = [
+        str(warning.message) for warning in caught if issubclass(warning.category, UserWarning)
+    ]
     return json.loads(json.dumps(part | {"notes": notes}))
 
 
@@ -257,10 +260,9 @@ def _loop(
     while not _closes(loop) and (wider := next(loops, None)):
         loop = wider
     if not _closes(loop):
-        warnings.warn(
+        user_warnings.warn(
             f"a loop up to {loop.field[0]:.3g} T does not close: the spins do not turn over in "
-            "time. Give a larger `--amplitude`, or more `--loop-steps`.",
-            stacklevel=1,
+            "time. Give a larger `--amplitude`, or more `--loop-steps`."
         )
     signal = dichroism(loop.layers, spacing=magnet.spacing, depth=settings.depth)
     return {
