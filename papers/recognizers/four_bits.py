@@ -25,8 +25,7 @@ CHANGED_RULES = (
     "this knowing that it loses more accuracy; with retraining, the test is inconclusive.",
     "The criterion for (c), the paper's comparison of fixed and learned clipping thresholds, was "
     "adopted after seeing results.",
-    "Two of the hybrid model's five folds were added after seeing results. They change no "
-    "verdict.",
+    "Two of the hybrid model's five folds were added after seeing results. They change no verdict.",
 )
 
 # What the abstract calls a minimal loss. We carry the hybrid's 0.5 points of 13.9 over to errors
