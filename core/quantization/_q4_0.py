@@ -47,7 +47,8 @@ class Q4Zero(Quantizer):
     def __post_init__(self) -> None:
         if (self.bits, self.blocks) != (4, _GROUPS):
             raise ValueError(
-                f"Q4_0 has 4 bits in groups of 32, got {self.bits} bits and {self.blocks}."
+                f"the Q4_0 format requires `bits=4` and `blocks=groups(32)`, got {self.bits} bits "
+                f"and {self.blocks}."
             )
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:

@@ -34,7 +34,10 @@ class Stepped(Quantizer):
 
     def __post_init__(self) -> None:
         if not 2 <= self.bits <= 4:
-            raise ValueError(f"`bits` must be 2 to 4 for codes with steps, got {self.bits}.")
+            raise ValueError(
+                "`bits` must be 2 to 4 for a quantizer with a step size per group, got "
+                f"{self.bits}."
+            )
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """See `Quantizer.codes`."""
@@ -107,7 +110,9 @@ class SingleStep(Stepped):
 
     def __post_init__(self) -> None:
         if self.bits != 8:
-            raise ValueError(f"`bits` must be 8 for codes without steps, got {self.bits}.")
+            raise ValueError(
+                f"`bits` must be 8 for a quantizer without per-group step sizes, got {self.bits}."
+            )
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """See `Quantizer.codes`."""

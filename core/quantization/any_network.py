@@ -187,14 +187,18 @@ def quantize(
         policy = low_bits(**given)
     elif not isinstance(policy, Policy):
         raise TypeError(
-            f"`policy` must be a `Policy`, got {policy!r}; for bits, write `weight_bits=`."
+            f"`policy` must be a `Policy`, got {policy!r}. To set the bit width, use the keyword "
+            "argument `weight_bits=`."
         )
     elif given:
-        raise ValueError(f"`{next(iter(given))}` is for the default policy; give it or `policy`.")
+        raise ValueError(
+            f"cannot pass both `policy` and `{next(iter(given))}`, which only configures the "
+            "default policy. Remove one of the two arguments."
+        )
     if lora is not None and not isinstance(lora, bool):
         raise TypeError(
-            f"`lora` must be True or False, got {lora!r:.80}; it merges the adapters that the "
-            "model already has."
+            f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
+            "adapters; it merges the adapters that the model already has."
         )
     edition = find_edition(release, policy)
     plan = Plan(policy, sites, edition=edition)
@@ -203,11 +207,13 @@ def quantize(
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
     if isinstance(function, QuantizedNetwork):
-        raise TypeError("the function is quantized already; give `quantize` the float one.")
+        raise TypeError(
+            "the function is quantized already. Pass the original float function to `quantize`."
+        )
     if isinstance(function, type) or not callable(function):
         raise TypeError(
-            f"`function` must be an instance of a module, or a function of parameters and inputs, "
-            f"got {function!r:.80}."
+            "`function` must be a module instance or a function with the signature "
+            f"`(params, *inputs)`, got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
     quantized.plan.release_check, quantized.plan.lora = plan.release_check, plan.lora
@@ -249,8 +255,9 @@ class QuantizedFunction:
         for name, recipe in traced.recipes.items():
             if needs_clips(recipe, traced.types[name]):
                 raise ValueError(
-                    f"the policy learns clips for {name}, which a plain call lacks; write "
-                    "`clips = network.init(params, x)`, and `network.apply(params, clips, x)`."
+                    f"the policy learns clips for {name}, and calling the network directly does "
+                    "not supply these clipping thresholds. Use `clips = network.init(params, x)`, "
+                    "then `network.apply(params, clips, x)`."
                 )
         return traced.apply({})
 
@@ -275,10 +282,14 @@ class QuantizedFunction:
         """Returns the parameters with weights that carry their rounding and their clips."""
         if not self.plan.has_decisions and not has_weights(params):
             raise ValueError(
-                "no call has shown yet how the function uses its weights; call `init`."
+                "cannot tell which weights to quantize, because no call has shown yet how the "
+                "function uses them. Call `network.init(params, x)` first."
             )
         if clips is None and self._has_clips:
-            raise ValueError("the policy learns clips; write `pack_model(network, params, clips)`.")
+            raise ValueError(
+                "the policy learns clips (clipping thresholds), but `clips` was not passed. Use "
+                "`pack_model(network, params, clips)`."
+            )
         known = clips or {}
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:

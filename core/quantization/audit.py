@@ -230,10 +230,11 @@ def _check_weights(
             wrong.append(f"{path} ({'float' if bits == FLOAT else f'{bits} bits'})")
     if wrong:
         raise ValueError(
-            "`function` must multiply what `policy` quantizes as codes of these bits, but did not "
-            f"with {', '.join(wrong)}. Give it the tree of `fake_quantize(policy).codes`, multiply "
-            "by `tensor.matmul(x, weight, name=path)`, and name in `allow_unused` what it need "
-            "not use."
+            "`function` must run a quantized matmul with every weight that `policy` quantizes, at "
+            f"the policy's bit width, but did not with {', '.join(wrong)}. Give it the tree that "
+            "`fake_quantize(policy).codes` returns, and mark each matmul by computing it with "
+            "`tensor.matmul(x, weight, name=path)`. List intentionally unused weights in "
+            "`allow_unused`."
         )
 
 
@@ -248,9 +249,9 @@ def _check_activations(
     ]
     if wrong:
         raise ValueError(
-            "`function` must quantize the activations that `policy` names, but did not "
-            f"quantize {', '.join(wrong)}. Give the layers the policy, or say by `sites` "
-            "where their activations are quantized."
+            "`function` must quantize every activation that `policy` has a quantizer for, but did "
+            f"not quantize {', '.join(wrong)}. Pass the policy to those layers, or pass `sites` to "
+            "map each weight's path to the name of its input activation."
         )
 
 

@@ -152,13 +152,17 @@ def allocate(
     """
     if costs.keys() != sizes.keys():
         different = ", ".join(sorted(costs.keys() ^ sizes.keys()))
-        raise ValueError(f"`sizes` must have the paths of `costs`, one of them lacks {different}.")
+        raise ValueError(
+            "`sizes` must have the paths of `costs` as its keys, but one of the two dictionaries "
+            f"lacks {different}."
+        )
     useful = {path: _useful(path, losses) for path, losses in costs.items()}
     least = _total(sizes, {path: min(losses) for path, losses in useful.items()})
     if not least <= budget_bits:
         raise ValueError(
-            f"`budget_bits` must be at least {least}, which the narrowest widths take, got "
-            f"{budget_bits}; raise it or offer narrower widths."
+            f"`budget_bits` must be at least {least}, the total size with every tensor at its "
+            f"lowest bit width, got {budget_bits}. Increase the budget, or add lower bit widths to "
+            "`costs`."
         )
     starts = [
         {
@@ -178,7 +182,10 @@ def apply_allocation(policy: Policy, allocation: Mapping[str, int]) -> Policy:
     for path, bits in allocation.items():
         quantizer = policy.weight(path)
         if quantizer is None:
-            raise ValueError(f"`policy` must quantize what `allocation` names, but not {path!r}.")
+            raise ValueError(
+                f"`policy` must quantize every parameter in `allocation`, but leaves {path!r} in "
+                "float. Add a rule for this parameter, or remove it from `allocation`."
+            )
         rules.append((re.escape(path), with_bits(quantizer, bits)))
     return dataclasses.replace(policy, weights=(*rules, *policy.weights))
 
@@ -214,7 +221,10 @@ def _useful(path: str, losses: Mapping[int, float]) -> dict[int, float]:
         if -math.inf < losses[bits] < min(useful.values(), default=math.inf):
             useful[bits] = losses[bits]
     if not useful:
-        raise ValueError(f"`costs` must have a finite cost for {path!r}, got {dict(losses)}.")
+        raise ValueError(
+            f"`costs` must have a finite cost for {path!r} at one or more bit widths, got "
+            f"{dict(losses)}."
+        )
     return useful
 
 
@@ -240,7 +250,10 @@ def _tensors(params: Any, paths: Iterable[str]) -> dict[str, jax.Array]:
     for path in paths:
         if path not in leaves:
             known = ", ".join(list(leaves)[:20])
-            raise ValueError(f"`quantizers` must have paths of `params` ({known}), got {path!r}.")
+            raise ValueError(
+                "`quantizers` must have paths of `params` as its keys, got the unknown path "
+                f"{path!r}. Valid paths include {known}."
+            )
     return {path: leaves[path] for path in paths}
 
 

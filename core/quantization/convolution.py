@@ -60,8 +60,9 @@ def convolve(
     channels, outputs = x.shape[-1], kernel.shape[-1]
     if channels % groups or outputs % groups or kernel.shape[2] * groups != channels:
         raise ValueError(
-            f"`kernel` must be [height, width, in / groups, out] with `groups` that divide in and "
-            f"out, got {kernel.shape} in {groups} groups for images of {channels} channels."
+            "`kernel` must be of shape [height, width, in / groups, out], and `groups` must divide "
+            f"both channel counts, got shape {kernel.shape} in {groups} groups for images of "
+            f"{channels} channels."
         )
     run = functools.partial(_convolve, stride=stride, padding=padding, groups=groups)
     return convolve_by(run, x, kernel, groups=groups, name=name)
@@ -155,20 +156,20 @@ def _pointwise(x: jax.Array, kernel: jax.Array, stride: int) -> jax.Array:
 def _check_scales(x: Quantized, kernel: Quantized, groups: int) -> None:
     if x.scale.size != 1:
         raise ValueError(
-            f"`x` must have one scale for the whole image, got scales {x.scale.shape}; quantize "
-            "activations of convolutions with blocks of kind tensor."
+            f"`x` must have one scale for the entire tensor, got scales of shape {x.scale.shape}. "
+            "Quantize the input activations of a convolution with `blocks=TENSOR`."
         )
     shape = kernel.scale.shape
     if kernel.scale.size != 1 and shape != (*[1] * (kernel.ndim - 1), kernel.shape[-1]):
         raise ValueError(
-            f"`kernel` must have one scale, or one for each output, got scales {shape}; quantize "
-            "kernels with blocks of kind tensor or filter."
+            "`kernel` must have either a single scale or one for each output, got scales of shape "
+            f"{shape}. Quantize convolution kernels with `blocks=TENSOR` or `blocks=FILTER`."
         )
     terms = math.prod(kernel.shape[:-2]) * (1 if groups == 1 else kernel.shape[-2])
     longest = max_contraction(x.max_abs_code, kernel.max_abs_code, jnp.float32)
     if terms > longest:
         raise ValueError(
-            f"`kernel` must have at most {longest} weights for each output of a group, whose sum "
-            f"float32 holds exactly at {kernel.bits} and {x.bits} bits, got {terms}; use fewer "
-            "bits, or leave this layer in float."
+            f"`kernel` must have at most {longest} weights in the sum for each output channel, got "
+            f"{terms}. With {kernel.bits}-bit weights and {x.bits}-bit activations, longer sums "
+            "are not exact in float32. Use fewer bits, or leave this layer in float."
         )

@@ -37,9 +37,10 @@ def warn_of_split_groups(params: Any) -> None:
     ]
     if names:
         user_warnings.warn(
-            f"`q4_0` rounds {abridge(names)} in parts whose inputs are no multiple of 32. If these "
-            "are shards of one matrix, a converter forms other groups, and rounds it a second "
-            "time. Give each device runs of 32 inputs, or name the weight in `keep`."
+            f"`q4_0` rounds {abridge(names)} in parts whose input size is not a multiple of the "
+            "group size, 32. If the parts are shards of one matrix, the llama.cpp or ONNX Runtime "
+            "converter will form different groups and change the trained values. Shard the input "
+            "axis in multiples of 32, or add the weight to `keep` to leave it in float."
         )
 
 
@@ -64,7 +65,7 @@ def _dequantize(weight: Any) -> jax.Array:
     stored = as_stored(weight)
     if stored.layout is None:
         raise ValueError(
-            "the weights are from a file of release 0.2.0, which does not tell their axes; "
-            "quantize the float weights again."
+            "cannot dequantize weights from a file written by gossamer 0.2.0, because that format "
+            "does not record their axis layout. Quantize the original float weights again."
         )
     return stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)

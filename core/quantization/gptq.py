@@ -43,7 +43,9 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
         (128, 4)
     """
     if quantizer.max_abs_code > quantizer.levels + 1:
-        raise ValueError(f"`quantizer` must be symmetric, such as sawb_plus, got {quantizer}.")
+        raise ValueError(
+            f"`quantizer` must be symmetric for GPTQ, such as `sawb_plus`, got {quantizer}."
+        )
     _check_finite(weight=weight, inputs=inputs)
     return _round_matrix(quantizer, weight, inputs)
 
@@ -145,7 +147,10 @@ def _round_layer(
 def _check_finite(**arrays: jax.Array) -> None:
     for name, array in arrays.items():
         if not isinstance(array, Tracer) and not np.isfinite(array).all():
-            raise ValueError(f"`{name}` must be finite, but is not; leave out the rows with NaN.")
+            raise ValueError(
+                f"`{name}` must be finite, but contains NaN or infinite values. Remove the "
+                "affected rows."
+            )
 
 
 def _hessian(inputs: jax.Array) -> jax.Array:

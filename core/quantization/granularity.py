@@ -34,8 +34,8 @@ class Granularity:
             raise ValueError(f"`kind` must be one of {get_args(Kind)}, got {self.kind!r}.")
         if self.size < 0 or (self.size > 0) != (self.kind in ("gate", "group")):
             raise ValueError(
-                f"`size` must be positive for gates and groups and 0 otherwise, got {self.size} "
-                f"for {self.kind!r}."
+                "`size` must be positive if `kind` is 'gate' or 'group', and 0 otherwise, got "
+                f"{self.size} for {self.kind!r}."
             )
 
     def split(self, x: jax.Array) -> jax.Array:
@@ -44,7 +44,8 @@ class Granularity:
             return x
         if x.ndim < 2:
             raise ValueError(
-                f"`blocks` of kind {self.kind!r} need a tensor [..., in, out], got shape {x.shape}."
+                f"`blocks` of kind {self.kind!r} need a tensor with at least two axes, [..., in, "
+                f"out], got shape {x.shape}. Use `blocks=TENSOR`, or leave this tensor in float."
             )
         *leading, inputs, outputs = x.shape
         if self.kind == "gate":
@@ -92,7 +93,8 @@ class Granularity:
         if number % self.size:
             raise ValueError(
                 f"`blocks` of kind {self.kind!r} and size {self.size} must divide the {number} "
-                f"{what} of the tensor."
+                f"{what} of the tensor evenly. Choose a size that divides {number}, or leave this "
+                "tensor in float."
             )
 
 

@@ -31,8 +31,8 @@ def choose_bits(model_name: str, bits: int) -> int:
     if bits == 32 or jax.default_backend() != "cpu" or calls.register():
         return bits
     user_warnings.warn(
-        f"without native kernels {model_name} runs in 32 bits; install gossamer with a C++ "
-        "compiler."
+        f"{model_name} will run unquantized (32-bit), because gossamer's native CPU kernels are "
+        "not available. To build them, reinstall gossamer with a C++ compiler present."
     )
     return 32
 
@@ -57,7 +57,7 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
         whole_file.write_text(folder / cache_kinds.ORIGIN, model_name)
         blocks = folder / "blocks"  # from which an interrupted call goes on
         network = quantize(blocks)
-        show(f"{model_name}: storing the result in {folder}.", file=sys.stderr)
+        show(f"{model_name}: caching the quantized model in {folder}.", file=sys.stderr)
         params = {name: _widen(weight) for name, weight in network.params.items()}
         dataclasses.replace(network, params=params).save(path)
         cache_entries.remove(folder, cache_kinds.MODELS, blocks.name)
@@ -69,11 +69,11 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
 def announce(model_name: str, bits: int) -> None:
     """Tells the user why the first call takes long, and what precedes its progress bar."""
     show(
-        f"{model_name}: quantizing to {bits} bits, once; this takes minutes, and resumes if it "
-        "is interrupted.",
+        f"{model_name}: quantizing to {bits} bits. This one-time step takes minutes, and resumes "
+        "if it is interrupted.",
         file=sys.stderr,
     )
-    show("preparing the calibration data, and checking the weights", file=sys.stderr)
+    show("preparing the calibration data and checking the weights", file=sys.stderr)
 
 
 def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> None:
@@ -83,15 +83,18 @@ def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> No
 
 def read_run(paths: Sequence[Path]) -> Params:
     """Reads the parameters of a run that fine-tunes: its base, its adapters, or both."""
-    contents = (weight_file.read(path, "train anew in another folder") for path in paths)
+    contents = (weight_file.read(path, "train again in a new run folder") for path in paths)
     return {name: x for each in contents for name, x in each.leaves.items()}
 
 
 def read_shared(files: QuantizedFiles, bits: int) -> Params:
     """Reads the parameters of a model in one file; for 32 bits, they are dequantized."""
     if bits == 8 and files.notes["bits"] == 4:
-        raise ValueError(f"{files.name}: has weights of 4 bits; leave out `--bits 8`.")
-    params = weight_file.read(files.path, "write it by `gossamer quantize`").leaves
+        raise ValueError(
+            f"{files.name}: this file has weights of 4 bits, so it cannot run as an 8-bit model. "
+            "Omit `--bits 8`."
+        )
+    params = weight_file.read(files.path, "create it with `gossamer quantize`").leaves
     if bits < 32:
         return params
     dequantize = jax.jit(deployed(lambda weight: weight.astype(np.float32)))

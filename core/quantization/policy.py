@@ -107,7 +107,8 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
     """
     if weight_bits not in (2, 3, 4, 8):
         raise ValueError(
-            f"`weight_bits` must be 2 to 4 or 8, got {weight_bits}; a `Policy` has others."
+            f"`weight_bits` must be 2 to 4 or 8, got {weight_bits}. For other bit widths, build a "
+            "custom `Policy`."
         )
     of_inputs = quantize_rows(activation_bits)
     if weight_bits == 8:
@@ -203,7 +204,7 @@ def _keep_in_float(pattern: str | None) -> tuple[Rule, ...]:
 def quantize_rows(bits: int) -> Quantizer | None:
     """The quantizer of rotated activations that the native kernels apply themselves."""
     if bits not in (2, 3, 4, 8, 32):
-        raise ValueError(f"`activation_bits` must be 2 to 4, 8 or 32, got {bits}.")
+        raise ValueError(f"`activation_bits` must be 2, 3, 4, 8 or 32 (unquantized), got {bits}.")
     if bits == 32:
         return None
     return quantizers.max_abs(8, CHANNEL) if bits == 8 else Stepped(bits, CHANNEL)
@@ -286,8 +287,9 @@ def deploy(tree: Any) -> Any:
             return leaf
         if leaf.max_abs_code > 128:
             raise ValueError(
-                f"`tree` must have codes from -128 to 127, got magnitudes up to "
-                f"{leaf.max_abs_code}; quantize 8-bit weights symmetrically."
+                "the quantized values in `tree` must be in the int8 range -128 to 127, got "
+                f"magnitudes up to {leaf.max_abs_code}; use a symmetric quantizer for 8-bit "
+                "weights."
             )
         return leaf.replace(leaf.codes.astype(jnp.int8))
 
@@ -320,7 +322,8 @@ def as_json(policy: Policy) -> dict[str, Any]:
         pattern, quantizer = rule
         if not isinstance(pattern, str):
             raise TypeError(
-                f"`policy` must have regular expressions for patterns to be stored, got {pattern}."
+                "to be serialized, `policy` must have regular expressions as its patterns, not "
+                f"functions, got {pattern}."
             )
         return [pattern, encode_quantizer(quantizer)]
 
@@ -376,7 +379,8 @@ def _matches(policy: Policy, params: Any) -> Iterator[tuple[str, jax.Array, Quan
         must_match = quantizer is not None or isinstance(pattern, _Required)
         if must_match and not any(matches_path(pattern, path) for path, _ in leaves):
             raise ValueError(
-                f"`policy` has a rule for weights {pattern!r} that matches no parameter; paths are "
+                f"`policy` has a rule for weights {pattern!r} that matches no parameter. A "
+                "pattern, including `keep`, must match a full parameter path. The first paths are "
                 f"{', '.join(path for path, _ in leaves[:20])}."
             )
     for path, leaf in leaves:

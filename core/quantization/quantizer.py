@@ -152,7 +152,10 @@ class Quantizer(abc.ABC):
 
     def __post_init__(self):
         if not 2 <= self.bits <= 8:
-            raise ValueError(f"`bits` must be 2 to 8, got {self.bits}; leave the tensor in float.")
+            raise ValueError(
+                f"`bits` must be 2 to 8, got {self.bits}; leave the tensor in float if it needs "
+                "more precision."
+            )
 
     @property
     def levels(self) -> int:

@@ -66,9 +66,10 @@ class Sawb(Quantizer):
         super().__post_init__()
         if self.bits not in SAWB_COEFFICIENTS:
             raise ValueError(
-                f"`bits` must be 2 to 6 for SAWB, got {self.bits}: its clip is a difference of "
-                "large numbers, and at 8 bits the error on uniform weights is hundreds of times "
-                "the least; use max_abs."
+                f"`bits` must be 2 to 6 for SAWB, got {self.bits}: its clip (clipping threshold) "
+                "is estimated as a difference of large numbers, and at 8 bits the quantization "
+                "error on uniformly distributed weights is hundreds of times the optimum. For more "
+                "bits, use max_abs."
             )
 
     def _passes(self):
@@ -141,7 +142,7 @@ class Clipped(Quantizer):
             raise ValueError(f"`method` must be max, percentile or mse, got {self.method!r}.")
         if self.gradient not in ("outside", "residual", "none"):
             raise ValueError(
-                f"`gradient` must be outside, residual or none, got {self.gradient!r}."
+                f"`gradient` must be 'outside', 'residual' or 'none', got {self.gradient!r}."
             )
 
     def init(self, x):
@@ -340,7 +341,10 @@ def pact_plus(
     if symmetric:
         return Clipped(bits, blocks, clip)
     if clip is not None:
-        raise ValueError("`clip` is for symmetric=True; asymmetric clips are taken from data.")
+        raise ValueError(
+            "`clip` is for symmetric=True only; asymmetric clipping thresholds are initialized "
+            "from data. Omit `clip`, or pass `symmetric=True`."
+        )
     return AsymmetricClipped(bits, blocks)
 
 

@@ -40,7 +40,10 @@ from .policy import Policy, low_bits
 # Of a matrix's largest weight. Two programs that round it differ by float32's 1e-7 times the root
 # of a rotation's 128 terms; the levels of 8 bits are 8e-3 apart.
 _SAME_ROUNDING = 1e-5
-_MAP_THE_FUNCTION = "give `jax.shard_map(function, ...)`, and call `init` and `update` outside it"
+_MAP_THE_FUNCTION = (
+    "give `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
+    "and `update` outside `shard_map`"
+)
 
 
 class StraightThroughState(NamedTuple):
@@ -102,18 +105,22 @@ def straight_through(
     """
     if isinstance(function, Policy) or not callable(function):
         raise TypeError(
-            f"`function` must be the model as a function of its parameters, got {function!r:.80}; "
-            "write `straight_through(optimizer, apply, x, policy=...)`."
+            "`function` must be the model or its loss, as a callable `(params, *inputs)`, got "
+            f"{function!r:.80}. Use `straight_through(optimizer, apply, x, policy=...)`."
         )
     if any(isinstance(x, Policy) for x in inputs):
-        raise TypeError("`inputs` are those of the function, got a policy; write `policy=`.")
+        raise TypeError(
+            "`straight_through` got a `Policy` as a positional argument, where it expects example "
+            "inputs for `function`; write `policy=` to pass it by keyword."
+        )
     policy = low_bits(activation_bits=32) if policy is None else policy
     if not isinstance(policy, Policy):
         raise TypeError(f"`policy` must be a `Policy`, such as `q4_0()`, got {policy!r:.80}.")
     if any(quantizer is not None for _, quantizer in policy.activations):
         raise ValueError(
-            "`policy` must leave activations in float, since an optimizer cannot round them; take "
-            "`low_bits(activation_bits=32)` or `q4_0()`, or give the model to `quantize`."
+            "`policy` must leave activations in float, because `straight_through` wraps the "
+            "optimizer and can quantize only weights. Use `low_bits(activation_bits=32)` or "
+            "`q4_0()`, or apply `quantize` to the model to quantize activations too."
         )
     if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
         functions: Any = optimizer.init, optimizer.update
@@ -162,8 +169,8 @@ class Rounding:
         states = trees.find(opt_state, StraightThroughState)
         if len(states) > 1 or not (states or self._may_be_params(opt_state)):
             raise ValueError(
-                "`params` must be the optimizer's state, with one state of `straight_through`, or "
-                f"the model's float parameters, got {len(states)} states; write "
+                "`params` must be the optimizer's state, containing exactly one `straight_through` "
+                f"state, or the model's float parameters; found {len(states)} such states. Use "
                 "`pack_model(tx, opt_state)`."
             )
         # With gossip or local steps under `across_nodes`, the model is the mean of the nodes.
@@ -194,11 +201,12 @@ class Rounding:
         """Warns if the function closes over arrays that training may have replaced since."""
         if shapes := self._quantized.closed_over_shapes:
             user_warnings.warn(
-                "The function of `straight_through` closes over arrays that the optimizer does not "
-                f"see, with the shapes {abridge([*map(str, shapes)])}. If they are batch "
+                "The function passed to `straight_through` closes over arrays that the optimizer "
+                f"does not see (shapes: {abridge([*map(str, shapes)])}). If they are batch "
                 "statistics or other variables, the packed model lacks their trained values. Use "
                 "`pack_model(tx, opt_state, module=model)`, and for Linen add "
-                '`variables={"batch_stats": ...}`. Make constants NumPy arrays to silence this.'
+                f'`variables={{"batch_stats": ...}}`. If they are constants, convert them to NumPy '
+                "arrays to silence this warning."
             )
 
     def _may_be_params(self, tree: Any) -> bool:
@@ -216,19 +224,21 @@ class Rounding:
             if "unbound axis name" not in str(error):
                 raise
             raise ValueError(
-                f"`function` needs a named axis, which is not bound here; {_MAP_THE_FUNCTION}, or "
-                "give a function without collectives."
+                "`function` needs a named axis that is not bound where the optimizer traces it. "
+                f"Either use a function without collectives, or {_MAP_THE_FUNCTION}."
             ) from error
         if clips:
             raise ValueError(
-                f"`policy` must have no learned or calibrated clips, got one for {min(clips)}; "
-                "give the model to `quantize`, which trains them."
+                "for `straight_through`, `policy` must have no learned or calibrated clips "
+                f"(clipping thresholds), but it has one for {min(clips)}. To train clipping "
+                "thresholds, apply `quantize` to the model instead."
             )
         try:
             weights = self._quantized.attach_roundings(params, clips)
         except ValueError as error:  # the weights that it has rounded are larger than these
             raise ValueError(
-                f"`function` gathers its weights, which must be rounded whole; {_MAP_THE_FUNCTION}."
+                "`function` gathers its weights from shards, but the optimizer needs the full "
+                f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
             ) from error
         warn_of_split_groups(weights)
         leaves = jax.tree.leaves(weights, is_trainable)
@@ -239,19 +249,25 @@ class Rounding:
         shapes = [like.shape for like in jax.tree.leaves(self._like)]
         if len(arrays) != len(shapes):
             raise ValueError(
-                f"this optimizer was made for {len(shapes)} arrays of parameters, got "
-                f"{len(arrays)}; call `straight_through` once for each model."
+                f"this optimizer was initialized with {len(shapes)} parameter arrays, got "
+                f"{len(arrays)}. Create a separate `straight_through` optimizer for each model."
             )
         for (name, array), shape, recipe in zip(arrays, shapes, self._recipes, strict=True):
             if recipe is None or array.shape == shape:
                 continue
             if array.shape[1:] == shape:
-                remedy = "take one replica, or the mean of all by `gossamer.average`; join shards"
+                remedy = (
+                    "If the leading axis indexes replicas, select one or average them with "
+                    "`gossamer.average`; if it indexes shards, concatenate them"
+                )
             else:
-                remedy = "a weight is rounded whole, so update sharded ones outside `shard_map`"
+                remedy = (
+                    "Call `update` outside `shard_map` for sharded weights, because a weight is "
+                    "rounded whole, not shard by shard"
+                )
             raise ValueError(
-                f"{name or 'the weight'} must have the shape {shape} that the optimizer saw first, "
-                f"got {array.shape}; {remedy}."
+                f"{name or 'the weight'} must have the shape {shape} that `straight_through` was "
+                f"initialized with, got {array.shape}. {remedy}."
             )
 
 
@@ -273,7 +289,10 @@ class _Transform(NamedTuple):
         self, updates: Any, state: Any, params: Any = None, **extra_args: Any
     ) -> tuple[Any, StraightThroughState]:
         if params is None:
-            raise ValueError("`params` must be given to the update of `straight_through`.")
+            raise ValueError(
+                "`params` must be given when using `straight_through`: call "
+                "`tx.update(grads, opt_state, params)`."
+            )
         _check_is_last()
         params = _take_trained(params, updates)
         self.rounding.attach(params)  # which decides, if this process has not called `init`
@@ -297,8 +316,8 @@ def find_rounding(model: Any) -> Rounding | None:
     transform = getattr(model.update, "__self__", None)
     if not isinstance(transform, _Transform):
         raise TypeError(
-            "`model` is an optimizer, but not the one that `straight_through` returned; give that "
-            "one, without the wrappers around it."
+            "`model` is an optimizer, but not the one that `straight_through` returned. Pass the "
+            "result of `straight_through` itself, without the wrappers around it."
         )
     return transform.rounding
 
@@ -365,6 +384,7 @@ def _check_is_last() -> None:
 
     if any(map(changes_updates, surroundings.callers())):
         raise ValueError(
-            "`straight_through` must be around the whole optimizer, got a transform after it, "
-            "which would not reach the float weights; move gossip and all other links inside."
+            "`straight_through` must be around the whole optimizer, but another transform modifies "
+            "its updates, and those changes would not reach the float weights. Move gossip and all "
+            "other transforms inside it: `straight_through(optax.chain(...), ...)`."
         )

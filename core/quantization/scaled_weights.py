@@ -41,21 +41,24 @@ def as_scaled(weight: object, name: str) -> ScaledWeight:
     recipe = weight.rounding if isinstance(weight, Trainable) else None
     if not isinstance(recipe, Recipe) or not isinstance(recipe.quantizer, GpuFormat | Q4Zero):
         raise ValueError(
-            f"{name} is packed, or in a format that only gossamer runs. Pass the trained float "
-            "parameters of a model with the policy `int4()`, `mxfp4()`, `nvfp4()` or `q4_0()`."
+            f"cannot export {name}: it is already packed, or in a format that only gossamer runs. "
+            "Pass the float parameters of a model trained with the `int4()`, `mxfp4()`, `nvfp4()` "
+            "or `q4_0()` policy."
         )
     assert isinstance(weight, Trainable)
     inputs, group_size = recipe.layout.matrices[-2], recipe.quantizer.blocks.size
     if inputs % group_size:
         raise ValueError(
-            f"{name} has {inputs} inputs, which is no multiple of {group_size}; name it in `keep`."
+            f"cannot export {name}: it has {inputs} inputs, which is not a multiple of "
+            f"{group_size}, the group size. Add it to `keep` to leave it in float."
         )
     # The parameter's own order of axes, whichever order the model's matmul has.
     axes = Axes(*(tuple(sorted(role)) for role in recipe.layout.axes))
     if axes.inputs != recipe.layout.axes.inputs:
         raise ValueError(
-            f"{name} is grouped as in release 0.7.0, which no other runtime reads; pass "
-            'release="0.8.0", and fine-tune it briefly.'
+            f"cannot export {name}: its quantization groups follow the layout of gossamer 0.7.0, "
+            'which no other runtime reads. Pass release="0.8.0" to `quantize` or '
+            "`straight_through`, and fine-tune the model briefly."
         )
     layout = Layout(recipe.layout.shape, axes)
     return _encode(sharding.replicate(weight.weight), recipe.quantizer, layout)

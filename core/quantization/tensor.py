@@ -115,8 +115,8 @@ def take(weight: Tensor, indices: jax.Array, *, name: str = "") -> Tensor:
         return weight[indices]
     if weight.scale.size != 1:
         raise ValueError(
-            f"`weight` must have one scale for all rows, got scales {weight.scale.shape}; "
-            "quantize embeddings with blocks of kind tensor or matrix."
+            "`weight` must have one scale for the entire embedding table, got scales of shape "
+            f"{weight.scale.shape}. Quantize embeddings with `blocks` of kind tensor or matrix."
         )
     with mark(name, weight, None):
         return weight.replace(weight.codes[indices], weight.scale.reshape(()))
@@ -245,8 +245,9 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     groups = max(groups_x, _groups(weight))
     if x.scale.ndim > 1 and x.scale.shape[-1] not in (1, groups):
         raise ValueError(
-            f"`x` must have one scale for all inputs of a row, got scales {x.scale.shape} for "
-            f"codes {x.shape}; quantize it as a tensor, or its transpose by channel."
+            "`x` must have one scale for all inputs along the matmul's contracted (last) axis, got "
+            f"scales of shape {x.scale.shape} for values of shape {x.shape}. Quantize `x` per "
+            "tensor, or quantize its transpose per channel."
         )
     product = functools.partial(_sums, max_abs_x=x.max_abs_code, max_abs_w=weight.max_abs_code)
     if groups == 1:
@@ -289,8 +290,8 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
     """Sum over groups of the inputs, each an exact product with scales of its own."""
     if weight.ndim != 2:
         raise ValueError(
-            f"`weight` must be one matrix where inputs come in groups, got shape {weight.shape}; "
-            "map over the others with jax.vmap."
+            "`weight` must be one matrix (2-D) in a matmul with group-wise scales, got shape "
+            f"{weight.shape}. Map over the leading axes with `jax.vmap`."
         )
     *rows, inputs = x.shape
     outputs = weight.shape[-1]

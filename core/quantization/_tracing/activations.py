@@ -45,7 +45,8 @@ def find_sites(
         if quantizer is not None and not any(matches_path(pattern, site) for site in known):
             raise ValueError(
                 f"`policy` has a rule for activations {pattern!r} that matches no site; sites are "
-                f"{', '.join(known[:20]) or 'only where it quantizes weights'}."
+                f"{', '.join(known[:20]) or 'created only for quantized weights'}. A site names "
+                "the input of a quantized layer. Correct the pattern or remove the rule."
             )
     users, by_weight = collections.Counter(shared.values()), {}
     for name in names:
@@ -72,8 +73,9 @@ def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
     given = clips.get(site.name) or clips.get(site.shared, {})
     if given.keys() != expected.keys() and not given.keys() > expected.keys():
         raise ValueError(
-            f"`clips` must have {', '.join(expected)} for the site {site.name}, got "
-            f"{', '.join(given) or 'nothing'}; take them from `init`."
+            f"`clips` must contain the clipping thresholds {', '.join(expected)} for the "
+            f"activation site {site.name}, got {', '.join(given) or 'nothing'}. Pass the `clips` "
+            "that `init` returned."
         )
     return {
         name: jnp.asarray(given[name])[_layer(layout, use)]
@@ -124,8 +126,8 @@ def calibrate(
     for site in initial:
         if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
             raise ValueError(
-                f"`inputs` must give finite activations, but those of the site {site} are not; "
-                "look for NaN in this batch."
+                "`inputs` must produce finite activations for calibration, but those of the site "
+                f"{site} are not finite. Check this batch for NaN or infinite values."
             )
     clips = {site: notes[site][0] for site in initial}
     for site in (sites[name].name for name, stack in layers.items() if stack):
@@ -143,14 +145,16 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
     if stored.activation is None:
         if site.quantizer is None and not stored.site and clips.get(site.shared):
             raise ValueError(
-                f"`policy` must be that of the clips, but has no rule for {site.shared}, the "
-                f"inputs of {name}."
+                f"`clips` has clipping thresholds for {site.shared}, the input activations of "
+                f"{name}, but `policy` has no rule for those activations. `policy` must be that of "
+                "the clips: pass the policy that `clips` was created with."
             )
         return site
     if site.quantizer not in (None, stored.activation):
         raise ValueError(
-            f"`policy` must quantize the inputs of {name} as when it was deployed, by "
-            f"{stored.activation}, got {site.quantizer}; take that policy, or deploy again."
+            f"{name} was deployed with the activation quantizer {stored.activation}, but `policy` "
+            f"specifies {site.quantizer}. Use the original policy, or deploy the float weights "
+            "again with the new policy."
         )
     return Site(stored.site, stored.activation, site.shared)
 
@@ -165,8 +169,9 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
     shapes = {} if is_for_weights else jax.eval_shape(site.quantizer.init, x)
     if is_for_weights or (blocks == CHANNEL and shapes):
         raise ValueError(
-            f"`policy` must give the site {site.name} one scale (TENSOR), or a dynamic one for "
-            f"each row, as max_abs(8, CHANNEL) does, got {site.quantizer}."
+            "unsupported granularity for an activation quantizer: `policy` must give the site "
+            f"{site.name} one scale per tensor (`TENSOR`) or a dynamic scale per input vector, as "
+            f"`max_abs(8, CHANNEL)` does, got {site.quantizer}."
         )
     return shapes
 

@@ -22,13 +22,16 @@ _MIN_TABLE_ROWS = 128  # fewer are the biases or gains of stacked layers
 _MAX_GRAM_INPUTS = 16_384  # whose Gram matrix takes 1 GB
 
 # Reasons for which a parameter stays in float, as users read them.
-SMALL = f"fewer than {MIN_ELEMENTS:,} elements"
-UNUSED = "used by no call of the model"
-CONSTANT = "a mask or a table of sines"
-FILTER = "frozen and with many zeros, as a filter bank is"
-ADAPTER = "a matrix of a LoRA adapter"
+SMALL = f"smaller than {MIN_ELEMENTS:,} elements"
+UNUSED = "not used in any call to the model"
+CONSTANT = "a mask or a sinusoidal table"
+FILTER = "frozen and sparse, as a filter bank is"
+ADAPTER = "a LoRA adapter matrix"
 COMPLEX = "complex"
-_NOT_MULTIPLIED = "not multiplied as it stands, but added, scaled, normalized or the like"
+_NOT_MULTIPLIED = (
+    "not multiplied as it stands in a matmul, but added, scaled, normalized or otherwise "
+    "transformed"
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -105,12 +108,12 @@ def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None)
         if layout is None:
             return _NOT_MULTIPLIED
         if shape[-2] < _MIN_TABLE_ROWS:
-            return f"a table of fewer than {_MIN_TABLE_ROWS} rows"
+            return f"an embedding table with fewer than {_MIN_TABLE_ROWS} rows"
     if not all(use.rows for use in products):
-        return "convolved in groups"
+        return "convolved in groups, as in a depthwise convolution"
     # A weight has one set of codes, so all its products must take it the same way round.
     if layout is None or not all(layout.find(use.view, use.axes) for use in uses if use.axes):
-        return "multiplied from both sides, or in pieces that are no matrices"
+        return "used in matmuls along conflicting axes, or in slices that are not matrices"
     has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
     is_layered = has_layers_first and weights.is_layered(layout, uses)
     return Candidate(layout, is_multiplied, is_layered, _find_method(layout, uses))
@@ -134,11 +137,11 @@ def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:
     if any(use.axes for use in uses):
         # Weights may be initialized as an identity matrix.
         is_weight = constant in (None, constants.ONE_HOT)
-        return None if is_weight else "multiplied, but with the values of a mask or of sines"
+        return None if is_weight else "a mask or a sinusoidal table, judging by its values"
     if constant:
         return CONSTANT
     if name in survey.compared:
-        return "compared or used as a condition, as a mask is"
+        return "used in a comparison or as a condition, like a mask"
     return None if any(map(is_lookup, uses)) else _NOT_MULTIPLIED
 
 

@@ -31,8 +31,9 @@ def warn_of_matrices(program: Program, num_weights: int) -> None:
     if in_float > _MAX_SHARE * (in_float + num_weights):
         user_warnings.warn(
             f"{in_float / (in_float + num_weights):.0%} of the weights stay in float, since the "
-            f"function closes over them; their shapes are {recipes.abridge([*map(str, shapes)])}. "
-            "Pass them among its parameters to have them rounded, or else among its inputs."
+            "function captures them in a closure (shapes: "
+            f"{recipes.abridge([*map(str, shapes)])}). Pass them in `params` to quantize them, or "
+            "pass them as inputs to leave them in float without this warning."
         )
 
 

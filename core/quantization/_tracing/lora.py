@@ -77,9 +77,10 @@ def merge(adapters: Adapters, params: Mapping[str, Any]) -> dict[str, jax.Array]
         for path, layout in zip((name, adapter.down, adapter.up), adapter.layouts, strict=True):
             if path not in params or params[path].size != layout.size:
                 raise ValueError(
-                    f"merging the LoRA adapter of {name} needs {path} with the shape that it had "
-                    "in training. Pass the base weights together with their adapters. If they "
-                    "were sharded by `shard_map`, shard them under `jax.jit` instead."
+                    f"cannot merge the LoRA adapter of {name}: {path} is missing or does not have "
+                    "the shape it had in training. Pass the base weights together with their "
+                    "adapters. If they were sharded with `shard_map`, shard them under `jax.jit` "
+                    "instead."
                 )
         update = adapter.make_update(params[adapter.down], params[adapter.up])
         changed[name] = update.add_to(params[name])

@@ -47,16 +47,17 @@ class LoraPlan:
                 adapters[key] = found
             elif self.policy.weight(paths[key]) is not None:
                 raise ValueError(
-                    f"`lora=True` cannot merge the adapter of {paths[key]}, because {found}. "
-                    f"Write the layer as {_FORMS}, or name the weight in `keep`."
+                    f"`lora=True` cannot merge the adapter of {paths[key]}, because {found}. Write "
+                    f"the layer as {_FORMS}, or add the weight to `keep` to leave it in float."
                 )
         others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
         missed = [x for x in others if _FACTOR_NAME.search(x) and self.policy.weight(x)]
         if missed or (others and not adapters and not self.seen):
             self._warn(
                 f"`lora=True` found no adapter to merge in {abridge(missed) or 'this call'}. It "
-                f"merges only dense layers of the form {_FORMS}, with W, A and B among the "
-                "parameters. Name other adapters and their base weights in `keep`."
+                f"merges only dense layers of the form {_FORMS}, where W, A and B are all "
+                "parameters. Add other adapters and their base weights to `keep` to leave them in "
+                "float."
             )
         return adapters
 
@@ -72,8 +73,9 @@ class LoraPlan:
             # A packed weight would be dequantized for the sum, and so multiply float inputs.
             if adapter.is_added_to_weight and recipe.activation is not None:
                 raise ValueError(
-                    f"{paths[key]} is added to its adapter before the matmul, so its inputs cannot "
-                    "be quantized. Write `x @ W + x @ A @ B`, or pass `activation_bits=32`."
+                    f"{paths[key]} is added to its LoRA adapter before the matmul, so the layer's "
+                    "input activations cannot be quantized. Write the layer as "
+                    "`x @ W + x @ A @ B`, or pass `activation_bits=32`."
                 )
             merged[key] = adapter
             if adapter.scale:  # a reference model switches its adapters off by a scale of zero
@@ -92,7 +94,8 @@ def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
     for name, variants in (item for plan in plans for item in plan.seen.items()):
         if any(chosen.setdefault(name, adapter) != adapter for adapter in variants):
             raise ValueError(
-                f"{name} was used with different LoRA adapters or scales, so the one to merge is "
-                "unknown. Quantize the model again, call it once with that adapter, and save that."
+                f"{name} was used with different LoRA adapters or scales, so it is unclear which "
+                "adapter to merge. Call `quantize` on the float model again, run the new model "
+                "once with the adapter you want, and save that model."
             )
     return chosen

@@ -28,12 +28,14 @@ _MAX_TERMS = 8
 _MAX_RANK_SHARE = 0.5  # of a matrix's shorter side; beyond it, two factors would save nothing
 
 # Why an adapter cannot be merged, as users read it.
-_OTHER_INPUTS = "it gets other inputs than its base layer, as with dropout on the adapter"
-_NO_PARAMETER = "its matrices are not among the parameters"
-_VARYING_SCALE = "its scale is an array, and not a Python number"
-_SCALED_FACTOR = "one of its matrices is scaled before it is multiplied"
-_OTHER_SHAPES = "its matrices are not stacked, sliced or sharded as the base weight is"
-_OTHER_USES = "the base weight or a matrix of the adapter is also used in another way"
+_OTHER_INPUTS = (
+    "the adapter and its base layer receive different inputs (for example, with adapter dropout)"
+)
+_NO_PARAMETER = "the adapter's matrices are not among the parameters"
+_VARYING_SCALE = "the adapter's scale is an array instead of a Python number"
+_SCALED_FACTOR = "one of the adapter's matrices is scaled before its matmul"
+_OTHER_SHAPES = "the adapter's matrices are not stacked, sliced or sharded like the base weight"
+_OTHER_USES = "the base weight or an adapter matrix is also used elsewhere in the model"
 
 
 class _Term(NamedTuple):

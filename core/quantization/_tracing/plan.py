@@ -43,8 +43,10 @@ Decision = Recipe | Grid | str  # a string is the reason for staying in float
 Decisions = dict[tuple[str, Shape], Decision]
 
 CLIP_PREFIXES = "weight_", "input_"
-_SMALL_SHARDS = f"in shards of {candidates.SMALL}"
-_REMEDY = "call this model or its `init` once before you pack it, if only under `jax.eval_shape`."
+_SMALL_SHARDS = f"split into shards {candidates.SMALL}"
+_REMEDY = (
+    "Call this model or its `init` once before packing it; a call under `jax.eval_shape` is enough."
+)
 
 
 class _Model(NamedTuple):
@@ -170,8 +172,8 @@ class Plan(Opaque):
         of_complex = [name for name in wanted if jnp.iscomplexobj(params[name])]
         if named := [name for name in of_complex if not wanted[name].chooses_weights]:
             raise ValueError(
-                f"`policy` must name only real weights, but {recipes.abridge(named)} is complex; "
-                "leave it out of the rules."
+                f"`policy` can quantize only real-valued weights, but {recipes.abridge(named)} is "
+                "complex. Exclude complex weights from the policy's rules."
             )
         self._complex = {name: params[name].shape for name in of_complex if params[name].ndim > 1}
         self._shapes = find_matrices(params)
@@ -339,9 +341,10 @@ class Plan(Opaque):
         differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
         if differs or (first and of_other_mesh and not shard.rounds_like(first)):
             user_warnings.warn(
-                f"The first call took {name} whole or in other shards, and this one rounds it in "
-                "another way. `pack_model` follows the first, so let the call that trains come "
-                "first, if only under `jax.eval_shape`."
+                f"This call quantizes {name} differently from the model's first call. The first "
+                f"call took {name} whole or in other shards, and `pack_model` uses the first "
+                "call's quantization. Make the first call with the sharding that you use for "
+                "training; a call under `jax.eval_shape` is enough."
             )
 
     def _publish(self) -> None:
@@ -361,9 +364,10 @@ class Plan(Opaque):
             shard = self._shards.get(name)
             if shard and shard.is_part_of(shape) and shard.join(shape) is None:
                 raise ValueError(
-                    f"{name} was rounded in shards of shape {shard.shape}, whose codes no whole "
-                    "weight can have. Quantize the function that holds the `shard_map`, or name "
-                    "this weight in `keep`."
+                    f"{name} was rounded in shards of shape {shard.shape}, and these quantized "
+                    "shards cannot be joined into one packed weight. Apply `quantize` to the "
+                    "function that contains the `shard_map`, or add this weight to `keep` to leave "
+                    "it in float."
                 )
         others = _DECIDED.get(self._model, [])
         others = [decisions for policy, decisions in others if policy == self.policy]
@@ -372,25 +376,31 @@ class Plan(Opaque):
             choices = [decisions[key] for decisions in others if key in decisions]
             if any(choice != choices[0] for choice in choices):
                 raise ValueError(
-                    f"models of this kind quantize {key[0]} in several ways; {_REMEDY}"
+                    f"cannot tell how to quantize {key[0]}: other instances of this model quantize "
+                    f"it in different ways. {_REMEDY}"
                 )
             found |= {key: choices[0]} if choices else {}
         self._decisions = found | self._decisions
         if shapes and not self._decisions:
-            raise ValueError(f"no call has shown yet how the model uses its weights; {_REMEDY}")
+            raise ValueError(
+                "cannot tell which weights to quantize, because no call has shown yet how the "
+                f"model uses them. {_REMEDY}"
+            )
         unused = {name: shape for name, shape in shapes.items() if not self.find(name, shape)}
         for name, shape in self._decisions:
             if name in unused:
                 raise ValueError(
-                    f"{name} has the shape {unused[name]}, but the model was called with {shape}. "
-                    "If the devices hold shards of it, concatenate these. Pack one replica if they "
-                    "hold copies. If you map or scan over its first axis, do so within the model."
+                    f"{name} has the shape {unused[name]}, but had the shape {shape} when the "
+                    "model was called. If it is sharded across devices, concatenate the shards. "
+                    "Pack one replica if it is replicated. If you map or scan over its first axis, "
+                    "move the `vmap` or `scan` inside the model."
                 )
         if names := [x for x in unused if self.constants.get(x) in (None, constants.SPARSE)]:
             user_warnings.warn(
-                f"No call in this process has used {recipes.abridge(names)}, so the file has "
-                "floats there. Before you pack, call each method that you trained; or name these "
-                "weights in `keep`."
+                f"No call to the model in this process has used {recipes.abridge(names)}, so the "
+                "file has floats instead of quantized values for these weights. Call each method "
+                "that you trained before `pack_model`, or add these weights to `keep` to leave "
+                "them in float."
             )
 
 
@@ -405,9 +415,9 @@ def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
         first = next((other[key] for other in earlier if key in other), decision)
         if not _agree(first, decision):
             user_warnings.warn(
-                f"Another module of this class quantizes {key[0]} differently, since its first "
-                "call used it in other ways. If both take the same variables, make this one by "
-                "`model.clone(...)`, or call its `init` first."
+                f"Another module of this class quantizes {key[0]} differently, because the two "
+                "modules used that weight differently in their first calls. If they share "
+                "variables, create this module with `model.clone(...)`, or call its `init` first."
             )
             return
 
@@ -434,9 +444,10 @@ class Parameter(NamedTuple):
         )
         if isinstance(rounding, Recipe) and not self.clips and needs_clips(rounding, self.value):
             raise ValueError(
-                f"the policy learns clips for {self.name}, which the parameters lack. Add them by "
-                "`variables = model.from_float(variables, x)` in linen, and by "
-                "`model = quantize(module, policy).init(x)` in nnx and equinox."
+                f"the policy learns clips (clipping thresholds) for {self.name}, but they are "
+                "missing from the parameters. Add them with "
+                "`variables = model.from_float(variables, x)` in Linen, or with "
+                "`model = quantize(module, policy).init(x)` in NNX and Equinox."
             )
         return Trainable(self.value, of_weight, of_inputs, rounding)
 
@@ -505,8 +516,9 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
     if reasons and len(reasons) == len(by_path):
         name, reason = next(iter(reasons.items()))
         raise ValueError(
-            f"the model's first call left all weights in float: {name} is {reason}. Let a plain "
-            "forward pass, or `init`, be the first call."
+            "nothing is quantized, because the model's first call left all weights in float: "
+            f"{name} is {reason}. The first call determines which weights are quantized, so make "
+            "it `init` or a regular forward pass."
         )
     return merged | {
         key: x._replace(value=merged.get(key, x.value)).with_rounding(x.decision)

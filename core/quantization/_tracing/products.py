@@ -125,9 +125,10 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     is_shard = any(pick.mesh_axes for pick in use.view.picks)
     if is_shard and rounding[0] is not None and stored.smoothing is not None:
         user_warnings.warn(
-            f"{use.name} was not rounded in these shards, so their products take its values in "
-            "float, and inputs that are not rounded. That is slower, and gives other outputs than "
-            "the training did. Split it as it was trained, or fetch it whole by `all_gather`."
+            f"{use.name} was not rounded in these shards: it is now sharded differently than when "
+            "it was quantized. Its matmuls fall back to dequantized weights and unquantized "
+            "activations, which is slower and gives different outputs than in training. Shard the "
+            "weight as in training, or gather the full weight with `all_gather`."
         )
     numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:
@@ -279,8 +280,9 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
         if quantizer is not None and quantizer.blocks == CHANNEL:
             if not has_rows:
                 raise ValueError(
-                    f"{name} convolves in groups, whose inputs have no rows to scale; quantize "
-                    "them as a tensor."
+                    f"{name} is the kernel of a grouped convolution, which does not support "
+                    "`CHANNEL` scales for its input activations. Use an activation quantizer with "
+                    "one scale per tensor (`TENSOR`)."
                 )
             y = _multiply(use, stored, rounding, dtype).reshape(
                 *jax.eval_shape(patches).shape[:-2], -1

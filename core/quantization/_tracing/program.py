@@ -49,7 +49,10 @@ class Program:
         plain = jax.tree.map(as_array, params, is_leaf=is_stored)
         names = [name for name, _ in named_leaves(plain)]
         if repeated := [name for name, number in collections.Counter(names).items() if number > 1]:
-            raise ValueError(f"`params` must differ in their paths, but two are {repeated[0]}.")
+            raise ValueError(
+                f"every leaf of `params` must have a unique path, but {repeated[0]} occurs more "
+                "than once. Rename one of the keys."
+            )
         closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
         return cls(closed, names, shapes)
 

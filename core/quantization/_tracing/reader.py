@@ -239,8 +239,9 @@ class Reader:
         names = [x.name for x in list_views(operands) if x.floats is None]
         if names and call.params.get("name") in _ROUNDING_CALLS:
             user_warnings.warn(
-                f"{names[0]} is quantized already, but the function rounds it once more, which "
-                "changes its outputs. Within `deployed`, call the float function or module."
+                f"{names[0]} is quantized already, but the function quantizes it a second time, "
+                "which changes the outputs. Inside `deployed`, call the original float function or "
+                "module instead of the result of `quantize`."
             )
 
     def _trains(self, operands: list[Any]) -> bool:

@@ -23,8 +23,9 @@ from .survey import Survey
 from .trainable import Recipe
 
 NOTHING_TO_ROUND = (
-    "the model must multiply or look up a parameter of 1,024 elements or more as it stands, but "
-    "does so with none; name smaller ones in a `Policy`."
+    "found no weights to quantize: the model uses no parameter of 1,024 elements or more directly "
+    "in a matmul, convolution or embedding lookup. To quantize smaller parameters, pass a `Policy` "
+    "with rules for them."
 )
 # With a fifth of the weights in 32 bits, a file of four bits is more than twice its size.
 _MAX_FLOAT_SHARE = 0.2
@@ -45,7 +46,7 @@ def judge(
         return judged
     # Under `jax.jit` no values show that a table is a buffer, but this does.
     if not judged.is_multiplied and name in survey.frozen:
-        return "looked up under `stop_gradient`, as a buffer is"
+        return "a lookup table under `stop_gradient`, which is treated as a constant"
     return judged
 
 
@@ -67,10 +68,12 @@ def choose(
             return judged
         if not isinstance(quantizer, Stepped):
             if any(use.is_convolved for use in survey.uses[name]):
-                return "convolved, and other runtimes round only matrices"
+                return "convolved, but this format quantizes only matrices, not convolution kernels"
             layout, group_size = judged.layout, quantizer.blocks.size
             if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
-                return f"a matrix whose input size is no multiple of the group size, {group_size}"
+                return (
+                    f"a matrix whose input size is not a multiple of the group size, {group_size}"
+                )
             if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
                 inputs = tuple(sorted(layout.axes.inputs))
                 layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
@@ -86,7 +89,7 @@ def choose(
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
-        return "not multiplied"
+        return "not used in a matmul"
     # Convolutions read packed codes in the native kernel, or as products of patches.
     is_native = convolutions.fits_kernel(quantizer, site.quantizer) and (
         quantizer.blocks.kind != "group"
@@ -109,8 +112,9 @@ def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
     in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
     if missed := list_required(policy, in_float):
         raise ValueError(
-            f"`function` must multiply what `policy` quantizes, but did not multiply "
-            f"{', '.join(missed)}; leave it out of the rules."
+            "every parameter that `policy` quantizes must be used in a matmul, convolution or "
+            f"embedding lookup, but `function` did not multiply {', '.join(missed)}; leave it out "
+            "of the rules of `policy`."
         )
 
 
@@ -142,7 +146,7 @@ def warn_of_floats(
     parts = [f"{abridge(names)} ({reason})" for reason, names in by_reason.items()]
     user_warnings.warn(
         f"{in_float / sum(sizes.values()):.0%} of the weights stay in float: {'; '.join(parts)}. "
-        "If that is as you want it, name them in `keep`."
+        "If you do not need these weights quantized, add them to `keep` to silence this warning."
     )
     return True
 

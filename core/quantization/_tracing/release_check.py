@@ -107,17 +107,17 @@ class ReleaseCheck:
         choices = " or ".join(f'release="{edition.release}"' for edition in self.editions)
         self.editions = []
         user_warnings.warn(
-            f"This model was quantized differently by gossamer {releases}. {details} For a "
-            f"checkpoint of an earlier release, pass that release to `quantize`: {choices}. "
-            f'Otherwise pass release="{self._current.release}", which keeps the current results '
-            "and silences this warning."
+            f"This model was quantized differently by gossamer {releases}. {details} If your "
+            "checkpoint was trained with an earlier release, pass that release to `quantize`: "
+            f'{choices}. Otherwise pass release="{self._current.release}", which keeps the current '
+            "results and silences this warning."
         )
 
 
 def _describe(current: Recipe | str, earlier: Recipe | str) -> str | None:
     """Describes how a decision differs from an earlier edition's; None if they are equivalent."""
     if isinstance(current, str):
-        return None if isinstance(earlier, str) else f"Now in float, because it is {current}"
+        return None if isinstance(earlier, str) else f"Now left in float, because it is {current}"
     if isinstance(earlier, str):
         return "Now quantized instead of left in float"
     comparable = dataclasses.replace(earlier, edition=current.edition, site=current.site)

@@ -36,15 +36,17 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]]) -> set[str]:
             uneven.append(name)
     if with_zeros:
         user_warnings.warn(
-            f"The rotation of weights does not keep the zeros of {recipes.abridge(with_zeros)}. If "
-            "they matter, as those of a causal matrix or a filter bank do, name the weight in "
-            "`keep`, or take the policy `q4_0()`, which rotates nothing."
+            "This policy rotates weights before quantizing them, which does not preserve the zeros "
+            f"of {recipes.abridge(with_zeros)}. If exact zeros matter, as in a causal matrix or a "
+            "filter bank, add the weight to `keep` to leave it in float, or use the `q4_0()` "
+            "policy, which applies no rotation."
         )
     if uneven:
         user_warnings.warn(
             f"Some inputs of {recipes.abridge(uneven)} have weights {_MAX_UNEVENNESS} times "
-            "smaller than the rest, or more. If those inputs are as much larger, their rounding "
-            "drowns all others: normalize the inputs, or name the weight in `keep`."
+            "smaller than the rest, or smaller still. If those input features are correspondingly "
+            "larger, their quantization error will swamp the other features. Normalize the inputs, "
+            "or add the weight to `keep` to leave it in float."
         )
     return {*with_zeros, *uneven}
 

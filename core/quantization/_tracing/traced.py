@@ -59,8 +59,8 @@ def as_stored(node: Any) -> Any:
     packed = node.codes.codes if is_stored(node) else None
     if isinstance(packed, PackedCodes) and packed.lines.dtype != "uint8":
         raise TypeError(
-            f"packed weights must stay bytes, but were cast to {packed.lines.dtype}; cast the "
-            "model before you pack it."
+            f"packed weights must keep the dtype uint8, but were cast to {packed.lines.dtype}. To "
+            "change dtypes, cast the model before calling `pack_model`."
         )
     return weights.of_codes(node) if is_quantized(node) else node
 

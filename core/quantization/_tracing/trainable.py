@@ -135,8 +135,8 @@ def of_stored(stored: Stored, name: str) -> Trainable:
     has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
     if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
         raise ValueError(
-            f"{name} has codes with a zero point or of an early format, which cannot be trained "
-            "on; quantize its float weights again."
+            f"cannot make {name} trainable, because it was quantized with a zero point or stored "
+            "in an older format. Quantize the original float weights again."
         )
     weight, padding_rows = _dequantize(stored)
     grid = Grid(stored, padding_rows)

@@ -103,8 +103,9 @@ def for_inference(stored: Stored, name: str) -> Stored:
     """Drops the float values of a training weight."""
     if stored.codes.max_abs_code > 128:
         raise ValueError(
-            f"{name} must have codes from -128 to 127 to be deployed, got magnitudes up to "
-            f"{stored.codes.max_abs_code}; quantize 8-bit weights symmetrically."
+            f"cannot deploy {name}: its quantized values must be in the int8 range -128 to 127, "
+            f"got magnitudes up to {stored.codes.max_abs_code}. Use a symmetric quantizer for "
+            "8-bit weights."
         )
     codes = stored.codes if stored.numbers is not None else deploy(stored.codes)
     return dataclasses.replace(stored, codes=codes, numbers=None)
@@ -126,8 +127,10 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
     share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
     if share > _MAX_CLIPPED_SHARE:
         user_warnings.warn(
-            f"The clip of {name} cuts off {share:.0%} of it: it has outliers.  SAWB and learned "
-            "clips are for training; take `quantize_pretrained`, or max_abs(4, groups(32))."
+            f"The clip of {name} cuts off {share:.0%} of its norm, because this weight has "
+            "outliers beyond the clipping threshold. SAWB and learned thresholds are meant for "
+            "quantization-aware training. For a pretrained model, use `quantize_pretrained` or the "
+            "quantizer `max_abs(4, groups(32))`."
         )
 
 

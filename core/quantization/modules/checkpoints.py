@@ -58,10 +58,16 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
     for name, leaf in wanted.items():
         earlier = next((x for x in _list_earlier_names(name) if x in found), None)
         if earlier is None or np.shape(found[earlier]) != np.shape(leaf):
-            raise ValueError(f"`stored` has no {name} of shape {np.shape(leaf)}, as `like` does.")
+            raise ValueError(
+                f"the checkpoint `stored` has no array {name} of shape {np.shape(leaf)}, which "
+                "`like` expects. `like` must match the model that was saved."
+            )
         values[name] = _convert(found.pop(earlier), leaf)
     if found:
-        raise ValueError(f"`like` has no place for {', '.join([*found][:5])} of `stored`.")
+        raise ValueError(
+            f"`like` has no place for {', '.join([*found][:5])}, which the checkpoint `stored` "
+            "contains. `like` must match the model that was saved."
+        )
     upgraded = jax.tree.structure(like).unflatten(values.get(name, x) for name, x in leaves)
 
     rounded = {name for name, x in named_leaves(stored, is_earlier_weight) if is_earlier_weight(x)}
@@ -116,7 +122,10 @@ def _read_leaves(path: Path, names: Sequence[str]) -> dict[str, Any]:
             # NumPy's format has no name for bfloat16.
             arrays.append(array.view(jax.dtypes.bfloat16) if array.dtype == "V2" else array)
     if len(arrays) != len(names):
-        raise ValueError(f"{path}: has {len(arrays)} arrays, but `like` has {len(names)}.")
+        raise ValueError(
+            f"{path}: the checkpoint has {len(arrays)} arrays, but `like` has {len(names)}. `like` "
+            "must match the model that was saved."
+        )
     return dict(zip(sorted(names, key=find_place), arrays, strict=True))
 
 

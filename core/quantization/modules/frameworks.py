@@ -93,7 +93,10 @@ def attach_roundings(model: Any, variables: Any) -> Any:
             lambda plan: linen_variables.take_params(linen_variables.split(variables, plan)[0]),
         )
     elif "params" not in variables:
-        raise ValueError('`params` must be all variables, as `apply` takes them: {"params": ...}.')
+        raise ValueError(
+            "for a Linen module, `params` must be the full variables dictionary that you pass to "
+            '`apply`, such as `{"params": ...}`.'
+        )
     if plan is None:
         return variables
     floats, clips = linen_variables.split(variables, plan)
@@ -113,10 +116,15 @@ def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callab
         raise TypeError(f"`module` must be a Linen, NNX or Equinox module, got {module!r:.80}.")
     if function.library is equinox_modules and equinox_modules.has_state(module):
         if not equinox_modules.is_state(variables):
-            raise ValueError("the module has an `equinox.nn.State`; pass it as `variables`.")
+            raise ValueError(
+                "`module` is a stateful Equinox module. Pass its `equinox.nn.State` as `variables`."
+            )
         function = function.with_state(variables)
     elif variables is not None:
-        raise ValueError("the module holds all its arrays; update it, and leave out `variables`.")
+        raise ValueError(
+            "`variables` cannot be used with this `module`, which stores all of its arrays itself. "
+            "Update the module with the trained values, and omit `variables`."
+        )
     arrays = function.take_arrays()
     for name, array in named_leaves(params, is_weight):
         path = name if name in arrays else name.removesuffix("/value")  # the box of a variable

@@ -23,15 +23,17 @@ from .marks import MARK
 
 _OPTIONS_OF_INIT = "method", "mutable", "capture_intermediates"
 _NO_SUBMODULE = (
-    "a quantized module of linen cannot be a submodule; quantize the outermost one, and name "
-    "in `keep` what stays in float."
+    "a quantized Linen module cannot be a submodule. Apply `quantize` to the top-level module "
+    "instead, and use `keep` to select the parameters that stay in float."
 )
 
 
 def quantize(module: Any, plan: Plan) -> Any:
     """Returns a module like a float one, whose calls follow a plan."""
     if find_plan(module) is not None:
-        raise ValueError("the module is quantized already; give `quantize` a float one.")
+        raise ValueError(
+            "the module is quantized already. Pass the original float module to `quantize`."
+        )
     if module.parent is not None:
         raise ValueError(_NO_SUBMODULE)
     plan.kind = type(module)
@@ -71,8 +73,8 @@ def _refuse_subclass(kind: type, **options: Any) -> None:
     """Instances of a subclass would have no plan, which `quantize` gives to an instance."""
     del options
     raise TypeError(
-        f"{kind.__name__} cannot inherit from the class of a quantized module of linen; inherit "
-        "from the float class, and give the new module to `quantize`."
+        f"{kind.__name__} cannot subclass a quantized Linen module. Make it inherit from the float "
+        "class instead, and pass an instance of the subclass to `quantize`."
     )
 
 
@@ -112,7 +114,10 @@ class _Overrides:
         """Adds the clips of the policy, if any, to float variables; takes what `apply` takes."""
         plan = getattr(self, MARK)
         if has_weights(variables) or linen_variables.split(variables, plan)[1]:
-            raise ValueError("`variables` are quantized already; give them to `apply`.")
+            raise ValueError(
+                "`from_float` expects float variables, but `variables` are quantized already. Pass "
+                "them directly to `apply`."
+            )
         keywords = {"mutable": [name for name in variables if name != "params"]} | keywords
         return _calibrate(plan, in_float(self).apply, variables, inputs, keywords)
 
@@ -170,8 +175,9 @@ class _Bound:
         """Returns the quantized module and its variables."""
         if self._find().scope.path:
             raise ValueError(
-                "a submodule would lose its quantization; call it by "
-                "`model.apply(variables, method=lambda model: ...)`."
+                "cannot unbind a submodule of a quantized module, because it would no longer be "
+                "quantized. Call the submodule with "
+                "`model.apply(variables, method=lambda model: ...)` instead."
             )
         return self._model, self._scope.variables()
 

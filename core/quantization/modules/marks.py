@@ -112,8 +112,9 @@ def warn_of_added_layers(weights: Mapping[str, Any]) -> None:
         parameter.plan.added.add(parameter.name)
     if new:
         user_warnings.warn(
-            f"The layer of {new[0].name} was put in after `quantize`. The model's methods quantize "
-            "it, but called on its own it runs in float; pass the model through `quantize` again."
+            f"The layer containing {new[0].name} was put in after `quantize` was applied to the "
+            "model. The layer is quantized when the model's methods call it, but runs in float "
+            "when you call it directly. Apply `quantize` to the model again."
         )
 
 
@@ -122,7 +123,9 @@ def quantize(library: Library, module: Any, plan: Plan) -> Any:
     weights = library.find_weights(module).values()
     has_only_floats = all(isinstance(x, Parameter) and not x.clips for x in weights)
     if weights and not (has_only_floats and any(x.is_added for x in weights)):
-        raise ValueError("the module is quantized already; give `quantize` a float one.")
+        raise ValueError(
+            "the module is quantized already. Pass the original float module to `quantize`."
+        )
     params = library.take_arrays(module, only_trained=True)
     plan.check(params)
     plan.kind = methods.float_class(module), str(jax.tree.structure(module))
@@ -177,8 +180,9 @@ def make_init(library: Library) -> Callable[..., Any]:
             if "unbound axis name" not in str(error):
                 raise
             raise ValueError(
-                "the module needs a named axis, as batch normalization does; give `init` the "
-                "function that maps it over a batch, as `method=lambda module, *inputs: ...`."
+                "the module needs a named axis (for batch normalization, for example), but the "
+                "axis is not bound during `init`. Pass `init` a function that maps the module over "
+                "a batch with that axis name: `method=lambda module, *inputs: ...`."
             ) from error
         return library.mark(library.copy_in_float(module, {}), plan, clips, is_new=False)
 
@@ -226,8 +230,10 @@ def run_method(
         changed = signal.changed
         if has_run and Effects(arguments).has_iterators:
             raise ValueError(
-                f"`{name}` changes the weights of a quantized module, so it must be started again, "
-                "but it has read from an iterator; give it a list, or make it a plain function."
+                f"the method `{name}` modifies the weights of a quantized module, so gossamer must "
+                "rerun it from the start, but it may have already consumed an iterator argument. "
+                "Either give it a list instead of the iterator, or turn the method into a plain "
+                "function."
             ) from None
     else:
         warn_of_added_layers(weights)
@@ -237,8 +243,8 @@ def run_method(
         return outputs
     if any(map(is_array, walk(outputs))):  # so it is a forward pass
         user_warnings.warn(
-            f"`{name}` changes {changed.name}, so its own matrix multiplications are in "
-            "float, and it cannot run once packed. Name that weight in `keep`, or change it in "
-            "a method of its own."
+            f"The method `{name}` changes {changed.name} during the forward pass, so the matmuls "
+            "in this method run in float, and it cannot run after `pack_model`. Add that weight to "
+            "`keep` to leave it in float, or update the weight in a separate method."
         )
     return outputs

@@ -31,8 +31,9 @@ from .marks import MARK, Mark
 # What belongs to one process or one call, and not to the model.
 _TRANSIENT = nnx.RngState, nnx.Cache, nnx.Intermediate
 _ZERO_CACHES = (
-    "The module has only the shapes of its `nnx.Cache` variables, which no file holds, so they are "
-    "now zeros. If they are tables, create the module without `eval_shape`."
+    "The module's `nnx.Cache` variables are abstract (shapes only), and model files do not store "
+    "caches, so they were filled with zeros. If they should hold precomputed tables, create the "
+    "module without `eval_shape`."
 )
 _AXIS_NAMES, _SET_ASIDE = "out_sharding", "out_sharding_of_floats"  # metadata of a variable
 
@@ -118,7 +119,10 @@ def mark(module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) 
             owners |= {id(owner): owner for owner in place.owners if _has_methods(owner)}
         for key, clip in new_clips.get(name, {}).items():
             if not _has_methods(place.owners[-1]):
-                raise ValueError(f"{name} must be an attribute of a module, to have clips there.")
+                raise ValueError(
+                    f"{name} must be a direct attribute of a module, so that its clipping "
+                    "thresholds can be stored next to it."
+                )
             setattr(place.owners[-1], f"{place.key}_{key}", clip)
     # Nothing else tells of the plan if the model itself is a mere container.
     owners |= {id(module): module} if plan.policy.weights else {}

@@ -24,8 +24,9 @@ def count_spare_bytes(
     least = sum(sizes.values()) + float_bytes + header + 1000
     if max_bytes < least:
         raise ValueError(
-            f"`max_bytes` must be at least {least:,}, got {max_bytes:,}; {float_bytes:,} of "
-            f"them stay in float{', most of all ' + name_largest(floats) if floats else ''}."
+            f"`max_bytes` must be at least {least:,}, got {max_bytes:,}. Of this minimum file "
+            f"size, {float_bytes:,} bytes are parameters that stay in "
+            f"float{'; the largest are ' + name_largest(floats) if floats else ''}."
         )
     return max_bytes - least
 

@@ -17,8 +17,9 @@ def compared(outputs: Any, *, logits: bool) -> list[Any]:
     }
     if not floats:
         raise ValueError(
-            "`apply` must return floating-point numbers, such as logits, but has none; quantize "
-            "the function that gives them, and run the other one by `deployed`."
+            "`apply` must return floating-point outputs, such as logits, but returned none. "
+            "Quantize the function that computes the logits, then wrap your original function in "
+            "`gossamer.deployed` to run it with the quantized parameters."
         )
     if not logits:
         return list(floats.values())

@@ -31,8 +31,9 @@ def read(
     leaves, notes = network_file.read_leaves(path)
     if function.state is None and any(name.startswith(STATE) for name in leaves):
         raise ValueError(
-            f"{os.fspath(path)}: has the module's statistics too; write "
-            "`load_pretrained(path, module, state)`, and take its `.module` and `.state`."
+            f"{os.fspath(path)}: this file contains the module's statistics too, so loading it "
+            "requires an `equinox.nn.State`. Call `load_pretrained(path, module, state)`, and use "
+            "the result's `.module` and `.state`."
         )
     # Files of release 0.5.0 have no buffers, so the module keeps its own.
     missing = function.library.find_buffers(function.module) - leaves.keys()
@@ -47,13 +48,15 @@ def read(
     )
     if added:
         user_warnings.warn(
-            f"{os.fspath(path)}: the module has no {', '.join(added[:3])}, which is left out. If a "
-            "call creates it and you need its value, call the module before loading."
+            f"{os.fspath(path)}: some saved variables were skipped, because the module has no "
+            f"{', '.join(added[:3])}. If the forward pass creates these variables and you need "
+            "their saved values, call the module once before loading."
         )
     if recast := [name for name, x in own.items() if _differ_in_type(x, leaves[name])]:
         user_warnings.warn(
             f"{os.fspath(path)}: {recast[0]} was packed as {leaves[recast[0]].dtype}, but the "
-            f"module has {own[recast[0]].dtype}; create it as it was trained."
+            f"module has {own[recast[0]].dtype}. Create the module with the dtypes used in "
+            "training."
         )
     if numbers := notes.get("numbers"):
         numbers = {name: numbers.get(name, x) for name, x in _take_numbers(function.module).items()}

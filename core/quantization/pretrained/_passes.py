@@ -28,7 +28,7 @@ from ._sensitivity import Tape
 from .network import count_bytes, deployed
 
 # The time of each pass for whisper-small, in percent.
-_PASS_TIMES = {"rounding": 72, "weighing the errors": 20, "comparing": 8}
+_PASS_TIMES = {"rounding": 72, "measuring sensitivity": 20, "comparing": 8}
 _LOG_LINES = 5
 _PATIENCE_SECONDS = 10  # a log gets more lines where a large network would leave it silent longer
 _CHECKED_ELEMENTS = 2**20  # of a parameter at a time, where one that is mapped is searched for NaN
@@ -243,8 +243,9 @@ def _check_gram(part: Part, gram: jax.Array) -> None:
     # Each element is at most as large as the diagonal's largest, so that tells for all.
     if not is_finite(jnp.diagonal(gram, axis1=1, axis2=2)):
         raise ValueError(
-            f"`batches` must give finite activations, but those that meet {part.name} are "
-            "not; look for NaN in them."
+            f"`batches` must produce finite activations, but those that meet {part.name} are not: "
+            "the input to that layer contains NaN or infinite values. Check the calibration "
+            "batches for NaN."
         )
 
 

@@ -98,7 +98,8 @@ def distill(
     steps = max(1, len(training) // max(learners.number, 1)) if steps is None else steps
     if steps < 1 or not learning_rate > 0:
         raise ValueError(
-            f"`steps` and `learning_rate` must be positive, got {steps}, {learning_rate}."
+            f"`steps` and `learning_rate` must be positive, got steps={steps} and "
+            f"learning_rate={learning_rate}."
         )
     validate_every = -(-steps // _VALIDATIONS)
     config = _Config(
@@ -224,7 +225,10 @@ def _check_same(small: Any, params: Any) -> None:
     )
     if differing := sorted({name for name, _ in ours ^ theirs}):
         names = ", ".join(differing)[:200]
-        raise ValueError(f"`params` must be those that were quantized, but differ in {names}.")
+        raise ValueError(
+            f"the float `params` must be those that were quantized, but differ in {names} (by name "
+            "or shape). Pass the same parameters that you passed to `quantize_pretrained`."
+        )
 
 
 def _no_changes(small: Any) -> list[dict[str, jax.Array]]:

@@ -89,7 +89,10 @@ class PretrainedNetwork:
         if (of_linen := find_linen(self.function)) is not None:
             return quantize(of_linen, release="0.7.0")  # packed weights carry their own rules
         if not isinstance(self.function, ModuleFunction):
-            raise TypeError("this network is no module; call its `apply`.")
+            raise TypeError(
+                "`.module` is not available, because this network was created from a function, not "
+                "a module. Call `network.apply(network.params, ...)` instead."
+            )
         return self.function.bind(self.params)
 
     @property
@@ -97,7 +100,8 @@ class PretrainedNetwork:
         """For a model of equinox: a new ``equinox.nn.State`` with the packed statistics."""
         if not isinstance(self.function, ModuleFunction) or self.function.state is None:
             raise AttributeError(
-                "this network has no state; give one to `pack_model` and `load_pretrained`."
+                "this network has no state. For a stateful Equinox module, pass its "
+                "`equinox.nn.State` to both `pack_model` and `load_pretrained`."
             )
         return self.function.bind_state(self.params)
 
@@ -161,8 +165,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
         weights = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if is_float_linen and not weights:
             user_warnings.warn(
-                "none of these variables is quantized, so the module computes in float. Pass "
-                "`pack_model(model, variables).params`, or call the model that `quantize` gave."
+                "`deployed` received variables without any quantized weights, so the module "
+                "computes in float. Pass `pack_model(model, variables).params`, or call the model "
+                "that `quantize` returned."
             )
         # Weights of the first format get their layout from the whole program.
         has_layouts = all(x.layout for x in weights.values() if is_stored(x))
@@ -198,7 +203,9 @@ def load_pretrained(
     """Loads any file of quantized weights for its function or module; see `standalone.model`."""
     if isinstance(apply, type):
         name = apply.__name__
-        raise TypeError(f"`apply` must be an instance, got the class {name}; write {name}(...).")
+        raise TypeError(
+            f"`apply` must be a module instance, got the class {name}. Pass `{name}(...)` instead."
+        )
     if isinstance(apply, QuantizedNetwork):
         apply = find_function(apply).function
     function = as_function(apply)

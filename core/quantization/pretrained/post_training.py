@@ -135,7 +135,7 @@ def quantize_pretrained(
     cut = CutFunction(compared, params, calibration + held_out, candidates)
     console = Console(stderr=True, quiet=not show_progress)
     folder = None if checkpoints is None else _make_folder(Path(checkpoints))
-    skipped = ["weighing the errors"] * (not is_mixed) + ["comparing"] * (not compare)
+    skipped = ["measuring sensitivity"] * (not is_mixed) + ["comparing"] * (not compare)
     progress = _passes.Progress(cut, console, skipped)
     with progress, tempfile.TemporaryFile(dir=folder) as file:
         streams = [*map(cut.start, calibration)]
@@ -157,7 +157,8 @@ def quantize_pretrained(
             divergence = _passes.compare(cut, rounded, held_out, progress, logits=logits)
     if compare and not np.isfinite(divergence):
         raise ValueError(
-            "`batches` must give finite outputs, but those held out do not; look for NaN."
+            "the outputs are not finite on the `batches` that were held out to evaluate the "
+            "quantized model (the last tenth). Check those batches for NaN or infinite values."
         )
 
     small = tree.unflatten(
@@ -174,7 +175,10 @@ def quantize_pretrained(
 
 def _check_bits(weight_bits: int, activation_bits: int) -> None:
     if weight_bits not in (4, 8):
-        raise ValueError(f"`weight_bits` must be 4 or 8, got {weight_bits}; `quantize` has others.")
+        raise ValueError(
+            f"`weight_bits` must be 4 or 8, got {weight_bits}. For other bit widths, use "
+            "quantization-aware training with `gossamer.quantize`."
+        )
     quantize_rows(activation_bits)
 
 
@@ -182,16 +186,18 @@ def _refuse_other_frameworks(apply: Any, params: Any) -> None:
     """Names the way for a file, and for a module or the `state_dict` of PyTorch."""
     if isinstance(apply, str | os.PathLike):
         raise TypeError(
-            f"`apply` must be a function, got the path {os.fspath(apply)!r}; take `apply, params = "
-            "gossamer.from_onnx(path)`, or run `gossamer quantize PATH --samples ...`."
+            f"`apply` must be a function, got the path {os.fspath(apply)!r}. Load an ONNX file "
+            "with `apply, params = gossamer.from_onnx(path)`, or run "
+            "`gossamer quantize PATH --samples ...`."
         )
     tensors = [*params.values()] if isinstance(params, Mapping) else []
     classes = [kind for x in (apply, *tensors) for kind in type(x).__mro__]
     if any(kind.__module__.partition(".")[0] == "torch" for kind in classes):
         raise TypeError(
-            "`apply` and `params` must be of JAX, got PyTorch's; write the module by "
-            "`torch.onnx.export`, and take `apply, params = gossamer.from_onnx(path)`. For a model "
-            "of transformers, run `gossamer quantize NAME --samples ...`."
+            "`apply` and `params` must be a JAX model, got a PyTorch module or tensors. Export the "
+            "module with `torch.onnx.export`, then load it with "
+            "`apply, params = gossamer.from_onnx(path)`. For a Hugging Face Transformers model, "
+            "run `gossamer quantize NAME --samples ...`."
         )
 
 
@@ -199,13 +205,14 @@ def split_batches(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:
     """The calibration batches and the held-out ones."""
     if isinstance(batches, Mapping | jax.Array | np.ndarray):
         raise TypeError(
-            f"`batches` must be a list of inputs of `apply`, got one {type(batches).__name__}; cut "
-            "it into several."
+            "`batches` must be a list of input batches for `apply`, got a single "
+            f"{type(batches).__name__}. Split it into at least two batches."
         )
     tuples = [batch if type(batch) is tuple else (batch,) for batch in batches]
     if len(tuples) < 2:
         raise ValueError(
-            f"`batches` must be at least 2, of which one is held out, got {len(tuples)}."
+            "the number of `batches` must be at least 2, because one is held out for evaluation, "
+            f"got {len(tuples)}."
         )
     held_out = max(1, len(tuples) // 10)
     return tuples[:-held_out], tuples[-held_out:]
@@ -215,11 +222,14 @@ def check_params(params: Any) -> Any:
     """The parameters with numbers as arrays; TypeError for quantized ones and other objects."""
     for name, leaf in named_leaves(params, is_stored):
         if is_stored(leaf):
-            raise TypeError(f"`params` must be floats, but {name} is quantized already.")
+            raise TypeError(
+                f"`params` must be the original float parameters, but {name} is quantized already."
+            )
         if not isinstance(leaf, jax.Array | np.ndarray | np.generic | int | float):
             raise TypeError(
-                f"`params` must be a tree of arrays, but {name} is a {type(leaf).__name__}; part "
-                "them from the rest, as equinox.partition and nnx.split do."
+                f"`params` must be a pytree of arrays, but {name} is a {type(leaf).__name__}. "
+                "Separate the arrays from the other leaves, for example with `equinox.partition` "
+                "or `nnx.split`."
             )
     return jax.tree.map(lambda x: x if isinstance(x, np.ndarray) else jnp.asarray(x), params)
 
@@ -231,18 +241,23 @@ def _leave_out_kept(
     kept = [name for name in leaves if keep is not None and matches_path(keep, name)]
     if keep is not None and not kept:
         raise ValueError(
-            f"`keep` must match a parameter, got {keep!r}; names are {', '.join([*leaves][:20])}."
+            f"`keep` must match a parameter's full path, got {keep!r}. Valid paths include "
+            f"{', '.join([*leaves][:20])}."
         )
     chosen = {name: candidate for name, candidate in candidates.items() if name not in kept}
     if not chosen:
         raise ValueError(
-            "`apply` must multiply or look up a parameter of 1,024 elements or more as it stands, "
-            "but does so with none, masks and tables of sines aside; the largest "
-            f"are {_budget.name_largest(leaves)}."
+            "found no weights to quantize: `apply` uses no parameter of 1,024 elements or more "
+            "directly in a matmul, convolution or embedding lookup, apart from masks, sinusoidal "
+            "tables and parameters that match `keep`. Among all parameters, the largest are "
+            f"{_budget.name_largest(leaves)}."
         )
     for name in chosen:
         if not _passes.is_finite(leaves[name]):
-            raise ValueError(f"`params` must be finite, but {name} is not; load them again.")
+            raise ValueError(
+                f"`params` must be finite, but {name} is not: it contains NaN or infinite values. "
+                "Reload the parameters."
+            )
     return chosen
 
 
@@ -260,13 +275,14 @@ def _measure_costs(
     logits: bool,
 ) -> dict[str, float]:
     """The cost of rounding each parameter; the layers of a stack share their width, and add up."""
-    on_block = progress.of_pass("weighing the errors")
+    on_block = progress.of_pass("measuring sensitivity")
     try:
         of_parts = _sensitivity.measure_costs(cut, tapes, rounded, logits=logits, on_block=on_block)
     except (ValueError, NotImplementedError) as error:  # the forward pass has already run
         user_warnings.warn(
-            f"`apply` has no gradients ({str(error).split('. ')[0]}), so the weights that get "
-            "8 bits are chosen by their own errors, not by those of its outputs."
+            f"`apply` has no gradients ({str(error).split('. ')[0]}), so the effect of each weight "
+            "on the outputs cannot be measured. The weights to store at 8-bit precision are chosen "
+            "by their local quantization error instead."
         )
         of_parts = _sensitivity.relative_errors(cut, rounded)
     costs = dict.fromkeys((part.name for part in cut.candidates), 0.0)

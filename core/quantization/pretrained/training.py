@@ -55,7 +55,10 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
             return params  # it is in training already
         return function.bind(trainable(function.library.take_arrays(params), release=release))
     if not has_weights(params):
-        raise ValueError("`params` have no quantized weight; give those of a quantized network.")
+        raise ValueError(
+            "`params` contains no quantized weights. Pass `trainable` the `.params` of a network "
+            "returned by `quantize_pretrained`, `pack_model` or `load_pretrained`."
+        )
     register_with_flax()
 
     def unpack(path: Any, leaf: Any) -> Any:
@@ -116,8 +119,9 @@ def pack_model(
     rounding = rounded_updates.find_rounding(model)
     if (module is not None and rounding is None) or (module is None and variables is not None):
         raise ValueError(
-            "`module` is only for `straight_through`, and `variables` only goes with it; otherwise "
-            "write `pack_model(model, variables)`."
+            "`module=` is valid only when `model` is a `straight_through` optimizer, and "
+            "`variables=` is valid only together with `module=`. For other models, pass the "
+            "variables positionally: `pack_model(model, variables)`."
         )
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
@@ -212,7 +216,10 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
 
 def _check_is_finite(weight: Any, name: str) -> None:
     if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(weight)):
-        raise ValueError(f"{name} is not finite; train with a lower learning rate.")
+        raise ValueError(
+            f"{name} is not finite, so training has probably diverged. Train again with a lower "
+            "learning rate."
+        )
 
 
 def _restore_dtypes(model: Any, params: Any) -> Any:
@@ -224,8 +231,8 @@ def _restore_dtypes(model: Any, params: Any) -> Any:
 def _check_has_weights(params: Any) -> None:
     if not has_weights(params):
         raise ValueError(
-            "`params` have no quantized weight; give the model that `quantize` returned, with the "
-            "variables that were trained."
+            "found no quantized weights in `params`. Pass the model that `quantize` returned, "
+            "together with its trained variables."
         )
 
 
@@ -236,7 +243,8 @@ def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, 
         return quantized.function, quantized.attach_roundings(params, clips)
     if clips:
         raise ValueError(
-            "`clips` are for a quantized function; a module's are among its parameters."
+            "`clips` is valid only for a function wrapped by `quantize`. A module stores its "
+            "clipping thresholds with its parameters, so omit `clips`."
         )
     if isinstance(model, PretrainedNetwork):
         return model.function, params
@@ -250,11 +258,14 @@ def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, 
     if equinox_modules.is_state(params):
         function = function.with_state(params)
     elif params is not None:
-        raise ValueError("the module holds its own weights; update it, and leave out `params`.")
+        raise ValueError(
+            "`params` cannot be used with an NNX or Equinox module, which stores its weights "
+            "itself. Update the module with the trained weights, and omit `params`."
+        )
     elif function.library is equinox_modules and equinox_modules.has_state(function.module):
         user_warnings.warn(
-            "The module's statistics are in an `equinox.nn.State`, which the file will lack; "
-            "write `pack_model(model, state)`."
+            "The module keeps its statistics in an `equinox.nn.State` that was not passed, so they "
+            "will be missing from the saved file. Use `pack_model(model, state)`."
         )
     found = function.library.find_weights(function.module)
     trained = plan.attach_roundings(found)

@@ -93,9 +93,9 @@ def test_what_no_runtime_reads_is_refused():
             quantize(gossamer.int4()), {"weight": PARAMS["weight"] * jnp.nan}
         )
     odd = {"weight": draw(64, 48)}
-    with pytest.raises(ValueError, match="no multiple of the group size, 128"):
+    with pytest.raises(ValueError, match="not a multiple of the group size, 128"):
         quantize(gossamer.int4(), odd, X[:, :48])
-    with pytest.raises(ValueError, match="48 inputs, which is no multiple of 32"):
+    with pytest.raises(ValueError, match="48 inputs, which is not a multiple of 32"):
         gossamer.quantized_weights(quantize(gossamer.q4_0(), odd, X[:, :48]), odd)
     with pytest.raises(ValueError, match="`max_weight` must be positive"):
         gossamer.nvfp4(max_weight=0)
