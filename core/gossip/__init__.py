@@ -1,6 +1,7 @@
-"""Gossip averaging: learners mix their weights with those of their neighbors.
+"""Gossip averaging: each data-parallel replica averages its parameters with its neighbors.
 
-`mix` and `dpsgd` are transforms of an optax chain, `topology` has the graphs that they run on.
+`mix` is the optax transform that does the averaging, and `dpsgd` combines it with a local
+optimizer. `topology` provides the communication graphs that define which replicas are neighbors.
 """
 
 import lazy_loader

@@ -71,7 +71,10 @@ def track(
         unmapped.check(axis, state, own_state=state.correction)
         savings.note_gradients(updates, axis)
         updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
-        cause = "gradient tracking sends gradients as well as weights; `d2` sends only weights"
+        cause = (
+            "gradient tracking sends gradients as well as weights in every step. Use `d2` to send "
+            "only the weights"
+        )
         savings.note_cause(cause, updates, axis, warns=True)
         return _integrate(updates, state, topology, axis)
 
@@ -180,12 +183,13 @@ def _add(tree, corrections):
 def _check_matrix_of_d2(topology: Topology) -> None:
     if topology.period > 1:
         raise ValueError(
-            f"`topology` of D2 must be static, got one of period {topology.period}; use "
-            "`gradient_tracking`, which takes changing topologies."
+            f"the `topology` passed to `d2` must be static, got one of period {topology.period}. "
+            "For a time-varying topology, use `gradient_tracking` instead."
         )
     smallest = mixing_analysis.lambda_min(topology)
     if not smallest > -1.0 / 3.0 + 1e-9:  # An even ring is at the limit, up to rounding.
         raise ValueError(
-            f"`topology` of D2 must have lambda_min > -1/3, got {smallest:.6f}; give "
-            "`topology_algebra.lazy(topology)`, of matrix (I + W)/2."
+            "`d2` requires a `topology` whose mixing matrix W has a smallest eigenvalue lambda_min "
+            f"> -1/3, got {smallest:.6f}; give it `topology_algebra.lazy(topology)` instead, whose "
+            "mixing matrix is (I + W)/2."
         )

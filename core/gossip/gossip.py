@@ -207,7 +207,10 @@ def _in_pieces(
 def check_order(order: Order) -> None:
     """Raises a ValueError unless `order` is "awc" or "atc"."""
     if order not in get_args(Order):
-        raise ValueError(f'`order` must be "awc" or "atc", got {order!r}.')
+        raise ValueError(
+            f'`order` must be "awc" or "atc", got {order!r}. Use "awc" to average the parameters '
+            'before the local update is added, or "atc" to average them afterward.'
+        )
 
 
 def dpsgd(
@@ -217,25 +220,31 @@ def dpsgd(
     axis_name: str | None = "learner",
     order: Order = "awc",
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds decentralized parallel SGD: any local optimizer, followed by gossip averaging.
+    """Builds decentralized parallel SGD (D-PSGD): a local optimizer followed by gossip averaging.
 
-    It gives no privacy: ``optax.contrib.dpsgd`` is another method, differentially private SGD.
+    In every step, each data-parallel replica averages its parameters with its neighbors instead of
+    all-reducing gradients. This method provides no privacy guarantee. It is unrelated to
+    ``optax.contrib.dpsgd``, which is differentially private SGD.
 
-    Start all learners from identical parameters: the initial disagreement otherwise dominates.
-    The model to evaluate is the mean over the learners, by `mean_model` or `learners.average`.
+    Initialize all replicas with identical parameters; otherwise their initial differences dominate
+    training. For evaluation, average the parameters of all replicas with `mean_model` or
+    `learners.average`.
 
     Args:
-        inner: the optimizer each learner runs on its own gradients.
-        topology: who averages with whom.
-        axis_name: the axis of learners; None for a single learner.
-        order: "awc" or "atc", see `mix`.
+        inner: the optimizer that each replica applies to its local gradients.
+        topology: the communication graph that defines each replica's neighbors.
+        axis_name: the name of the data-parallel axis, or None for a single replica.
+        order: the order of averaging and updating. "awc" averages the parameters before the local
+            update is added, and "atc" averages them afterward. See `mix`.
 
     Returns:
-        ``optax.chain(inner, mix(topology, axis_name, order))``, in which a gradient that is not
-        finite counts as zero, so that it does not stay in a momentum.
+        An optimizer equivalent to ``optax.chain(inner, mix(topology, axis_name, order))``, except
+        that a gradient containing NaN or infinity is treated as zero, so that it cannot corrupt the
+        momentum.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.dpsgd(optax.sgd(0.5), gossamer.topology.ring(2))
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -296,7 +305,9 @@ def all_reduce(
         axis = surroundings.resolve(axis_name)
         surroundings.check(axis)
         savings.note_gradients(updates, axis)
-        savings.note_cause("`all_reduce` sends whole gradients", updates, axis, warns=False)
+        savings.note_cause(
+            "`all_reduce` sends the full gradients in every step", updates, axis, warns=False
+        )
         updates = non_finite.leave_out_bad(updates)
         means = reductions.divided_mean(frozen.hide(updates), axis, dtype)
         return frozen.put_back(means, updates), state
@@ -311,31 +322,38 @@ def delay_by_one(
     form: Form = "A",
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages all weights while the gradient is computed: D1, delay by one.
+    """Builds delay-by-one (D1) training, which averages parameters while gradients are computed.
 
-    The mean over the learners, an all-reduce of weights, overlaps with the gradient, so the
-    gradient does not know it yet:
+    The all-reduce of the parameters overlaps with the gradient computation, so each replica
+    computes its gradient at parameters that have not been averaged yet. Let x_i(k) be the
+    parameters of replica i at step k, and u_i its local update. There are two variants:
 
         form A:  x_i(k+1) = mean_j x_j(k) + u_i(x_i(k)),    `dpsgd` with W = 11^T/n
         form B:  x_i(k+1) = mean_j x_j(k) + u_i(x_i(k-1)).
 
-    Form A is algorithm 4 of arXiv:2110.11199, and form B its equation 16 taken by the letter.
-    Form B leaves a whole step for the average.  Its gradient belongs at the weights of one step
-    before, which `gradient_params` finds in the state; `training.train_step` does so.  On a
-    quadratic of curvature h, form A needs a h < 1 and form B, whose mean follows
-    x <- x - a h x(k-1), needs a h < 1 as well.
+    Form A is Algorithm 4 of arXiv:2110.11199, and form B follows Equation 16 of that paper
+    literally. Form B allows a full step for the all-reduce, but you must compute the gradient at
+    the previous step's parameters. `gradient_params` reads them from the optimizer state, and
+    `training.train_step` calls it for you.
+
+    On a quadratic loss with curvature h and learning rate a, both forms are stable only if a h < 1.
+    In form B, the mean of the parameters follows x <- x - a h x(k-1).
 
     Args:
-        inner: the optimizer each learner runs on its own gradients; weight decay in it sees x(k).
-        num_learners: number of learners n >= 1.
-        form: "A" or "B".
-        axis_name: the axis of learners; None for a single learner, which delays nothing.
+        inner: the optimizer that each replica applies to its local gradients. Any weight decay in
+            it uses the current parameters x(k).
+        num_learners: the number of data-parallel replicas n, at least 1.
+        form: the variant to use: "A" for gradients at the current parameters, or "B" for gradients
+            at the previous step's parameters.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            there is no delay.
 
     Returns:
-        A transform whose ``update`` needs `params`.
+        An optimizer whose ``update`` requires `params`.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> from gossamer.core.gossip import gradient_params
         >>> optimizer = gossamer.delay_by_one(optax.sgd(0.5), 2, form="B")
@@ -357,7 +375,10 @@ def delay_by_one(
             arXiv:2110.11199.
     """
     if form not in get_args(Form):
-        raise ValueError(f'`form` must be "A" or "B", got {form!r}.')
+        raise ValueError(
+            f'`form` must be "A" or "B", got {form!r}. Use "A" if gradients are computed at the '
+            'current parameters, or "B" if they are computed at the previous step\'s parameters.'
+        )
     synchronous = dpsgd(inner, complete(num_learners), axis_name=axis_name)
     if form == "A" or axis_name is None:
         return synchronous
@@ -405,13 +426,15 @@ def _remember() -> optax.GradientTransformation:
 
 
 def consensus_distance(params: optax.Params, axis_name: str = "learner") -> jax.Array:
-    """Measures how far learners are apart: sigma_w^2 = (1/n) sum_i ||x_i - mean_j x_j||^2.
+    """Computes the mean squared distance of the replicas' parameters from their average.
 
-    Call it where `axis_name` is bound, with each learner's own parameters.  A diagnostic: it uses
-    the engine's all-reduce, so engines agree up to rounding only.
+    For n replicas with parameters x_i, this is sigma_w^2 = (1/n) sum_i ||x_i - mean_j x_j||^2. Call
+    it with each replica's local parameters, inside a function that is mapped over `axis_name`. It
+    is intended as a diagnostic: it uses ``jax.lax.pmean``, so results under ``vmap``, ``shard_map``
+    and ``pmap`` agree only up to floating-point error.
 
     Returns:
-        [] float32 (float64 for float64 parameters), the same on every learner.
+        A float32 scalar (float64 for float64 parameters) that is identical on all replicas.
 
     Example:
         >>> from gossamer.core.gossip import consensus_distance

@@ -95,7 +95,11 @@ def all_reduce_inside(
         axis = surroundings.resolve(axis_name)
         surroundings.check(axis)
         if size > 1 and surroundings.are_nodes():
-            cause = "groups of nodes average gradients too; `dpsgd` alone does so inside each node"
+            cause = (
+                "`learners_per_node` > 1 also all-reduces the gradients within groups of nodes. "
+                "Use plain `dpsgd`, since `across_nodes` already averages gradients within each "
+                "node"
+            )
             savings.note_cause(cause, updates, axis, warns=True)
         return buckets.map_once(lambda x: average(x, axis), non_finite.leave_out_bad(updates), axis)
 
@@ -150,6 +154,7 @@ def _groups(size: int, axis_name: str) -> list[list[int]]:
     num_learners = jax.lax.axis_size(axis_name)
     if num_learners % size:
         raise ValueError(
-            f"`learners_per_node` must divide the number of learners, {num_learners}; got {size}."
+            f"`learners_per_node` must divide the number of learners, {num_learners}; got {size}. "
+            "Every node needs the same number of learners (data-parallel replicas)."
         )
     return np.arange(num_learners).reshape(-1, size).tolist()

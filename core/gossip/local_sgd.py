@@ -61,27 +61,37 @@ def local_steps(
     lean: bool = False,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds DiLoCo: steps without a message, then an outer step with Nesterov momentum.
+    """Wraps any optimizer so that replicas train locally and synchronize only periodically.
 
-    This building block accepts any inner optimizer; `diloco` is the tuned recipe.
-    With a learning rate of 1 and no momentum the outer step averages the weights: local SGD.
+    This is the building block behind `diloco`, which adds a tuned inner optimizer and 4-bit
+    communication. Prefer `diloco` unless you need a custom inner optimizer or `exchange`.
+
+    Each data-parallel replica runs `num_steps` steps of `inner` without communicating. An outer
+    step then averages the replicas' parameter changes and applies the mean with Nesterov momentum,
+    as in the DiLoCo paper. With ``learning_rate=1`` and ``momentum=0``, the outer step simply
+    averages the parameters, which is known as local SGD.
 
     Args:
-        inner: the optimizer each learner runs on its own gradients.
-        num_steps: H >= 1, the number of inner steps for an outer one.
-        exchange: a transform that gives the mean over the learners, such as ``scalecom(10)``, or a
-            topology to gossip on; by default `gossip.all_reduce`.
-        learning_rate: of the outer step; 0.7 in the DiLoCo paper.
-        momentum: of the outer step; 0.9 in the DiLoCo paper.
-        lean: whether to exchange in place, and under `across_nodes` to keep no anchor. That takes
-            less memory, and no `exchange`. The state is another, so decide before training.
-        axis_name: the axis of learners; None for a single learner.
+        inner: the optimizer that each replica applies to its local gradients.
+        num_steps: the number of local steps per outer step, at least 1.
+        exchange: the communication method of the outer step: either a transform that averages
+            across replicas, such as ``scalecom(10)``, or a `Topology` for gossip averaging.
+            Defaults to `gossip.all_reduce`.
+        learning_rate: the learning rate of the outer step. The DiLoCo paper uses 0.7.
+        momentum: the momentum of the outer step. The DiLoCo paper uses 0.9.
+        lean: whether to save memory by synchronizing in place and, under `across_nodes`, by storing
+            no separate copy of the global (outer) parameters. It cannot be combined with
+            `exchange`. This option changes the optimizer state's structure, so checkpoints are not
+            compatible across settings.
+        axis_name: the name of the data-parallel axis, or None for a single replica.
 
     Returns:
-        An optimizer whose ``update`` needs `params`. Weights and state are each learner's own.
+        An optimizer whose ``update`` requires `params`. The parameters and the optimizer state
+        differ between replicas, so each replica needs a separate copy of both.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.local_steps(optax.adamw(1e-2), 10)
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -102,8 +112,9 @@ def local_steps(
     """
     if lean and exchange is not None:
         raise ValueError(
-            "`lean` local steps must average whole changes over all learners, got an `exchange`; "
-            "leave out one of the two. `diloco` sends four bits."
+            "with `lean=True`, `local_steps` always averages the uncompressed parameter changes of "
+            "all replicas, but it also got an `exchange`; leave out one of these two arguments. "
+            "For a low-memory optimizer with 4-bit communication, use `diloco`."
         )
     if lean and axis_name is not None:
         check_positive(num_steps, "num_steps")
@@ -193,7 +204,10 @@ def outer_step(
 
     def update(updates, state, params=None, **extra_args):
         if params is None:
-            raise ValueError("`params` must be given to the update of `outer_step`.")
+            raise ValueError(
+                "`params` must be given to the `update` function of `local_steps` or `outer_step`. "
+                "Call `optimizer.update(grads, opt_state, params)`."
+            )
         axis = None if axis_name is None else surroundings.resolve(axis_name)
         if axis is None:
             surroundings.warn_if_averaged(updates)

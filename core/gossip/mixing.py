@@ -111,9 +111,9 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
     axis_size = jax.lax.axis_size(axis_name)
     if axis_size != num_learners:
         raise ValueError(
-            f"`topology` must have one learner for each position on the axis {axis_name!r}: got "
-            f"{num_learners} learners on an axis of size {axis_size}; build the topology for "
-            f"{axis_size} learners."
+            "`topology` must have one learner (data-parallel replica) per index of the axis "
+            f"{axis_name!r}, got {num_learners} learners on an axis of size {axis_size}. Build the "
+            f"topology for {axis_size} replicas."
         )
 
 

@@ -61,8 +61,9 @@ def lambda_min(topology: Topology) -> float:
     """
     if not is_symmetric(topology):
         raise ValueError(
-            "`topology` must have symmetric matrices, the eigenvalues of others are complex; "
-            "`step_size_limit` takes any topology."
+            "`topology` must have symmetric mixing matrices, because an asymmetric matrix can have "
+            "complex eigenvalues. To analyze the stability of an asymmetric topology, use "
+            "`step_size_limit`."
         )
     return float(min(np.linalg.eigvalsh(w)[0] for w in _matrices(topology)))
 
@@ -169,9 +170,9 @@ def stationary_distance(
     propagators = [a @ off_mean for a in _propagators(topology, step_size * curvature, order)]
     if not _spectral_radius(propagators) < 1.0:
         raise ValueError(
-            f"`step_size` must be below the limit of stability, see `step_size_limit`; got "
-            f"{step_size} at curvature {curvature}. Without curvature the topology must connect "
-            "all learners."
+            "`step_size` must be below the limit at which gossip SGD becomes unstable, got "
+            f"{step_size} at curvature {curvature}. Use `step_size_limit` to compute that limit. "
+            "If `curvature` is 0, the topology must connect all replicas."
         )
     senders = [off_mean if order == "awc" else w @ off_mean for w in _matrices(topology)]
     noises = [(step_size * noise_std) ** 2 * (b @ b.T) for b in senders]

@@ -83,9 +83,10 @@ def _check_doubly_stochastic(matrix: np.ndarray) -> None:
         worst = int(np.argmax(np.abs(sums - 1.0)))
         if not math.isclose(sums[worst], 1.0, rel_tol=1e-9):
             raise ValueError(
-                f"`matrix` must be doubly stochastic, all rows and columns summing to 1, but "
-                f"{name} {worst} sums to {sums[worst]}. For an undirected graph of degrees d the "
-                "weights 1 / (1 + max(d_i, d_j)) on its edges, and the rest on the diagonal, are."
+                "`matrix` must be doubly stochastic, meaning that every row and column sums to 1, "
+                f"but {name} {worst} sums to {sums[worst]}. For an undirected graph with vertex "
+                "degrees d, you can build a valid matrix by weighting each edge (i, j) with 1 / (1 "
+                "+ max(d_i, d_j)) and setting the diagonal so that each row sums to 1."
             )
 
 
@@ -118,7 +119,9 @@ class Topology:
         """Checks every step, and stores tuples of plain numbers, so that a topology hashes."""
         object.__setattr__(self, "num_learners", check_positive(self.num_learners, "num_learners"))
         if not self.mixings:
-            raise ValueError("`mixings` must hold at least one step, got none.")
+            raise ValueError(
+                "`mixings` must hold at least one step of gossip averaging, got an empty sequence."
+            )
         mixings = tuple(
             tuple(
                 Exchange(tuple(operator.index(source) for source in sources), float(weight))
@@ -182,13 +185,13 @@ def _check_mixing(mixing: tuple[Exchange, ...], step: int, num_learners: int) ->
         if sorted(sources) != list(range(num_learners)):
             raise ValueError(
                 f"`sources` in step {step} of `mixings` must be a permutation of 0 ... "
-                f"{num_learners - 1}, so that every learner sends and receives once and the mixing "
-                f"matrix stays doubly stochastic; got {sources}."
+                f"{num_learners - 1}, got {sources}. Every replica must send and receive exactly "
+                "once per exchange, so that the mixing matrix is doubly stochastic."
             )
         if not weight > 0.0:
             raise ValueError(
-                f"`weight` in step {step} of `mixings` must be positive, got {weight}; "
-                "leave out an exchange of weight zero."
+                f"`weight` in step {step} of `mixings` must be positive, got {weight}. If an "
+                "`Exchange` has zero weight, remove it from the step."
             )
     total = math.fsum(weight for _, weight in mixing)
     if not math.isclose(total, 1.0, rel_tol=1e-9):

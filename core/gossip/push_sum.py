@@ -155,19 +155,20 @@ def _checked(matrix: np.ndarray) -> np.ndarray:
     for step, shares in enumerate(matrices):
         if not mixing_analysis.is_column_stochastic(shares):
             raise ValueError(
-                f"`matrix` must be column stochastic, with columns that sum to 1; got the "
-                f"column sums {shares.sum(axis=0).tolist()} in step {step}."
+                "`matrix` must be column stochastic (nonnegative, with every column summing to 1), "
+                f"got column sums {shares.sum(axis=0).tolist()} in step {step}."
             )
         if not np.all(shares.sum(axis=1) > 0.0):
             raise ValueError(
-                f"`matrix` must have no row of zeros, got one in step {step}; give each learner "
-                "a weight for itself."
+                f"the mixing `matrix` must have no row of zeros, got one in step {step}. Use "
+                "positive diagonal entries, so that each replica keeps a share of its parameters."
             )
     edges = csr_array(matrices.sum(axis=0) > 0.0)
     parts, _ = csgraph.connected_components(edges, connection="strong")
     if parts > 1:
         raise ValueError(
-            f"`matrix` must be strongly connected over its period, got {parts} parts; add links "
-            "until every learner reaches every other."
+            "the communication graph of `matrix` must be strongly connected when all its steps are "
+            f"combined, got {parts} parts (strongly connected components). Add edges until every "
+            "replica can reach every other replica."
         )
     return matrices

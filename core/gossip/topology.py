@@ -1,14 +1,19 @@
-"""Communication topologies of gossip training.
+"""Communication topologies for gossip training.
 
-In one gossip step learner i replaces its weights by a weighted average over its neighbors,
+In one gossip step, each data-parallel replica i replaces its parameters x_i with a weighted average
+over itself and its neighbors:
 
-    x_i <- sum_j W_ij x_j,    W doubly stochastic,
+    x_i <- sum_j W_ij x_j.
 
-so that the mean over the learners is conserved and their disagreement shrinks.  Each function here
-builds a `Topology`, a periodic sequence of such matrices held as mixtures of permutations (see
-`mixing_matrix`).  What a learner sends in one step, and how fast n learners agree:
+The mixing matrix W is doubly stochastic, so the mean over all replicas is preserved while the
+differences between replicas shrink. Each function in this module returns a `Topology`: a periodic
+sequence of mixing matrices, stored as weighted sums of permutations (see `mixing_matrix`).
 
-    graph                                 arrays sent         spectral gap
+The table shows how many copies of its parameters a replica sends per step, and how fast n replicas
+converge to their mean. A larger spectral gap means faster convergence. For random graphs, "mean
+square" bounds the expected fraction of the squared disagreement that remains after a step.
+
+    graph                                 copies sent         spectral gap
     ring                                  2                   (2/3)(1 - cos(2 pi / n)), O(1/n^2)
     torus of side m, n = m^2              4                   (2/5)(1 - cos(2 pi / m)), O(1/n)
     star                                  center n - 1        1/n
@@ -18,7 +23,7 @@ builds a `Topology`, a periodic sequence of such matrices held as mixtures of pe
     Base-(k+1)                            at most k           exact after O(log n / log k) steps
     complete                              n - 1               exact after one step
 
-`mixing_analysis` computes these figures, and what they mean for a step size.
+`mixing_analysis` computes these quantities and the resulting limits on the learning rate.
 
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
@@ -38,17 +43,18 @@ from .mixing_matrix import Exchange, Topology, check_positive, decompose
 
 
 def from_matrix(matrix: np.ndarray) -> Topology:
-    """A topology of the user's own mixing matrix, or periodic sequence of matrices.
+    """Builds a topology from a custom mixing matrix, or from a periodic sequence of matrices.
 
-    A learner sends as many messages as the most neighbors that one of them has, see `messages`.  A
-    matrix that is only column stochastic belongs to push-sum, whose weights do not sum to one at
-    the receiver, and is refused.
+    The number of messages that a replica sends per step equals the largest number of neighbors of
+    any replica (see `messages`). A matrix whose columns sum to 1 but whose rows do not raises a
+    ``ValueError``; use push-sum for such a matrix.
 
     Args:
-        matrix: [n, n] or [period, n, n], doubly stochastic; row i weighs what learner i receives.
+        matrix: a doubly stochastic matrix of shape [n, n], or a stack of shape [period, n, n].
+            Entry (i, j) is the weight that replica i assigns to the parameters of replica j.
 
     Returns:
-        A topology whose matrices equal `matrix` to about 1e-13.
+        A topology whose mixing matrices equal `matrix` to within about 1e-13.
 
     Example:
         >>> from gossamer import topology
@@ -62,14 +68,15 @@ def from_matrix(matrix: np.ndarray) -> Topology:
 
 
 def ring(num_learners: int) -> Topology:
-    """The fixed ring: each learner averages itself and its two neighbors with weights 1/3.
+    """Builds a ring, in which each replica averages its parameters with its two neighbors.
 
-    The weights are uniform over the *distinct* members of a neighborhood: two learners, each of
-    which is both neighbors of the other, average with weights 1/2; a single learner keeps its own.
-    For n >= 3 the eigenvalues are (1 + 2 cos(2 pi k / n)) / 3; the smallest is -1/3 for even n.
+    A replica and its *distinct* neighbors have equal mixing weights: 1/3 for n >= 3 replicas, and
+    1/2 for two replicas. A single replica keeps its parameters unchanged. For n >= 3, the
+    eigenvalues of the mixing matrix are (1 + 2 cos(2 pi k / n)) / 3; the smallest is -1/3 for even
+    n.
 
     Returns:
-        A topology of period 1; up to n = 3 it averages exactly.
+        A static topology (period 1). With up to 3 replicas, one step computes the exact mean.
 
     Example:
         >>> from gossamer import topology
@@ -81,15 +88,17 @@ def ring(num_learners: int) -> Topology:
 
 
 def torus(rows: int, columns: int) -> Topology:
-    """A grid with periodic borders: weights 1/5 for itself and the four neighbors.
+    """Builds a 2D grid with wraparound, in which each replica averages with its four neighbors.
 
-    Learner ``r * columns + c`` sits in row r and column c.  As in `ring`, neighbors that coincide
-    on a side of length 1 or 2 count once.  For sides of at least 3 the eigenvalues are
+    Replica ``r * columns + c`` is in row r and column c. A replica and its neighbors each have
+    mixing weight 1/5. If a side has length 1 or 2, duplicate neighbors count only once, as in
+    `ring`. If both sides have length 3 or more, the eigenvalues of the mixing matrix are
     (1 + 2 cos(2 pi a / rows) + 2 cos(2 pi b / columns)) / 5.
 
     Args:
-        rows: length of one side, at least 1.
-        columns: length of the other side, at least 1; as square as possible mixes fastest.
+        rows: the number of grid rows, at least 1.
+        columns: the number of grid columns, at least 1. The closer the grid is to a square, the
+            faster the replicas converge to their mean.
 
     Example:
         >>> from gossamer import topology
@@ -103,9 +112,11 @@ def torus(rows: int, columns: int) -> Topology:
 
 
 def hypercube(num_learners: int) -> Topology:
-    """The hypercube: learners whose numbers differ in one of m binary digits, weights 1/(m + 1).
+    """Builds a hypercube, in which replicas are neighbors if their indices differ in one bit.
 
-    The eigenvalues are 1 - 2 d / (m + 1), each of them (m choose d) times, d = 0 ... m.
+    The number of replicas must be a power of two, 2^m. A replica and its m neighbors each have
+    mixing weight 1/(m + 1). The eigenvalues of the mixing matrix are 1 - 2 d / (m + 1) for
+    d = 0 ... m, with multiplicity (m choose d).
 
     Example:
         >>> from gossamer import topology
@@ -115,15 +126,17 @@ def hypercube(num_learners: int) -> Topology:
     num_learners = check_positive(num_learners, "num_learners")
     if num_learners & (num_learners - 1):
         raise ValueError(
-            f"`num_learners` of a hypercube must be a power of 2, got {num_learners}; "
-            "`exponential` and `base_graph` take any number."
+            f"`num_learners` for a hypercube must be a power of 2, got {num_learners}; "
+            "`exponential` and `base_graph` support any number of replicas."
         )
     learners = np.arange(num_learners)
     return _static([learners, *(learners ^ hop for hop in _hops(num_learners))])
 
 
 def complete(num_learners: int) -> Topology:
-    """The complete graph: each step replaces all weights by their exact mean, W = 11^T/n.
+    """Builds the complete graph, in which every step computes the exact mean of all replicas.
+
+    For n replicas, every entry of the mixing matrix is 1/n.
 
     Example:
         >>> from gossamer import topology
@@ -135,10 +148,14 @@ def complete(num_learners: int) -> Topology:
 
 
 def star(num_learners: int) -> Topology:
-    """The star: learner 0 averages all, each other learner moves by 1/n towards learner 0.
+    """Builds a star, in which every replica communicates only with replica 0.
 
-    W = I - L/n with the Laplacian L of the star: the eigenvalues are 1, 1 - 1/n (n - 2 times) and
-    0.  The center exchanges with one learner after the other, so a step takes n - 1 messages.
+    In each step, replica 0 computes the mean of all n replicas, and every other replica moves its
+    parameters 1/n of the way toward those of replica 0. Replica 0 communicates with one replica at
+    a time, so a step needs n - 1 messages.
+
+    The mixing matrix is W = I - L/n, where L is the graph Laplacian. Its eigenvalues are 1, 1 - 1/n
+    (with multiplicity n - 2) and 0.
 
     Example:
         >>> from gossamer import topology
@@ -152,9 +169,10 @@ def star(num_learners: int) -> Topology:
 
 
 def exponential(num_learners: int) -> Topology:
-    """The static exponential graph: itself and the learners 1, 2, 4, ... further, equal weights.
+    """Builds the static exponential graph: replica i averages with i + 1, i + 2, i + 4, and so on.
 
-    In general its matrix is not symmetric.  The spectral gap is 2/(m + 1) for n = 2^m.
+    Indices wrap around, and a replica and its neighbors have equal mixing weights. The mixing
+    matrix is not symmetric in general. For n = 2^m replicas, the spectral gap is 2/(m + 1).
 
     Example:
         >>> from gossamer import topology
@@ -166,13 +184,15 @@ def exponential(num_learners: int) -> Topology:
 
 
 def one_peer_exponential(num_learners: int) -> Topology:
-    """One hop of the exponential graph at a time: step k averages i with i + 2^k, half and half.
+    """Builds a time-varying exponential graph with one neighbor per step.
 
-    A learner sends one array each step, half of what a ring sends, and any m = log2(n) consecutive
-    steps average exactly if n is a power of 2; `base_graph` does so for every n.
+    In step k of each period, replica i averages its parameters equally with those of replica
+    (i + 2^k) mod n. Each replica sends one copy of its parameters per step, half as much as in a
+    ring. If the number of replicas n is a power of 2, any log2(n) consecutive steps compute the
+    exact mean. `base_graph` reaches the exact mean for any n.
 
     Returns:
-        A topology of period max(1, ceil(log2 n)).
+        A topology with period max(1, ceil(log2 n)).
 
     Example:
         >>> from gossamer import topology
@@ -186,15 +206,15 @@ def one_peer_exponential(num_learners: int) -> Topology:
 
 
 def base_graph(num_learners: int, num_peers: int = 1) -> Topology:
-    """The Base-(k+1) graph: a sequence with at most k neighbors a step that averages exactly.
+    """Builds the Base-(k+1) graph, which computes the exact mean of all replicas in one period.
 
     Args:
-        num_learners: number of learners n, any number of at least 1.
-        num_peers: k >= 1, the most neighbors of a learner in one step.
+        num_learners: the number of data-parallel replicas n, at least 1.
+        num_peers: the maximum number k of neighbors that a replica has in one step, at least 1.
 
     Returns:
-        A topology of spectral gap 1, with symmetric matrices and a period of at most
-        2 log(n) / log(k + 1) + 2.
+        A topology with spectral gap 1, symmetric mixing matrices and a period of at most
+        2 log(n) / log(k + 1) + 2 steps.
 
     Example:
         >>> from gossamer import topology
@@ -207,16 +227,19 @@ def base_graph(num_learners: int, num_peers: int = 1) -> Topology:
 
 
 def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
-    """Rings over freshly shuffled learners: fast mixing at the cost of a ring, for every n.
+    """Builds a ring whose replicas are randomly reordered in every step.
 
-    W = P^T T P with the matrix T of `ring` and P a uniform permutation drawn for each step, so that
-    lambda_2(E[W^T W]) = (n - 3) / (3 (n - 1)) < 1/3, where the fixed ring has 1 - O(1/n^2).
-    Compiled code holds every ring of the bank, which then repeats.
+    It sends as much data as a fixed ring, but the replicas converge quickly to their mean for any
+    number of replicas n. The mixing matrix is W = P^T T P, where T is the matrix of `ring` and P is
+    a uniformly random permutation. The second-largest eigenvalue of E[W^T W] is
+    (n - 3) / (3 (n - 1)) < 1/3, compared with 1 - O(1/n^2) for the fixed ring.
 
     Args:
-        num_learners: number of learners n >= 1.
-        seed: seed of the permutations; all processes of one training must use the same.
-        period: number of rings in the bank; compile time grows with it.
+        num_learners: the number of data-parallel replicas n, at least 1.
+        seed: the random seed for the permutations. All processes in a training run must use the
+            same seed.
+        period: the number of random rings to draw before the sequence repeats. All of them are
+            compiled into the training step, so compilation time grows with `period`.
 
     Example:
         >>> from gossamer import topology
@@ -234,16 +257,19 @@ def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
 
 
 def random_matching(num_learners: int, seed: int, period: int = 16) -> Topology:
-    """Random pairs average half and half; of an odd number, one learner rests.
+    """Builds a topology in which random pairs of replicas average their parameters.
 
-    Each step draws a uniform matching, so that lambda_2(E[W^T W]) is (n - 2) / (2 (n - 1)) for even
-    n and 1/2 for odd n >= 3.  A learner sends one array a step.  Compiled code holds every matching
-    of the bank, which then repeats.
+    Each step uses a uniformly random pairing, and each replica sends one copy of its parameters. If
+    the number of replicas n is odd, one replica is left unpaired. For the mixing matrix W, the
+    second-largest eigenvalue of E[W^T W] is (n - 2) / (2 (n - 1)) for even n, and 1/2 for odd
+    n >= 3.
 
     Args:
-        num_learners: number of learners n >= 1.
-        seed: seed of the matchings; all processes of one training must use the same.
-        period: number of matchings in the bank; compile time grows with it.
+        num_learners: the number of data-parallel replicas n, at least 1.
+        seed: the random seed for the pairings. All processes in a training run must use the same
+            seed.
+        period: the number of random pairings to draw before the sequence repeats. All of them are
+            compiled into the training step, so compilation time grows with `period`.
 
     Example:
         >>> from gossamer import topology
@@ -263,15 +289,16 @@ def random_matching(num_learners: int, seed: int, period: int = 16) -> Topology:
 
 
 def hierarchical(across: Topology, learners_per_node: int) -> Topology:
-    """Exact averages inside each node, gossip across nodes: W = T kron 11^T/m.
+    """Builds a two-level topology: exact averaging within each node, and gossip between nodes.
 
-    Learner ``node * m + i`` is the i-th of its node.  All learners of a node leave a step with the
-    same average, of the spectral gap of `across`.  Written as messages between learners, each of
-    them receives from all m learners of a neighboring node.
+    Here a node is a group of m replicas, and replica ``node * m + i`` is the i-th replica of its
+    node. After each step, all replicas of a node hold the same average. The mixing matrix is the
+    Kronecker product W = T kron 11^T/m, which has the same spectral gap as `across`. Each replica
+    receives messages from all m replicas of every neighboring node.
 
     Args:
-        across: topology of the nodes, with matrices T.
-        learners_per_node: number of learners m >= 1 in each node.
+        across: the topology that connects the nodes, with mixing matrices T.
+        learners_per_node: the number of replicas m in each node, at least 1.
 
     Example:
         >>> from gossamer import topology

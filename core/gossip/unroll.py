@@ -57,8 +57,9 @@ def _count(state: Any) -> jax.Array:
     mix_states = find(state, gossip.MixState)
     if len(mix_states) != 1:
         raise ValueError(
-            "`state` must hold the state of exactly one `gossip.mix`, which tells the step of the "
-            f"topology, got {len(mix_states)}; hold all changing topologies but one inside the "
-            "step."
+            "`state` must hold the state of exactly one `gossip.mix` transform, got "
+            f"{len(mix_states)}. `unroll` reads that transform's step counter to select the "
+            "current mixing matrix, so the optimizer must contain one `mix` or `dpsgd`. With "
+            "several time-varying topologies, run the training step without `unroll`."
         )
     return mix_states[0].step

@@ -1,8 +1,13 @@
-"""Compressed gradients with error feedback: sparse, of low rank, or signs alone.
+"""Gradient compression with error feedback: sparsification, low-rank and sign compression.
 
-`diloco`, `low_rank_adamw`, `sparse_adamw` and `sparse_sgd` are whole optimizers. `scalecom`,
-`low_rank.low_rank` and `error_feedback.error_feedback` come first in an optax chain; the last takes
-a compressor, such as `power_sgd`. `compressed_gossip.compressed_mix` sends weights, and comes last.
+`diloco`, `low_rank_adamw`, `sparse_adamw` and `sparse_sgd` are complete optimizers. `diloco` is the
+recommended one for low-bandwidth links.
+
+`scalecom`, `low_rank.low_rank` and `error_feedback.error_feedback` are transforms that compress
+gradients and average them across data-parallel replicas. Put them first in an optax chain.
+`error_feedback` accepts a compressor, such as ``power_sgd()``, that defines the compression method.
+`compressed_gossip.compressed_mix` communicates parameters instead of gradients, and goes last in
+the chain.
 """
 
 import lazy_loader

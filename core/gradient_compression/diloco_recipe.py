@@ -53,40 +53,49 @@ def diloco(
 ) -> optax.GradientTransformationExtraArgs:
     """Replaces ``optax.adamw`` or Muon for data-parallel training over low-bandwidth links.
 
-    Each worker takes `sync_every` local steps. Then the workers average their weight changes in
-    4 bits, and apply the mean with Nesterov momentum. That sends 1/105 of the bytes of a float32
-    all-reduce in every step. With Muon as the inner optimizer, the method is known as MuLoCo.
+    Each replica runs `sync_every` local steps without communicating. The replicas then average
+    their parameter changes, quantized to 4 bits, and apply the mean with Nesterov momentum (the
+    outer step). With the defaults, this sends 1/105 as many bytes as dense training, which
+    all-reduces float32 gradients in every step. DiLoCo with Muon as the inner optimizer is also
+    known as MuLoCo. To use a custom inner optimizer, see the building block `local_steps`.
 
-    Keep the learning rate and weight decay of dense training, and remove your ``pmean`` of the
-    gradients. In a chain, put it last, after clipping.
+    Keep the learning rate and weight decay that you use for ordinary data-parallel training, and
+    remove any ``pmean`` of the gradients. In an ``optax.chain``, put this optimizer last, after
+    gradient clipping.
 
     Args:
-        learning_rate: the learning rate or schedule of dense training.
-        b1: AdamW's momentum decay in dense training; local steps use its sixth power.
-        b2: the decay of AdamW's second moments.
-        eps: a constant added to the square root of the second moments.
-        eps_root: a constant added to the second moments.
+        learning_rate: the learning rate or schedule that you use for dense training.
+        b1: the decay rate of AdamW's momentum in dense training. Local steps use ``b1**6``.
+        b2: the decay rate of AdamW's second-moment estimates.
+        eps: a small constant added to the denominator, outside the square root.
+        eps_root: a small constant added to the second moments, inside the square root.
         mu_dtype: the dtype of the momentum buffers.
-        weight_decay: the weight decay of dense training; n workers apply 1 / sqrt(n) of it.
-        mask: the arrays that decay, as for ``optax.adamw``; by default all.
+        weight_decay: the weight decay that you use for dense training. With n replicas, the
+            effective decay is scaled by 1 / sqrt(n).
+        mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
+            all parameters.
         nesterov: whether AdamW uses Nesterov momentum, as in ``optax.contrib.muon``.
-        inner: the optimizer of hidden matrices. "muon" reaches a lower loss than "adamw".
-            Embeddings, output layers and vectors always use AdamW.
-        sync_every: the number of local steps between two synchronizations.
-        bits: the precision of the exchange: 4, with error feedback, or 32.
-        outer_momentum: the momentum of the outer step, in [0, 1); None uses the tuned value.
-        matrix_axes: a function from an array's name and shape to the
-            ``optax.contrib.MuonDimensionNumbers`` of its hidden matrices, or to None. By default
-            matrices, stacked layers and experts are recognized by their names and shapes;
-            `find_matrices` finds them by tracing the model.
+        inner: the optimizer for the weight matrices of hidden layers. "muon" reaches a lower loss
+            than "adamw". Embeddings, output layers and vectors always use AdamW.
+        sync_every: the number of local steps between synchronizations.
+        bits: the number of bits per communicated value: 4 (quantized, with error feedback) or 32
+            (uncompressed).
+        outer_momentum: the momentum of the outer step, in [0, 1). None selects the value tuned for
+            `inner`.
+        matrix_axes: a function that maps a parameter's name and shape to
+            ``optax.contrib.MuonDimensionNumbers`` for hidden-layer weight matrices, and to None for
+            other parameters. By default, matrices, stacked layers and experts are recognized by
+            their names and shapes. `find_matrices` can identify them by tracing the model instead.
         axis_name: the name of the data-parallel axis.
 
     Returns:
-        An optimizer whose ``update`` needs `params`. Under `across_nodes`, the parameters that a
-        step returns are those of the last synchronization; `mean_model` gives the current average.
+        An optimizer whose ``update`` requires `params`. Under `across_nodes`, the training step
+        returns the parameters as of the last synchronization; call `mean_model` to get the current
+        average over all replicas.
 
     Example:
-        Two nodes. With one device they are simulated, for which the mesh must come first.
+        This example trains on two nodes. If there is only one device, the nodes are simulated,
+        which requires calling `make_mesh` before any other JAX operation.
 
         >>> mesh = gossamer.make_mesh((2,), ("data",))
         >>> tx = gossamer.across_nodes(gossamer.diloco(1e-2), mesh)
@@ -202,6 +211,6 @@ def _check_options(
         raise ValueError(f"`outer_momentum` must be at least 0 and below 1, got {outer_momentum}.")
     if axis_name is None:
         raise ValueError(
-            "`axis_name` must name the data-parallel axis, got None; for a single worker, use "
-            "optax.contrib.muon or optax.adamw."
+            "`axis_name` must name the data-parallel axis, got None. `diloco` synchronizes several "
+            "replicas; for a single replica, use `optax.contrib.muon` or `optax.adamw`."
         )

@@ -275,14 +275,19 @@ def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
     rate = _for_tree(rate, tree)
     if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):
         raise TypeError(
-            "`rate` tells the shapes of what is sent, so it must be a number when the step is "
-            'compiled: use optax.inject_hyperparams(..., static_args=("rate",)). Another rate goes '
-            "on from the same state."
+            "the compression ratio `rate` determines the shapes of the communicated arrays, so it "
+            "must be a static number, got a tracer. Use "
+            '`optax.inject_hyperparams(..., static_args=("rate",))`. To change the ratio during '
+            "training, rebuild the optimizer. Another rate goes on from the same state, so you do "
+            "not need to call `init` again."
         )
     rates = [float(r) for r in jax.tree.leaves(jax.tree.broadcast(rate, tree))]
     for r in rates:
         if not 1.0 <= r < math.inf:
-            raise ValueError(f"`rate` must be at least 1 and finite, got {r}; 1 is dense.")
+            raise ValueError(
+                f"the compression ratio `rate` must be at least 1 and finite, got {r}. For "
+                "example, 100 means 100x compression, and 1 disables compression."
+            )
     # By default small arrays stay dense, unless nothing would be left to compress, or `rate` is a
     # tree that already tells the arrays apart.
     if dense is None:
@@ -358,9 +363,15 @@ def _check_saving(updates: Any, rates: list[float], compressor: Compressor, axis
     if whole + compressed < _NO_SAVING * savings.dense_bytes(leaves, axis_name):
         return
     if whole > compressed:
-        cause = "most arrays are sent whole; see `rate` and `dense`"
+        cause = (
+            "most of the traffic comes from arrays that are sent uncompressed. Check which arrays "
+            "the `rate` and `dense` arguments exclude from compression"
+        )
     else:
-        cause = "compressed arrays are hardly smaller; take a higher `rate` or another compressor"
+        cause = (
+            "the compressed messages are hardly smaller than the full gradients. Increase the "
+            "compression ratio `rate`, or use a different compressor"
+        )
     savings.note_cause(cause, leaves, axis_name, warns=any(rate > 1 for rate in rates))
 
 

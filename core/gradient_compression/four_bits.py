@@ -34,7 +34,7 @@ def mean(arrays: list[jax.Array], axis_name: str) -> tuple[list[jax.Array], list
         The means, the same on all learners; and this learner's contributions to them, which are
         about its arrays.
     """
-    trees.refuse_complex(arrays, "a 4-bit exchange")
+    trees.refuse_complex(arrays, "4-bit communication")
     # Each array begins a block, since its neighbor may be of a very different size.
     padded = [jnp.pad(x.ravel(), (0, -x.size % BLOCK)) for x in arrays]
     blocks = jnp.concatenate(padded).reshape(-1, BLOCK)

@@ -58,45 +58,58 @@ def muloco(
     matrix_axes: muon.MatrixAxes | None = None,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """Replaces ``optax.adamw`` or Muon, to train from scratch with few bytes and few exchanges.
+    """Builds MuLoCo, a low-communication replacement for AdamW or Muon when training from scratch.
 
-    For new training runs use `diloco`, the same method with better defaults.
+    For new training runs, use `diloco`, which implements the same method with better defaults.
 
-    Each learner takes steps of its own: by Muon for hidden matrices, and by AdamW for embeddings,
-    output layers and vectors. Once in `rate` / 7.5 steps the learners average their changes, in
-    four bits. Keep the learning rate that dense training had, and leave out your ``pmean``. In a
-    chain it comes last, after clipping.
+    Each data-parallel replica runs local steps, using Muon for the weight matrices of hidden layers
+    and AdamW for embeddings, output layers and vectors. Every `rate` / 7.5 steps (rounded up), the
+    replicas average their parameter changes, quantized to 4 bits. Keep the learning rate that you
+    use for dense (uncompressed) training, and remove any ``pmean`` of the gradients. In an
+    ``optax.chain``, put this optimizer last, after gradient clipping.
 
     Args:
-        learning_rate: as for ``optax.adamw``, like the arguments up to `nesterov`.
-        b1: decay of AdamW's momentum in dense training; local steps take its sixth power.
-        b2: decay of AdamW's second moments.
-        eps: is added to the root of the second moments.
-        eps_root: is added to the second moments.
-        mu_dtype: of the momenta.
-        weight_decay: of dense training; n learners take 1 / sqrt(n) of it, as their steps shrink.
-        mask: which arrays decay; by default all.
-        nesterov: whether AdamW's momentum is Nesterov's, as in ``optax.contrib.muon``.
-        rate: bytes of dense training in float32 for each byte that is sent; 100 gives 14 local
-            steps. 1 is dense Muon: ``optax.contrib.muon`` with ``consistent_rms=0.2``.
-        overlap: whether each step sends a piece of the exchange while it computes its gradient.
-            For accelerators whose step lasts longer than a few round trips. The state is the same.
-        lean: whether to keep no residual, and under `across_nodes` no anchor, and to exchange in
-            place. That takes far less memory. The state is another, so decide before training.
-        balanced: whether local steps of Muon take the whole learning rate, and those of AdamW 1.5
-            times it, instead of 0.5 and 3 times. That comes closer to dense Muon's loss.
-        outer_momentum: in [0, 1), of the averaged changes.
-        matrix_axes: from an array's name, such as "block_0/up/kernel", and its shape to
-            ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW. `find_matrices` gives
-            one. By default the usual names of embeddings and output layers get None, and other
-            arrays are read as one matrix each, even if they hold stacked layers or experts.
-        axis_name: the axis of learners; None for a single learner, which gets dense Muon.
+        learning_rate: the learning rate or schedule. The arguments from here through `nesterov`
+            correspond to those of ``optax.adamw``.
+        b1: the decay rate of AdamW's momentum in dense training. Local steps use ``b1**6``.
+        b2: the decay rate of AdamW's second-moment estimates.
+        eps: a small constant added to the denominator, outside the square root.
+        eps_root: a small constant added to the second moments, inside the square root.
+        mu_dtype: the dtype of the momentum buffers.
+        weight_decay: the weight decay that you use for dense training. With n replicas, the
+            effective decay is scaled by 1 / sqrt(n), because averaging shrinks the updates too.
+        mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
+            all parameters.
+        nesterov: whether AdamW uses Nesterov momentum, as in ``optax.contrib.muon``.
+        rate: the compression ratio in bytes, relative to all-reducing float32 gradients in every
+            step. A ratio of 100 means 14 local steps per synchronization. A ratio of 1 selects
+            uncompressed Muon, equivalent to ``optax.contrib.muon`` with ``consistent_rms=0.2``.
+        overlap: whether to overlap communication with computation, by sending one chunk of the
+            parameter changes during each step's gradient computation. Use it on accelerators when a
+            step lasts longer than a few network round trips. It does not change the structure of
+            the optimizer state.
+        lean: whether to use far less memory by synchronizing in place, storing no error-feedback
+            residual and, under `across_nodes`, storing no separate copy of the global (outer)
+            parameters. This option changes the optimizer state's structure, so checkpoints are not
+            compatible across settings.
+        balanced: whether local steps multiply the learning rate by 1 for Muon and 1.5 for AdamW,
+            instead of by 0.5 and 3. This brings the loss closer to that of uncompressed Muon.
+        outer_momentum: the momentum applied to the averaged parameter changes, in [0, 1).
+        matrix_axes: a function that maps a parameter's name, such as "block_0/up/kernel", and shape
+            to ``optax.contrib.MuonDimensionNumbers``, or to None to use AdamW. `find_matrices`
+            returns such a function. By default, embeddings and output layers are recognized by
+            their conventional names and use AdamW. Other weight arrays are each treated as a single
+            matrix, even if they contain stacked layers or experts.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            this is plain Muon.
 
     Returns:
-        An optimizer whose ``update`` needs `params`. Weights and state are each learner's own.
+        An optimizer whose ``update`` requires `params`. The parameters and the optimizer state
+        differ between replicas, so each replica needs a separate copy of both.
 
     Example:
-        Two nodes. With one device they are simulated, for which the mesh must come first.
+        This example trains on two nodes. If there is only one device, the nodes are simulated,
+        which requires calling `make_mesh` before any other JAX operation.
 
         >>> mesh = gossamer.make_mesh((2,), ("data",))
         >>> tx = gossamer.across_nodes(gossamer.muloco(1e-2, lean=True, balanced=True), mesh)
@@ -160,6 +173,9 @@ def muloco(
 def count_local_steps(rate: float) -> int:
     """Counts the fewest steps for one exchange with which `muloco` reaches a rate."""
     if callable(rate) or not jax.tree_util.all_leaves([rate]):
-        raise TypeError(f"`rate` must be one number, got {type(rate).__name__}.")
+        raise TypeError(
+            "the compression ratio `rate` must be one number for the entire model, got "
+            f"{type(rate).__name__}."
+        )
     (checked,) = resolve_rates(0.0, rate)
     return math.ceil(checked / _RATE_OF_FOUR_BITS)

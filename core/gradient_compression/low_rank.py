@@ -36,25 +36,33 @@ def low_rank(
     dense: Any = None,
     seed: int = 0,
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds PowerSGD, the first transform of an optax chain: mean gradients of low rank.
+    """Builds the PowerSGD transform, which averages gradients using low-rank compression.
 
-    Put no momentum after it, since its residual is one. `sparse_adamw` and `sparse_sgd` see to
-    that, with ``compressor=power_sgd()``.
+    `low_rank` returns an optax transform, which goes first in an ``optax.chain``. In contrast,
+    `power_sgd` returns the same algorithm as a compressor, which you pass to an optimizer as its
+    `compressor` argument.
+
+    Do not chain momentum after this transform, because its error-feedback residual already acts as
+    momentum. `sparse_adamw` and `sparse_sgd` with ``compressor=power_sgd()`` handle this for you.
 
     Args:
-        rate: elements of a matrix for each element of its two factors; a number, a tree of them
-            for the layers, or a function from the parameters to the tree.
-        axis_name: the axis of learners; None for a single learner, where this is the identity.
-        warmup_steps: number of first steps that are dense.
-        dense: which arrays are not compressed; by default the small ones, see
-            `error_feedback.error_feedback`.
-        seed: of the random factors from which the power iteration starts.
+        rate: the compression ratio: the number of elements in a matrix divided by the number in its
+            two factors. Pass a number, a pytree of per-layer ratios, or a function that returns
+            such a pytree given the parameters.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            gradients pass through unchanged.
+        warmup_steps: the number of initial steps that send uncompressed gradients.
+        dense: a mask of the parameters whose gradients are sent uncompressed. Defaults to small
+            arrays; see `error_feedback.error_feedback`.
+        seed: the random seed for the initial factors of the power iteration.
 
     Returns:
-        A transform of local gradients; its output is the same on all learners.
+        A transform that replaces each replica's local gradients with the compressed mean gradient,
+        which is identical on all replicas.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = optax.chain(gossamer.low_rank(8), optax.sgd(0.5))
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -79,20 +87,26 @@ def low_rank(
 
 
 def power_sgd(seed: int = 0) -> Compressor:
-    """Builds PowerSGD as a compressor, for `sparse_adamw`, `sparse_sgd` and `error_feedback`.
+    """Builds the PowerSGD compressor for `sparse_adamw`, `sparse_sgd` and `error_feedback`.
 
-    Those take the rate; the optax transform is `low_rank`. An array is read as the matrix [all
-    other axes, last axis], and sent at the largest rank that reaches the rate, at least 1. Vectors
-    are sent whole, and so are matrices that are no larger than their factors of rank 1.
+    A compressor is not an optax transform. Pass it as the `compressor` argument of one of these
+    functions, and set the compression ratio with that function's `rate`. To use PowerSGD directly
+    in an ``optax.chain``, call `low_rank` instead.
+
+    Each gradient array is treated as a matrix by flattening all axes except the last. It is sent at
+    the largest rank that achieves the compression ratio, with a minimum rank of 1. Vectors are sent
+    uncompressed, as are matrices that are no larger than their rank-1 factors.
 
     Args:
-        seed: of the random factors Q from which the power iteration starts.
+        seed: the random seed for the initial factors Q of the power iteration.
 
     Returns:
-        A compressor. Its memory is the list of the factors Q, with None for arrays sent whole.
+        A `Compressor`. Its state is a list with the right-hand factor Q of each compressed array,
+        and None for each uncompressed array.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.sparse_adamw(1e-2, rate=8, compressor=gossamer.power_sgd())
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -115,8 +129,9 @@ def power_sgd(seed: int = 0) -> Compressor:
     def init(arrays, rates=None):
         if rates is None:  # optax calls `init(params)`
             raise TypeError(
-                "`power_sgd` is a compressor, not an optax transform, and its argument is a seed. "
-                "For a rate of 100, chain `gossamer.low_rank(100)`."
+                "`power_sgd` returns a compressor, not an optax transform, and its argument is a "
+                "seed, not a compression ratio. For PowerSGD with 100x compression in an "
+                "`optax.chain`, use `gossamer.low_rank(100)`."
             )
         key = jax.random.key(seed)
         ranks = [choose_rank(x.shape, rate) for x, rate in zip(arrays, rates, strict=True)]

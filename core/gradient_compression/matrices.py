@@ -33,23 +33,26 @@ class _Weight(NamedTuple):
 def find_matrices(
     params: Any, model: Callable[..., Any] | None = None, *examples: Any
 ) -> muon.MatrixAxes:
-    """Finds the hidden matrices of a model, also in stacked layers and experts, for `diloco`.
+    """Identifies the hidden-layer weight matrices that `diloco` should optimize with Muon.
 
-    `diloco` needs this only for models whose names and shapes do not show their structure.
-    Each layer and each expert becomes a matrix of its own. Tables, the output layer, vectors,
-    filters of single channels and matrices with fewer than 8 rows or columns get AdamW.
+    You need this only if the model's structure cannot be inferred from its parameter names and
+    shapes. In arrays that stack several layers or experts, each layer or expert is treated as a
+    separate matrix. Embedding tables, the output layer, vectors, per-channel filters and matrices
+    with fewer than 8 rows or columns use AdamW.
 
     Args:
-        params: the weights that the optimizer gets, or their shapes; with flax's boxes, if any.
-        model: ``model(params, *examples)``, such as the loss. It is only traced, to see how each
-            array is used. Without it, axes that are annotated as "layers", "stage" or "experts"
-            stack matrices, as does the axis that all arrays under "layers", "blocks" or "stacked"
-            have in common. Tables and output layers are then known by their usual names.
-        *examples: a batch, or its shapes.
+        params: the parameter pytree that you pass to the optimizer, with arrays or abstract shapes
+            as leaves. Keep any Flax metadata boxes, such as ``nn.Partitioned``.
+        model: an optional function ``model(params, *examples)``, such as the loss. It is traced,
+            but not run, to determine how each parameter is used. If it is omitted, an axis is
+            assumed to index stacked matrices if it is annotated as "layers", "stage" or "experts",
+            or if it is shared by all arrays under a key named "layers", "blocks" or "stacked".
+            Embedding tables and output layers are then recognized by their conventional names.
+        *examples: the remaining arguments of `model`, such as a batch or its abstract shapes.
 
     Returns:
-        The `matrix_axes` of `diloco` or `muloco`: a function from an array's name and shape to
-        ``optax.contrib.MuonDimensionNumbers``, or to None for AdamW.
+        A function to pass as `matrix_axes` to `diloco` or `muloco`. It maps a parameter's name and
+        shape to ``optax.contrib.MuonDimensionNumbers``, or to None if the parameter uses AdamW.
 
     Example:
         >>> params = {"gains": jnp.ones((12, 16)), "kernels": jnp.ones((12, 16, 16))}
@@ -108,8 +111,9 @@ def _as_function(found: dict[Any, MuonDimensionNumbers | None]) -> muon.MatrixAx
         if not shape:  # a Python number
             return None
         raise ValueError(
-            f"`find_matrices` must be given the tree of weights that the optimizer gets, but it "
-            f"has seen no {name} of shape {shape}, only such as {next(iter(found))[0]}."
+            "`find_matrices` must be called with the same parameter pytree as the optimizer, but "
+            f"it has seen no {name} of shape {shape}. The parameters passed to `find_matrices` "
+            f"have names such as {next(iter(found))[0]}."
         )
 
     return matrix_axes

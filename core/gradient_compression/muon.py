@@ -84,8 +84,9 @@ def scale_by_muon_or_adam(
         axes = matrix_axes(trees.join(path), jnp.shape(array))
         if not isinstance(axes, MuonDimensionNumbers | None):
             raise TypeError(
-                "`matrix_axes` must return optax.contrib.MuonDimensionNumbers, or None for AdamW, "
-                f"got {axes!r} for {trees.join(path)}."
+                "`matrix_axes` must return `optax.contrib.MuonDimensionNumbers` for a parameter "
+                f"that uses Muon, or None for one that uses AdamW; got {axes!r} for "
+                f"{trees.join(path)}."
             )
         return axes
 

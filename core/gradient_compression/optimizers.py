@@ -67,34 +67,43 @@ def sparse_adamw(
     axis_name: str | None = "learner",
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds ``optax.adamw`` for learners that send only a small part of their gradients.
+    """Builds a data-parallel ``optax.adamw`` that communicates only a fraction of each gradient.
 
-    It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
-    learning rate that dense training had. Clipping goes in front of it in a chain.
+    The optimizer averages the local gradients across replicas itself, so remove any ``pmean`` of
+    the gradients. Keep the learning rate that you use without compression. In an ``optax.chain``,
+    put gradient clipping before this optimizer.
 
     Args:
-        learning_rate: as for ``optax.adamw``, like the arguments up to `nesterov`.
-        b1: decay of the momentum, which only dense arrays have.
-        b2: decay of the second moments.
-        eps: is added to the root of the second moments.
-        eps_root: is added to the second moments.
-        mu_dtype: of the momentum.
-        weight_decay: is multiplied by the learning rate.
-        mask: which arrays decay; by default all.
-        nesterov: whether the momentum is Nesterov's.
-        rate: elements of the gradient for each element that is sent; 1 is dense AdamW.
-        compressor: what is sent: by default ScaleCom's largest elements, with ``power_sgd()``
-            matrices of low rank.
-        dense: which arrays are sent whole: a tree of booleans that is a prefix of the parameters',
-            or a function from the parameters to it. By default those under 1,000 elements.
-        axis_name: the axis of learners; None for a single learner, which gets ``optax.adamw``.
-        specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
+        learning_rate: the learning rate or schedule. The arguments from here through `nesterov`
+            correspond to those of ``optax.adamw``.
+        b1: the decay rate of the momentum. Only uncompressed parameters use momentum.
+        b2: the decay rate of AdamW's second-moment estimates.
+        eps: a small constant added to the denominator, outside the square root.
+        eps_root: a small constant added to the second moments, inside the square root.
+        mu_dtype: the dtype of the momentum buffers.
+        weight_decay: the weight decay coefficient, which is multiplied by the learning rate.
+        mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
+            all parameters.
+        nesterov: whether to use Nesterov momentum.
+        rate: the compression ratio: the number of gradient elements divided by the number sent. A
+            ratio of 1 selects uncompressed AdamW.
+        compressor: the compression method. The default is ScaleCom's top-k sparsification; pass
+            ``power_sgd()`` for low-rank compression.
+        dense: a mask of the parameters whose gradients are sent uncompressed: a pytree of booleans
+            that is a prefix of the parameter pytree, or a function that returns one given the
+            parameters. Defaults to arrays with fewer than 1,000 elements.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            this is ``optax.adamw``.
+        specs: a pytree of partition specs that describes how the parameters are sharded within a
+            replica. Inferred by default; see `error_feedback.error_feedback`.
 
     Returns:
-        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+        An optimizer whose updates are identical on all replicas. Its state differs between
+        replicas, so each replica needs a separate copy.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.sparse_adamw(1e-2, rate=10)
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -138,31 +147,41 @@ def low_rank_adamw(
     rate: float = 100,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """Replaces ``optax.adamw``, to train from scratch with a hundredth of its bytes.
+    """Replaces ``optax.adamw`` for training from scratch, with 100x compression by default.
 
-    Each weight matrix sends two thin factors of its gradient, in four bits, and moves along the
-    orthonormal directions of their mean, see `subspaces`. Vectors and small arrays are sent in four
-    bits too, and get AdamW. All of that is one exchange. Keep the learning rate that dense training
-    had, and leave out your ``pmean``. Clipping goes in front of it in a chain.
+    For each weight matrix, the replicas send two low-rank factors of the gradient, quantized to 4
+    bits. The matrix is updated along the orthonormalized directions of the averaged factors (see
+    `subspaces`). Vectors and small arrays use AdamW, and their gradients are also quantized to 4
+    bits. All of this data is sent in a single exchange per step.
+
+    The optimizer averages the local gradients across replicas itself, so remove any ``pmean`` of
+    the gradients. Keep the learning rate that you use without compression. In an ``optax.chain``,
+    put gradient clipping before this optimizer.
 
     Args:
-        learning_rate: as for ``optax.adamw``, like the arguments up to `nesterov`.
-        b1: decay of the momentum, which only vectors and small arrays have.
-        b2: decay of the second moments.
-        eps: is added to the root of the second moments.
-        eps_root: is added to the second moments.
-        mu_dtype: of the momentum.
-        weight_decay: is multiplied by the learning rate.
-        mask: which arrays decay; by default all.
-        nesterov: whether the momentum is Nesterov's.
-        rate: bytes of a matrix in float32 for each byte that is sent; 1 is dense AdamW.
-        axis_name: the axis of learners; None for a single learner, which gets ``optax.adamw``.
+        learning_rate: the learning rate or schedule. The arguments from here through `nesterov`
+            correspond to those of ``optax.adamw``.
+        b1: the decay rate of the momentum. Only vectors and small arrays use momentum.
+        b2: the decay rate of AdamW's second-moment estimates.
+        eps: a small constant added to the denominator, outside the square root.
+        eps_root: a small constant added to the second moments, inside the square root.
+        mu_dtype: the dtype of the momentum buffers.
+        weight_decay: the weight decay coefficient, which is multiplied by the learning rate.
+        mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
+            all parameters.
+        nesterov: whether to use Nesterov momentum.
+        rate: the compression ratio: the size of a float32 matrix in bytes divided by the bytes sent
+            for it. A ratio of 1 selects uncompressed AdamW.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            this is ``optax.adamw``.
 
     Returns:
-        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+        An optimizer whose updates are identical on all replicas. Its state differs between
+        replicas, so each replica needs a separate copy.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.low_rank_adamw(1e-2, rate=10)
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -213,27 +232,34 @@ def sparse_sgd(
     axis_name: str | None = "learner",
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds ``optax.sgd`` for learners that send only a small part of their gradients.
+    """Builds a data-parallel ``optax.sgd`` that communicates only a fraction of each gradient.
 
-    It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
-    learning rate and the momentum that dense training had. Weight decay goes in front of it.
+    The optimizer averages the local gradients across replicas itself, so remove any ``pmean`` of
+    the gradients. Keep the learning rate and momentum that you use without compression. In an
+    ``optax.chain``, put weight decay before this optimizer.
 
     Args:
-        learning_rate: as for ``optax.sgd``.
-        momentum: in [0, 1); compressed arrays get none, and steps that are as much longer.
-        nesterov: whether the momentum is Nesterov's.
-        accumulator_dtype: of the momentum.
-        rate: elements of the gradient for each element that is sent; 1 is dense SGD.
-        compressor: what is sent, see `sparse_adamw`.
-        dense: which arrays are sent whole, see `sparse_adamw`.
-        axis_name: the axis of learners; None for a single learner, which gets ``optax.sgd``.
-        specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
+        learning_rate: the learning rate or schedule, as in ``optax.sgd``.
+        momentum: the decay rate of the momentum, in [0, 1). Parameters with compressed gradients
+            use no momentum; their updates are scaled by 1 / (1 - momentum) instead.
+        nesterov: whether to use Nesterov momentum.
+        accumulator_dtype: the dtype of the momentum buffers.
+        rate: the compression ratio: the number of gradient elements divided by the number sent. A
+            ratio of 1 selects uncompressed SGD.
+        compressor: the compression method; see `sparse_adamw`.
+        dense: a mask of the parameters whose gradients are sent uncompressed; see `sparse_adamw`.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            this is ``optax.sgd``.
+        specs: a pytree of partition specs that describes how the parameters are sharded within a
+            replica. Inferred by default; see `error_feedback.error_feedback`.
 
     Returns:
-        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+        An optimizer whose updates are identical on all replicas. Its state differs between
+        replicas, so each replica needs a separate copy.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = gossamer.sparse_sgd(0.05, momentum=0.9, rate=10)
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -268,8 +294,9 @@ def _find_dense(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any
     """Returns a function that tells for each array of the parameters whether it is sent whole."""
     if callable(rate) or not jax.tree_util.all_leaves([rate]):
         raise TypeError(
-            f"`rate` must be one number, got {type(rate).__name__}; choose the arrays that are not "
-            "compressed by `dense`."
+            "the compression ratio `rate` must be one number for the entire model, got "
+            f"{type(rate).__name__}. To exclude parameters from compression, use the `dense` "
+            "argument of `sparse_adamw` or `sparse_sgd`."
         )
     resolve_rates(0.0, rate)  # refuses a bad rate now, not at the first step
 
@@ -292,8 +319,9 @@ def _compressed_mean(
         compressor = clt_k()
     if not isinstance(compressor, Compressor):
         raise TypeError(
-            f"`compressor` must be a compressor, got {type(compressor).__name__}; write "
-            "`compressor=gossamer.power_sgd()` for low rank, or leave it out for ScaleCom."
+            f"`compressor` must be a `Compressor` instance, got {type(compressor).__name__}. Pass "
+            "`compressor=gossamer.power_sgd()` for low-rank compression, or omit the argument for "
+            "ScaleCom's top-k sparsification."
         )
     mean = error_feedback(compressor, rate, axis_name=axis_name, dense=is_dense, specs=specs)
     return frozen.with_zero_gradients(mean)
@@ -318,7 +346,7 @@ def _scale_by_factored_rms(
     """Turns compressed gradients A into the directions D above, with elements up to `largest`."""
 
     def init(params: Any) -> FactoredState:
-        trees.refuse_complex(params, "compressed AdamW")
+        trees.refuse_complex(params, "AdamW with gradient compression")
 
         def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
             return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))

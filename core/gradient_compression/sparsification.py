@@ -48,31 +48,40 @@ def scalecom(
     selection: Selection = CHUNKWISE,
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Builds ScaleCom, the first transform of a chain: sparse mean gradients at constant traffic.
+    """Builds the ScaleCom transform, which averages gradients using top-k sparsification.
 
-    At step t learner t mod n leads.  All send their u = residual + gradient at the leader's indices
-    and go on from the residual (1 - beta) residual + beta (u - sent).  For large batches
-    with a scaled-up learning rate, begin with dense steps and lower `beta` to 0.1.
+    Put it first in an ``optax.chain``. All n replicas send values at the same indices, so the
+    message size does not grow with n. At step t, replica t mod n is the leader and selects the
+    indices. Each replica sends the entries of u = residual + gradient at those indices, and updates
+    its error-feedback residual to (1 - beta) residual + beta (u - sent). For large batch sizes with
+    a scaled-up learning rate, set `warmup_steps` and lower `beta` to 0.1.
 
-    Put no momentum after it: the residual is one, and a second one makes training unstable.
-    `sparse_adamw` and `sparse_sgd` are whole optimizers that see to that.
+    Do not chain momentum after this transform: the error-feedback residual already acts as
+    momentum, and adding more makes training unstable. `sparse_adamw` and `sparse_sgd` are complete
+    optimizers that handle this for you.
 
     Args:
-        rate: elements for each element sent, 65 to 400 in the paper; a number, a tree of them for
-            the layers, see `layer_rates`, or a function from the parameters to the tree.
-        beta: filter of the residual, in (0, 1], or a schedule of it; 1 is classic error feedback.
-        axis_name: the axis of learners; None for a single learner, where this is the identity.
-        warmup_steps: number of first steps that are dense.
-        dense: which arrays are not compressed; by default the small ones, see
-            `error_feedback.error_feedback`.
-        selection: how the leader chooses, see `clt_k`.
-        specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
+        rate: the compression ratio: the number of gradient elements divided by the number sent. The
+            paper uses 65 to 400. Pass a number, a pytree of per-layer ratios, or a function that
+            returns such a pytree given the parameters (see `layer_rates`).
+        beta: the coefficient of the low-pass filter on the residual, in (0, 1], or a schedule. A
+            value of 1 is standard error feedback.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            gradients pass through unchanged.
+        warmup_steps: the number of initial steps that send uncompressed gradients.
+        dense: a mask of the parameters whose gradients are sent uncompressed. Defaults to small
+            arrays; see `error_feedback.error_feedback`.
+        selection: the method that the leader uses to select indices; see `clt_k`.
+        specs: a pytree of partition specs that describes how the parameters are sharded within a
+            replica. Inferred by default; see `error_feedback.error_feedback`.
 
     Returns:
-        A transform of local gradients; its output is the same on all learners.
+        A transform that replaces each replica's local gradients with the compressed mean gradient,
+        which is identical on all replicas.
 
     Example:
-        Two learners, simulated on one device. On a mesh, take `across_nodes` and `per_node`.
+        This example trains two replicas with `parallelize`, which can simulate them on one device.
+        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
         >>> optimizer = optax.chain(gossamer.scalecom(10), optax.sgd(0.5))
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
@@ -242,7 +251,11 @@ def gtop_k() -> Compressor:
         del step
         n = jax.lax.axis_size(axis_name)
         if n & (n - 1):
-            raise ValueError(f"`gtop_k` needs a power of two of learners, got {n}.")
+            raise ValueError(
+                "`gtop_k` merges gradients pairwise, so it needs a power of two of learners, got "
+                f"{n}. Use 2, 4, 8, ... learners (data-parallel replicas), or use `clt_k`, which "
+                "supports any number."
+            )
         own_positions = _choose(SORTED, arrays, rates)
         positions, values = own_positions, _values(arrays, own_positions)
         for bit in range(n.bit_length() - 1):

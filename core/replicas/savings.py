@@ -42,7 +42,10 @@ def note_cause(cause: str, tree: Any, axis_name: str, *, warns: bool) -> None:
         return
     notes.note(notes.Cause(cause))
     if warns and surroundings.are_nodes() and count_bytes(tree) >= _NOTABLE_BYTES:
-        user_warnings.warn(f"this optimizer saves no bytes: {cause}.")
+        user_warnings.warn(
+            f"this optimizer saves no bytes: {cause}. As configured, it causes about as much "
+            "inter-node traffic as an uncompressed gradient all-reduce, or more."
+        )
 
 
 def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:
@@ -52,7 +55,8 @@ def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:
     if excess >= 0:
         cause = (
             f"gossip sends {num_copies:.3g} times the size of the weights in each step, and dense "
-            f"training {dense_copies:.3g} times. To send less, take `local_steps`, "
-            "`compressed_mix`, or for more than two nodes `topology.one_peer_exponential`"
+            f"training {dense_copies:.3g} times their size. To reduce communication, use "
+            "`local_steps`, `compressed_mix` or, with more than two nodes, "
+            "`topology.one_peer_exponential`"
         )
         note_cause(cause, weights, axis_name, warns=excess > 0)

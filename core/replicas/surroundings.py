@@ -70,20 +70,23 @@ def check(axis_name: str) -> None:
         jax.lax.axis_size(axis_name)
     except NameError:
         raise NameError(
-            f"there is no axis of learners {axis_name!r} here: run the step by "
-            "`gossamer.parallelize(step, number)` or your own jax.shard_map. In a program of "
-            "jax.jit, use `across_nodes` around the optimizer and `per_node` around the step. If "
-            "you give the transform an axis, it must be their `axis_name`."
+            "this optimizer communicates over a named axis of data-parallel replicas (learners), "
+            f"but there is no axis of learners {axis_name!r} here: run the step by wrapping it in "
+            "`gossamer.parallelize(step, num_learners)` or `jax.shard_map`. In a `jax.jit` "
+            "training script, use `across_nodes` to wrap the optimizer and `per_node` to wrap the "
+            "training step. If you already use these wrappers, the axis name passed to the "
+            "optimizer must match their `axis_name`."
         ) from None
     mesh = jax.sharding.get_abstract_mesh()
     collective_order.disable_unsafe_cache(mesh)
     on_devices = axis_name in mesh.manual_axes
     if on_devices and any(_is_in(frame, "apply_if_finite") for frame in callers()):
         raise ValueError(
-            "`optax.apply_if_finite` must not hold an exchange between learners, which would wait "
-            "for one that skips it; put it around the optimizer alone, as in "
-            "optax.chain(all_reduce(), optax.apply_if_finite(optax.sgd(0.1), 5)). Exchanges leave "
-            "out gradients that are not finite."
+            "`optax.apply_if_finite` must not wrap a transform that communicates between replicas: "
+            "if one replica skipped the update, the others would hang waiting for it. Put it "
+            "around the optimizer alone, as in "
+            "`optax.chain(all_reduce(), optax.apply_if_finite(optax.sgd(0.1), 5))`. The "
+            "communicating transforms already ignore gradients that contain NaN or infinity."
         )
 
 
@@ -92,9 +95,10 @@ def warn_if_averaged(updates: Any) -> None:
     meshes = (jax.typeof(x).sharding.mesh for x in jax.tree.leaves(updates))
     if any(mesh.size > 1 and not mesh.manual_axes for mesh in meshes):
         user_warnings.warn(
-            "with `axis_name=None` nothing is saved: on several devices jax.jit has already "
-            "averaged the gradients, and sent every byte of them. Name the slow axis of the mesh, "
-            "and use `gossamer.across_nodes` and `gossamer.per_node`."
+            "with `axis_name=None` nothing is saved in communication: on multiple devices, "
+            "`jax.jit` all-reduces the full gradients before this transform sees them. Remove "
+            "`axis_name=None` or pass the name of the inter-node mesh axis, then wrap the "
+            "optimizer in `gossamer.across_nodes` and the training step in `gossamer.per_node`."
         )
 
 
@@ -104,14 +108,19 @@ def check_average(params: Any) -> Any:
     The check is partial: it knows the chains, wrappers and rules of optax that are named here.
     """
     if params is None:
-        raise ValueError("`params` must be given to the update of gossip, which averages them.")
+        raise ValueError(
+            "`params` must be given to `update`, because this optimizer averages parameters across "
+            "replicas. Call `optimizer.update(grads, opt_state, params)`."
+        )
     averaged = _list_paths(params)
     for frame in callers():
         for update, state in list_later_links(frame):
             if name := _find_rule(update, state, frame.f_locals["updates"], averaged):
                 raise ValueError(
-                    f"gossip must be the last link of an optax chain, got optax.{name} after it, "
-                    "which would change the average of the weights; move it in front."
+                    "a transform that averages parameters across replicas, such as gossip, must be "
+                    f"the last link of an optax chain, got optax.{name} after it. That would "
+                    f"distort the averaged parameters. Move optax.{name} before the averaging "
+                    "transform."
                 )
     return params
 

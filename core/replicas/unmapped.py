@@ -53,9 +53,10 @@ def check(axis_name: str, state: Any, *, own_state: Any = None, own_weights: Any
         return
     what = "the optimizer's state" if own_weights is None else "the weights and their optimizer"
     raise ValueError(
-        f"{what} must be mapped over {axis_name!r}: each learner has its own, and a checkpoint "
-        "would hold only one learner's. Add an axis of learners by `gossamer.replicate`, and use "
-        f'0 in `in_axes` and `out_axes`, or P("{axis_name}") in the specs of `shard_map`.'
+        f"{what} must be mapped over {axis_name!r}, because the values differ between replicas; "
+        "otherwise a checkpoint would contain only one replica's values. Add a leading replica "
+        "axis with `gossamer.replicate`, then use 0 in `in_axes` and `out_axes`, or "
+        f'P("{axis_name}") in the `in_specs` and `out_specs` of `shard_map`.'
     )
 
 
@@ -106,12 +107,13 @@ def check_own(params: Any, axis_name: str) -> None:
     for path, leaf in jax.tree_util.tree_leaves_with_path(params):
         if not _varies(leaf, axis_name):
             raise ValueError(
-                f"`params` must be each learner's own, got an array at "
-                f"{jax.tree_util.keystr(path) or 'the root'} that all positions on the axis "
-                f"{axis_name!r} share; its gradient under jax.shard_map with check_vma=True is the "
-                "sum over the learners. Give parameters a leading axis of learners, or take "
-                f'gradients at jax.lax.pcast(params, "{axis_name}", to="varying"), or use '
-                "`learners.parallelize`."
+                "`params` must be each learner's own copy (one per data-parallel replica), but the "
+                f"array at {jax.tree_util.keystr(path) or 'the root'} is replicated over the axis "
+                f"{axis_name!r}. Under `jax.shard_map` with `check_vma=True`, its gradient is then "
+                "already the sum over the learners instead of a local gradient. Add a leading axis "
+                "of replicas to the parameters, compute the gradients at "
+                f'`jax.lax.pcast(params, "{axis_name}", to="varying")`, or use '
+                "`gossamer.parallelize`."
             )
 
 

@@ -79,8 +79,10 @@ class Arrival:
                 return None
             if time.monotonic() > end:
                 raise ConnectionError(
-                    f"no weights came from the peers {', '.join(others)}; peers must reach each "
-                    "other on all ports. Stop those that hang, or give this run another name."
+                    "timed out while joining the training run: no weights came from the peers "
+                    f"{', '.join(others)}. Check that all peers can reach each other on all ports. "
+                    "Stop any unresponsive peers, or pass a different `name` to `join` to start a "
+                    "separate run."
                 )
             time.sleep(_ROUND_SECONDS)
 
@@ -110,8 +112,9 @@ class Arrival:
 def _check(mine: Description, theirs: Description, peer: str) -> None:
     if found := layout.differences(mine, theirs, f"at {peer}"):
         raise ValueError(
-            f"peers of a run must have the same weights and settings, but {found}; start the same "
-            "script everywhere, or give this run another name."
+            "all peers in a training run must have the same parameter structure and settings, but "
+            f"{found}. Run the same script on every machine, or pass a different `name` to `join` "
+            "to start a separate run."
         )
 
 

@@ -102,7 +102,11 @@ class Channel:
     def _fail_all(self) -> None:
         for number in list(self._calls):
             if result := self._calls.pop(number, None):
-                result.set_exception(ConnectionError("the courier has ended"))
+                result.set_exception(
+                    ConnectionError(
+                        "the connection between this peer and its messaging subprocess was closed"
+                    )
+                )
 
 
 class Mailbox:

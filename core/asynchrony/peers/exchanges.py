@@ -25,8 +25,8 @@ _CODING_SHARE = 0.1  # of a peer's time, at most, that coding may take from its 
 _RETRY_SECONDS = 2.0
 _MEMORY_SECONDS = 300.0  # for which both peers of an exchange try to complete it
 _RECEIPT_BYTES = 2**22  # of weights, from which a kept reply is worth a message that frees it
-_LOST = Declined("its messages are lost")
-_CROSSED = Declined("its offers cross those of the others")
+_LOST = Declined("its messages to or from other peers are being lost")
+_CROSSED = Declined("its averaging requests collide with simultaneous requests from other peers")
 
 
 class _Kept(NamedTuple):

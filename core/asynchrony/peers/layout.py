@@ -99,7 +99,7 @@ def differences(mine: Mapping[str, str], theirs: Mapping[str, str], where: str) 
     """Names the first things in which two descriptions differ; empty if there are none."""
     names = [name for name in {**mine, **theirs} if mine.get(name) != theirs.get(name)]
     if not names and list(mine) != list(theirs):
-        return f"the arrays have another order here than {where}"
+        return f"the arrays are in a different order here than {where}"
     named = [
         f"{name} is {mine.get(name, 'absent')} here and {theirs.get(name, 'absent')} {where}"
         for name in names[:_MOST_NAMED]
@@ -129,9 +129,16 @@ def _split(
 
 def _slot_of(path: Path, array: Any) -> _Slot:
     if isinstance(array, Tracer):
-        raise TypeError("a peer takes arrays, not tracers; call it outside of `jax.jit`.")
+        raise TypeError(
+            "`Peer` methods need concrete arrays, not tracers. Call `mix` and `start` outside "
+            "`jax.jit`."
+        )
     if isinstance(array, jax.Array) and not array.is_fully_addressable:
-        raise ValueError("a peer is one process, and takes no arrays of `jax.distributed`.")
+        raise ValueError(
+            "each peer is a single process, so it cannot use arrays that are sharded across "
+            "processes with `jax.distributed`. Pass arrays that are stored only on this process's "
+            "devices."
+        )
     sharding = array.sharding if isinstance(array, jax.Array) and array.committed else None
     return _Slot(path, array.shape, jax.dtypes.canonicalize_dtype(array.dtype), sharding)
 

@@ -13,7 +13,11 @@ def fetch_mean(calls: Calls, member: Member) -> tuple[list[np.ndarray], int]:
     others = _visit_all(calls, member)
     own = member.last_word()
     if isinstance(own, Declined):
-        raise ValueError("a step has donated the last weights; pass its result to `mix` first.")
+        raise ValueError(
+            "`average` cannot read this peer's latest parameters, because their buffers were "
+            "donated to a training step. Pass the parameters returned by that step to `mix` before "
+            "you call `average`."
+        )
     side, mean, number = own.standing, list(own.params), 1
     del own
     standing.check_finite(side)

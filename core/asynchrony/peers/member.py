@@ -21,7 +21,7 @@ from .summary import estimate_distances, summarize
 from .version_vector import Counter
 
 Place = Callable[[Sequence[np.ndarray]], list[jax.Array]]  # puts weights where the loop has them
-_BUSY = Declined("the others are replacing their weights")
+_BUSY = Declined("the other peers are busy replacing their weights")
 _ROUNDING = 1e-5  # a distance, as a share of the weights, below which nothing needs to move
 
 
@@ -192,7 +192,9 @@ class Member:
         if has_moved or self.distance < _ROUNDING:
             self.watchdog.note_success()
         else:
-            self.watchdog.note_failure("its exchanges move no weight")
+            self.watchdog.note_failure(
+                "its exchanges with other peers complete without changing any weights"
+            )
 
     def _expect_spreads(self, distances: np.ndarray, parts: dict[int, Part]) -> None:
         """Prepares the next offer, without large arrays that were equal, as frozen ones are."""
@@ -212,9 +214,15 @@ class Member:
         if refusal.were_apart:
             self._running_spread = standing.widen(self._running_spread)
         if refusal.loser != self._calls.name:
-            say(f"refused the weights of {refusal.loser}, which {refusal.reason}.")
+            say(
+                f"this peer skipped an averaging step: it refused the weights of {refusal.loser}, "
+                f"which {refusal.reason}."
+            )
         elif refusal.reason != standing.NOT_FINITE and not self._is_restarting():
-            say(f"the weights of this peer {refusal.reason}; it takes those of {refusal.winner}.")
+            say(
+                f"this peer is discarding its weights, which {refusal.reason}; it takes those of "
+                f"peer {refusal.winner} instead."
+            )
             self._fetching = threading.Thread(target=self._fetch, args=(refusal,), daemon=True)
             self._fetching.start()
 

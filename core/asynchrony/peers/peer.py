@@ -53,27 +53,33 @@ _LINGER_SECONDS = 10.0  # for the last step of a slow peer, which then asks for 
 def join(
     name: str, address: str | None = None, *, bits: Literal[4, 32] = 4, progress: int = 0
 ) -> "Peer":
-    """Makes this process a peer of a run, which it begins if there is none of that name.
+    """Joins an asynchronous training run, or starts one if no run with this name exists.
 
-    Peers that join before they make their first JAX array can share a GPU: each then takes memory
-    as it needs it, where JAX would reserve three quarters.
+    The calling process becomes a peer: a worker that trains independently and averages its
+    parameters with other peers in the background.
+
+    Several peers can share a GPU if each calls `join` before creating its first JAX array. They
+    then allocate GPU memory on demand, instead of preallocating 75% of it as JAX does by default.
 
     Args:
-        name: of the run.
-        address: HOST:PORT of ``gossamer head``; by default that in the variable RAY_ADDRESS.
-        bits: for each weight in an exchange; 32 sends weights as they are.
-        progress: the updates in this script's own weights, if it has loaded a checkpoint. The run
-            goes on from the weights with the most updates, whichever peer comes first.
+        name: the name of the training run, which must be the same on all peers.
+        address: the HOST:PORT address of the head node, which ``gossamer head`` starts. Defaults to
+            the RAY_ADDRESS environment variable.
+        bits: the number of bits sent per parameter: 4 (quantized) or 32 (uncompressed).
+        progress: the number of updates already applied to this process's parameters, if they were
+            restored from a checkpoint. The run continues from the parameters with the most updates,
+            regardless of which peer joins first.
 
     Returns:
-        The `Peer`, which leaves the run at the end of its context.
+        A `Peer`. Use it as a context manager, so that it leaves the run when the block exits.
 
     Raises:
-        ValueError: if Ray is not installed, or there is no address.
-        ConnectionError: if the head does not answer, or refuses this process's token.
+        ValueError: if Ray is not installed, or if neither `address` nor RAY_ADDRESS is set.
+        ConnectionError: if the head node does not respond, or rejects this process's authentication
+            token.
 
     Example:
-        With ``gossamer head`` at work on the machine "first", each machine runs::
+        Start ``gossamer head`` on a host named "first", then run this script on every machine::
 
             step = jax.jit(lambda params: params - 0.01 * (params - 1))  # your training step
             with gossamer.join("my-run", "first:6379") as peer:
@@ -85,12 +91,15 @@ def join(
     """
     if not isinstance(name, str) or not name.isprintable() or not name:
         raise ValueError(
-            f'`name` must be a word that all peers share, like "my-run", got {name!r}.'
+            f'`name` must be a non-empty printable string, such as "my-run", got {name!r}. It '
+            "identifies the training run, so use the same name on all peers."
         )
     address = address or os.environ.get("RAY_ADDRESS")
     if not address:
         raise ValueError(
-            "`address` is missing, and so is RAY_ADDRESS; start `gossamer head`, which prints it."
+            "`join` needs the address of the cluster's head node, but `address` was not passed and "
+            "the RAY_ADDRESS environment variable is not set. To get the address, start "
+            "`gossamer head`, which prints it."
         )
     require_ray()
     gpu_memory.share()
@@ -173,12 +182,15 @@ class Peer:
         """
         self._check_open()
         if self._member is not None:
-            raise ValueError("`start` must come once, before the first `mix`.")
+            raise ValueError(
+                "this peer has already started. Call `start` only once, before the first call to "
+                "`mix`."
+            )
         arrays, self._rest = layout.split_weights(params)
         if not arrays:
             raise ValueError(
                 f"`params` must be a pytree with arrays of floats, got a {type(params).__name__} "
-                "without any."
+                "that contains no floating-point arrays."
             )
         self._description = self._describe(self._rest)
         self._shares_opt_state = opt_state is not None
@@ -196,11 +208,17 @@ class Peer:
                 opt_state = _take_opt_state(opt_state, found)
             arrays = self._rest.place(found.params)
             params = self._rest.fill(arrays)
-            say(f"{self.name} joins with the weights of {donor.name}, after {progress:,} updates.")
+            say(
+                f"{self.name} joins with the weights of {donor.name}, after {progress:,} updates "
+                "in this training run."
+            )
         elif self.progress:
-            say(f"{self.name} resumes the run with its weights, after {self.progress:,} updates.")
+            say(
+                f"{self.name} resumes the run from the weights it loaded, which were trained for "
+                f"{self.progress:,} updates."
+            )
         else:
-            say(f"{self.name} begins the run.")
+            say(f"{self.name} is the first peer and begins the run from its initial weights.")
         with jax.set_mesh(None):
             arrays = _own_arrays(arrays)
         member = Member(self._calls, self._counter, arrays, donor, digest=digest, bits=self._bits)
@@ -232,8 +250,11 @@ class Peer:
         self._exchanges.raise_failure()
         arrays, rest = layout.split_weights(params)
         if rest.types() != self._rest.types():
-            found = layout.differences(self._describe(rest), self._description, "at first")
-            raise ValueError(f"`params` must keep its arrays, but {found}.")
+            found = layout.differences(self._describe(rest), self._description, "at first use")
+            raise ValueError(
+                "`params` must have the same structure, shapes and dtypes in every call to `mix`, "
+                f"but {found}."
+            )
         self._rest, self._linger_seconds = rest, 0.0
         self._shares_opt_state = opt_state is not None
         # Newcomers wait for the optimizer's state. It is copied here, before a step can donate it.
@@ -257,13 +278,16 @@ class Peer:
         """
         self._check_open()
         if self._member is None:
-            raise ValueError("`average` needs weights; call `mix` or `start` first.")
+            raise ValueError(
+                "this peer has no parameters to `average` yet; call `mix` or `start` first."
+            )
         begin = time.monotonic()
         mean, number = fetch_mean(self._calls, self._member)
         if number < self.num_peers:
             say(
-                f"the mean is that of {number} of {self.num_peers} peers; the others were refused, "
-                "or sent nothing."
+                f"`average` could not include every peer: the mean is that of {number} of "
+                f"{self.num_peers} peers. The other peers did not send their weights, or their "
+                "weights were rejected."
             )
         self._linger_seconds = _LINGER_SECONDS + time.monotonic() - begin
         return self._rest.fill_copy(self._rest.place(mean))
@@ -292,7 +316,10 @@ class Peer:
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise ValueError("this peer has left its run; use it inside its `with` block.")
+            raise ValueError(
+                "this peer is closed and has left its run. Call its methods only inside the "
+                "`with gossamer.join(...)` block."
+            )
 
     def _others(self) -> list[str]:
         return [peer for peer in self._calls.transport.peers if peer not in self._leaving]
@@ -325,13 +352,16 @@ class Peer:
             case calls.Farewell():
                 return self._hear_farewell(sender, request)
             case _ if member is None:  # all further requests need weights
-                return Declined("the others have not started")
+                return Declined("the other peers have not started training")
             case calls.Receipt():
                 return self._exchanges.take_receipt(sender, request)
             case calls.FetchMore():
                 return self._sender.go_on(sender, request)
             case _ if request.digest != member.digest:
-                return Declined("the others have other arrays or settings")
+                return Declined(
+                    "the others have other arrays or settings (their model structure, `bits` or "
+                    "gossamer version differs from this peer's)"
+                )
             case calls.Exchange():
                 return self._exchanges.reply(sender, request)
             case calls.Visit():
@@ -377,10 +407,16 @@ def _take_opt_state(own: Any, weights: Weights) -> Any:
     """Puts the donor's state of the optimizer into a newcomer's tree, if it sent a finite one."""
     donor = weights.standing.name
     if weights.opt_state is None or any(np.isnan(x).any() for x in weights.opt_state[0]):
-        say(f"{donor} passed no `opt_state` to `mix` in time; the optimizer starts afresh.")
+        say(
+            f"this peer copied the weights of {donor} but received no usable optimizer state, so "
+            f"the optimizer starts afresh. Either {donor} did not pass `opt_state` to `mix` in "
+            "time, or its state contains NaN."
+        )
         return own
     arrays, description = weights.opt_state
     _, rest = layout.split_opt_state(own)
     if found := layout.differences(rest.describe("opt_state"), description, f"at {donor}"):
-        raise ValueError(f"peers must have the same optimizer to share its state, but {found}.")
+        raise ValueError(
+            f"all peers must use the same optimizer to share `opt_state`, but {found}."
+        )
     return rest.fill(rest.place(arrays))

@@ -101,8 +101,8 @@ def check_finite(own: Standing) -> None:
     """Ends a peer whose weights are spoilt, and with them its optimizer's state."""
     if not own.is_finite:
         raise FloatingPointError(
-            "an update made weights that are not finite; lower the learning rate, or let "
-            "`optax.apply_if_finite` around the optimizer leave out such updates."
+            "a training step produced weights that are not finite (NaN or infinity). Lower the "
+            "learning rate, or wrap the optimizer in `optax.apply_if_finite` to skip such updates."
         )
 
 
@@ -113,10 +113,16 @@ def judge(one: Standing, other: Standing) -> Refusal | None:
     for loser, winner in (less, more), (more, less):
         if not loser.is_finite:
             return Refusal(loser.name, winner.name, NOT_FINITE, 0.0)
-    counts = f"have {less.version.progress:,} updates against {more.version.progress:,}"
+    counts = (
+        f"were trained for {less.version.progress:,} updates, compared with "
+        f"{more.version.progress:,} on the other peer"
+    )
     if less.version.origin != more.version.origin:
         return Refusal(
-            less.name, more.name, f"come from another start, and {counts}", more.relative_drift
+            less.name,
+            more.name,
+            f"come from a separately started run and {counts}",
+            more.relative_drift,
         )
 
     # By the wider spread: for a peer on a slow link, more distance is usual than for the others.
@@ -128,9 +134,12 @@ def judge(one: Standing, other: Standing) -> Refusal | None:
     calm, wild = sorted((less, more), key=lambda x: x.relative_drift)
     if wild.relative_drift > _STRAY * max(1.0, calm.relative_drift):
         drift = wild.relative_drift
-        reason = f"have moved {drift:,.0f} times as far as usual, as by a step far too long"
+        reason = (
+            f"have moved {drift:,.0f} times as far as usual during local training, such as by a "
+            "step far too long"
+        )
         return Refusal(wild.name, calm.name, reason, calm.relative_drift)
-    reason = f"are {distance:,.0f} times as far away as usual, and {counts}"
+    reason = f"are {distance:,.0f} times as far from the other peer's weights as usual and {counts}"
     return Refusal(less.name, more.name, reason, more.relative_drift, were_apart=True)
 
 

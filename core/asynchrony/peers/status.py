@@ -58,7 +58,7 @@ class Watchdog:
     def note_success(self) -> None:
         """Begins anew, after an exchange that did its work."""
         self._since, self._num_fruitless, self._has_warned = time.monotonic(), 0, False
-        self._reason = "no answer has come"
+        self._reason = "no answer has come from the other peers"
 
     def note_failure(self, reason: str) -> None:
         """Counts an offer that came to nothing."""
@@ -74,8 +74,9 @@ class Watchdog:
         if (is_overdue or self._num_fruitless >= _MOST_FRUITLESS) and not self._has_warned:
             self._has_warned = True
             say(
-                f"this peer has company, but trains as if alone: {self._reason}. All peers must "
-                "run the same script, and reach each other on all ports."
+                "this peer is not averaging its weights with the other peers in the run, so it "
+                f"trains as if alone: {self._reason}. Check that all peers run the same script and "
+                "can reach each other on all ports."
             )
 
 

@@ -42,7 +42,7 @@ class Sender:
         """Returns the next arrays."""
         with self._lock:
             if receiver not in self._open:
-                return Declined("transfers take too long")
+                return Declined("the weight transfer timed out")
             return self._take(receiver, request.first)
 
     def forget_overdue(self) -> None:

@@ -72,7 +72,10 @@ class RayTransport:
         try:
             names = self._channel.call("find_peers").result(_SILENT_SECONDS)
         except OSError as error:
-            raise ConnectionError(f"the head at {self._head} does not answer.") from error
+            raise ConnectionError(
+                f"the head node at {self._head} is not responding. Check that `gossamer head` is "
+                "running and reachable from this machine."
+            ) from error
         self.peers = [name for name in names if name != self._name]
         return self.peers
 
@@ -96,10 +99,13 @@ class RayTransport:
             self.peers = []
             if self._closing.is_set():
                 return
-            say(f"lost the head at {self._head}; this peer trains on alone until it is back.")
+            say(
+                f"lost the head node at {self._head}. This peer trains on alone, without averaging "
+                "its weights, until the connection is restored."
+            )
             if not self._restart_courier():
                 return
-            say(f"the head at {self._head} is back.")
+            say(f"the head node at {self._head} is back online, and this peer has reconnected.")
 
     def _start_first_courier(self) -> courier.Channel:
         """Starts a courier, and tries again if its node was too slow."""
@@ -111,7 +117,10 @@ class RayTransport:
             except ConnectionError as error:
                 if time.monotonic() - started < _ray_nodes.SLOW_START_SECONDS:
                     raise
-                say(f"this peer's node did not start in time, so it tries again: {error}")
+                say(
+                    "this peer's local Ray node did not start in time, so it tries again. The "
+                    f"error was: {error}"
+                )
         return self._start_courier()
 
     def _restart_courier(self) -> bool:
@@ -162,8 +171,9 @@ class RayTransport:
             raise ConnectionError((folder / courier.ERROR).read_text(encoding="utf-8"))
         last_words = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
         raise ConnectionError(
-            f"no node of Ray could join {self._head} ({last_words or 'it said nothing'}); the head "
-            "must reach all ports of this machine, and have the same versions of Python and Ray."
+            f"this peer's local Ray node could not join the cluster at {self._head} "
+            f"({last_words or 'no error output'}). The head node must be able to reach all ports "
+            "of this machine, and both must use the same Python and Ray versions."
         )
 
 

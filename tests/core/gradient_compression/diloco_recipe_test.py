@@ -123,7 +123,7 @@ def test_all_engines_agree_with_injected_hyperparameters():
         ({"sync_every": 2.5}, TypeError, "`sync_every` must be a Python integer"),
         ({"bits": 8}, ValueError, "`bits` must be 4"),
         ({"outer_momentum": 1}, ValueError, "`outer_momentum` must be"),
-        ({"axis_name": None}, ValueError, "for a single worker"),
+        ({"axis_name": None}, ValueError, "for a single replica"),
     ],
 )
 def test_bad_options_are_refused(options, error, match):
