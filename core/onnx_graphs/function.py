@@ -152,16 +152,21 @@ class OnnxNetwork(NamedTuple):
 
 
 def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
-    """Reads an ONNX file as a function that JAX can compile, differentiate and quantize.
+    """Loads an ONNX model as a JAX function that can be compiled, differentiated and quantized.
 
-    It takes the operators of encoders, vision and recurrent networks, from opset 11 on. Sizes that
-    the file leaves open, such as the batch size, may differ from call to call.
+    The operators used by encoders, vision models and recurrent networks are supported, for opset 11
+    and later. Dynamic dimensions, such as the batch size, may vary between calls.
+
+    Args:
+        path: the path of the ONNX file.
 
     Returns:
-        The pair of ``apply(params, *inputs)`` and `params`, the weights by their names.
+        A pair of the function ``apply(params, *inputs)`` and `params`, a dictionary of the weights
+        keyed by name.
 
     Raises:
-        ValueError: if the file is damaged, or has operators that are not supported; all are named.
+        ValueError: if the file is corrupt or uses unsupported operators. The message lists all
+            unsupported operators.
 
     Example:
         >>> apply, params = gossamer.from_onnx("model.onnx")

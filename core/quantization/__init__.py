@@ -1,9 +1,10 @@
-"""Networks in 2 to 8 bits: rounding of pretrained ones, training, and integer inference.
+"""Post-training quantization, quantization-aware training and integer inference at 2 to 8 bits.
 
-`quantize_pretrained` rounds a trained network, such as Whisper or a language model, from some
-batches of inputs. `quantize` prepares any network for quantization-aware training under a `Policy`,
-which assigns quantizers to weights and activations. A quantizer maps floats to integer codes and a
-scale. Products of codes are exact, so the deployed model is the trained one.
+`quantize_pretrained` quantizes a trained model, such as Whisper or a language model, using a few
+calibration batches. `quantize` prepares any model for quantization-aware training under a `Policy`,
+which assigns quantizers to weights and activations. A quantizer maps a float tensor to integer
+values (called "codes" in this API) and a scale. Matmuls of these integers are exact, so the
+deployed model computes the same function as the trained model.
 """
 
 import lazy_loader

@@ -141,38 +141,52 @@ def quantize(
     sites: Callable[[str], str] = site_of,
     release: str | None = None,
 ) -> Any:
-    """Makes a model or a function train and run in few bits.
+    """Wraps a module or function for quantization-aware training (QAT).
 
-    This is for quantization-aware training. It is not the command ``gossamer quantize``, which
-    rounds a trained network as `quantize_pretrained` does.
+    This is the recommended way to do QAT. The forward pass uses quantized weights and activations,
+    while any optimizer trains the underlying float parameters. The alternatives are for special
+    cases:
+
+    - `straight_through` wraps the optimizer instead of the model. Use it for weight-only QAT when
+      you cannot change the model.
+    - `trainable` fine-tunes a model whose weights are already packed.
+    - `fake_quantize` is a building block that quantizes a parameter pytree, for writing your own
+      quantized layers.
+
+    For post-training quantization, use `quantize_pretrained` or the ``gossamer quantize`` command.
 
     Args:
-        function: a module of flax linen, flax nnx or equinox; or a function ``(params, *inputs)``.
-        policy: rules for parameters, by path, and for the activations that multiply them. By
-            default `low_bits` of the next three arguments.
-        weight_bits: 2 to 4, or 8; by default 4.
-        activation_bits: 2 to 4, 8, or 32 for floats; by default 4. The inputs of 8-bit weights get
-            at least 8.
-        keep: a regular expression for the whole paths of parameters that stay in float.
-        lora: True merges each LoRA adapter into its base weight and quantizes the sum, both in
+        function: a Flax Linen, Flax NNX or Equinox module, or a function ``(params, *inputs)``.
+        policy: the rules that assign quantizers to parameters, by path, and to their input
+            activations. Defaults to `low_bits` with the next three arguments, which cannot be
+            combined with `policy`.
+        weight_bits: the bit width of weights: 2, 3, 4 (the default) or 8.
+        activation_bits: the bit width of activations: 2, 3, 4 (the default), 8, or 32 to leave them
+            in float. Layers with 8-bit weights use at least 8-bit activations.
+        keep: a regular expression for the full paths of parameters that stay in float.
+        lora: whether to merge each LoRA adapter into its base weight and quantize the sum, both in
             training and when saving. False treats adapters like any other weights, for a model that
-            is deployed without merging them. The default does so too, but warns if it finds any.
-        sites: maps a weight's path to its activation site; by default the last part of the path
-            becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
-            each get their own: "a.b/input" for "a.b.weight".
-        release: the release whose quantization rules apply: "0.5.0" to "0.8.0". Pass the
-            release that trained your checkpoint. The default uses the rules of "0.8.0", and warns
-            once if an earlier release quantized this model differently.
+            is deployed without merging them. The default behaves like False, but warns if the model
+            has adapters.
+        sites: a function that maps a weight's path to its activation site, the name by which
+            `policy` refers to the layer's input. By default, the last path component is replaced
+            with "input". Weights that would then share a site, as with PyTorch's dotted names, get
+            separate sites: "a.b/input" for "a.b.weight".
+        release: the gossamer release whose quantization rules apply, from "0.5.0" to "0.8.0". Pass
+            the release that your checkpoint was trained with. The default uses the rules of
+            "0.8.0", and warns once if an earlier release quantized this model differently.
 
     Returns:
-        For a module, a copy that is an instance of its class, with the same parameters and methods.
-        If the policy learns clips, linen's `init` adds them; for nnx and equinox, ``init(*inputs)``
-        returns a copy that has them. For a function, a `QuantizedNetwork`, which is called as the
-        function is. `pack_model` deploys them all.
+        For a module, a quantized copy that is an instance of the module's class, with the same
+        parameters and methods. If the policy learns clipping thresholds, Linen's `init` adds them
+        to the variables; for NNX and Equinox, ``init(*inputs)`` returns a copy that contains them.
+        For a function, a `QuantizedNetwork` with the same call signature. After training, pass
+        either result to `pack_model` for deployment.
 
     Raises:
-        ValueError: when called, if a rule matches no parameter or site, or a parameter that it
-            names is neither multiplied nor looked up.
+        ValueError: if a policy rule matches no parameter or activation site, or selects a parameter
+            that is not used in a matmul, convolution or embedding lookup. This error can be
+            deferred until the model is called.
 
     Example:
         >>> import flax.linen as nn

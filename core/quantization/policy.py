@@ -60,10 +60,12 @@ QUANTIZER_KINDS: dict[str, type[Quantizer]] = {
 
 @dataclasses.dataclass(frozen=True)
 class Policy:
-    """Rules for weights and for activations; immutable and hashable.
+    """An immutable, hashable set of rules that assign quantizers to weights and activations.
 
-    A pattern is a regular expression for the whole path, such as ``"encoder_.*/kernel"``, or a
-    predicate over paths. Paths join the keys of a tree with slashes.
+    Each rule is a ``(pattern, quantizer)`` pair. The first matching rule applies, and a quantizer
+    of None leaves the tensor in float. A pattern is either a regular expression that must match the
+    full path, such as ``"encoder_.*/kernel"``, or a predicate on paths. A parameter's path is its
+    pytree keys joined with slashes.
 
     Example:
         >>> from gossamer.core.quantization import fixed, gates, sawb_plus
@@ -91,16 +93,18 @@ class _Required(str):
 
 
 def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None = None) -> Policy:
-    """Builds the default policy of `quantize`, in the format of `quantize_pretrained`.
+    """Builds the default policy of `quantize`, with the same format as `quantize_pretrained`.
 
-    It takes matrices, kernels and embeddings of 1,024 elements or more. They and their inputs are
-    rotated, and each 32 numbers get a step of their own, so there is no clip to calibrate.
+    The policy quantizes matrices, convolution kernels and embeddings with at least 1,024 elements.
+    Weights and their input activations are rotated before quantization. At 2 to 4 bits, each group
+    of 32 values has a separate step size. There are no clipping thresholds to calibrate.
 
     Args:
-        weight_bits: 2 to 4, or 8.
-        activation_bits: 2 to 4, 8, or 32 for floats. The inputs of 8-bit weights get at least 8.
-        keep: a regular expression for the whole paths of parameters that stay in float. It is an
-            error, when the policy is used, if it matches none.
+        weight_bits: the bit width of weights: 2, 3, 4 or 8.
+        activation_bits: the bit width of activations: 2, 3, 4, 8, or 32 to leave them in float.
+            Layers with 8-bit weights use at least 8-bit activations.
+        keep: a regular expression for the full paths of parameters that stay in float. If it
+            matches no parameter, applying the policy raises a ValueError.
 
     Example:
         >>> policy = gossamer.low_bits(3, 8, keep=".*/head/kernel")
@@ -119,16 +123,17 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
 
 
 def q4_0(*, keep: str | None = None) -> Policy:
-    """Builds the policy for training a model that llama.cpp or ONNX Runtime will run in four bits.
+    """Builds the policy for training a 4-bit model to run in llama.cpp or ONNX Runtime.
 
-    Its grid is that of llama.cpp's format Q4_0, and of ONNX Runtime's symmetric `MatMulNBits` with
-    blocks of 32. It takes matrices and embeddings of 1,024 elements or more, and rotates nothing.
-    Activations and convolutions stay in float. `round_weights` gives floats in which the converters
-    of those runtimes find the trained codes.
+    The quantization grid matches llama.cpp's Q4_0 format and ONNX Runtime's symmetric `MatMulNBits`
+    with block size 32. The policy quantizes matrices and embeddings with at least 1,024 elements,
+    without rotating them. Activations and convolutions stay in float. After training, pass the
+    float weights from `round_weights` to the runtime's converter, which recovers the trained
+    quantized values from them.
 
     Args:
-        keep: a regular expression for the whole paths of parameters that stay in float. Name those
-            that the converter will not round to four bits.
+        keep: a regular expression for the full paths of parameters that stay in float. Include
+            every weight that the converter will not quantize to 4 bits.
 
     Example:
         >>> import flax.linen as nn
@@ -138,11 +143,12 @@ def q4_0(*, keep: str | None = None) -> Policy:
 
 
 def int4(*, keep: str | None = None) -> Policy:
-    """Builds the policy for vLLM's int4 weights: the scheme W4A16 of compressed-tensors.
+    """Builds the policy for vLLM's int4 weights (the W4A16 scheme of compressed-tensors).
 
-    Values run from -8 to 7, and each group of 128 inputs has a bfloat16 scale. Activations,
-    convolutions and matrices whose input size is no multiple of 128 stay in float. Export the
-    result of `quantized_weights`: a converter would change the floats of `round_weights` again.
+    Quantized values range from -8 to 7, with one bfloat16 scale per group of 128 input features.
+    Activations, convolutions and matrices whose input size is not a multiple of 128 stay in float.
+    Export the trained model with `quantized_weights`. Do not run a converter on the output of
+    `round_weights`, because quantizing those weights again would change them.
 
     Args:
         keep: a regular expression for the full paths of parameters that stay in float, usually the
@@ -156,11 +162,11 @@ def int4(*, keep: str | None = None) -> Policy:
 
 
 def mxfp4(*, keep: str | None = None) -> Policy:
-    """Builds the policy for MXFP4 weights, as vLLM and llama.cpp read them.
+    """Builds the policy for MXFP4 weights, a format that vLLM and llama.cpp read.
 
-    Values are 4-bit floats, and each group of 32 inputs has a power of two as its scale.
-    Activations, convolutions and matrices whose input size is no multiple of 32 stay in float.
-    `quantized_weights` returns the trained values and scales.
+    Quantized values are 4-bit floats, with one power-of-two scale per group of 32 input features.
+    Activations, convolutions and matrices whose input size is not a multiple of 32 stay in float.
+    Use `quantized_weights` to export the trained values and scales.
 
     Args:
         keep: a regular expression for the full paths of parameters that stay in float, usually the
@@ -174,17 +180,18 @@ def mxfp4(*, keep: str | None = None) -> Policy:
 
 
 def nvfp4(*, max_weight: float | None = None, keep: str | None = None) -> Policy:
-    """Builds the policy for NVFP4 weights: the scheme NVFP4A16 of compressed-tensors.
+    """Builds the policy for NVFP4 weights (the NVFP4A16 scheme of compressed-tensors).
 
-    Values are 4-bit floats. Each group of 16 inputs has an 8-bit scale, and each matrix a global
-    scale. Activations, convolutions and matrices whose input size is no multiple of 16 stay in
-    float. `quantized_weights` returns the trained values and scales.
+    Quantized values are 4-bit floats, with one 8-bit scale per group of 16 input features and one
+    global scale per matrix. Activations, convolutions and matrices whose input size is not a
+    multiple of 16 stay in float. Use `quantized_weights` to export the trained values and scales.
 
     Args:
-        max_weight: the largest magnitude to represent, which gives all matrices the same global
-            scale; by default each matrix's own. vLLM needs equal global scales for the matrices
-            that it fuses: query, key and value, and gate and up. If these are separate parameters,
-            pass about twice your model's largest weight.
+        max_weight: the largest weight magnitude to represent. Setting it gives all matrices the
+            same global scale; by default, each matrix uses its own largest magnitude. vLLM requires
+            equal global scales for the matrices that it fuses: the query, key and value
+            projections, and the gate and up projections. If these are separate parameters, pass
+            about twice your model's largest weight.
         keep: a regular expression for the full paths of parameters that stay in float, usually the
             embedding and the output layer.
 
@@ -222,11 +229,20 @@ class FakeQuantization(NamedTuple):
 
 
 def fake_quantize(policy: Policy) -> FakeQuantization:
-    """Differentiable fake quantization of the weights in a parameter tree.
+    """Builds differentiable fake quantization for the weights in a parameter pytree.
+
+    This is a building block for writing your own quantized layers: it selects weights by path, does
+    not inspect the model, and does not quantize activations. For quantization-aware training of an
+    existing model, `quantize` is recommended. Use `straight_through` if you can change only the
+    optimizer, or `trainable` to fine-tune weights that are already packed.
+
+    Args:
+        policy: the policy whose weight rules are applied.
 
     Returns:
-        Pure functions, see `FakeQuantization`. They raise a ValueError if a rule that names a
-        quantizer matches no parameter: a misspelled pattern would leave the model in float.
+        A `FakeQuantization`, which holds pure functions. They raise a ValueError if a rule with a
+        quantizer matches no parameter, so that a misspelled pattern cannot silently leave the model
+        in float.
 
     Example:
         >>> from gossamer.core.quantization import fake_quantize, max_abs

@@ -61,26 +61,35 @@ def straight_through(
     policy: Policy | None = None,
     release: str | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Wraps an optimizer so that it trains float weights, and leaves the program's ones rounded.
+    """Wraps an optimizer for weight-only quantization-aware training (QAT).
 
-    This is quantization-aware training of the weights alone, with no change to the model. Put it
-    around the whole optimizer, with its sparse gradients or gossip. ``pack_model(tx, opt_state)``
-    deploys the result, and ``round_weights(tx, opt_state)`` gives it as floats.
+    The optimizer state holds a float copy of the weights. Each update trains that copy, and sets
+    the model's weights to its quantized values, stored as floats. Make this the outermost
+    transform, around any gradient compression or gossip. After training,
+    ``pack_model(tx, opt_state)`` packs the model for deployment, and
+    ``round_weights(tx, opt_state)`` returns the quantized weights as floats.
 
-    The first update starts from the parameters that it is given. Later ones overwrite whatever else
-    has changed a rounded weight, so restore the optimizer's state together with the parameters.
+    Use `straight_through` when you can change the optimizer but not the model. Otherwise `quantize`
+    is recommended, and can also quantize activations. To fine-tune weights that are already packed,
+    use `trainable`. To write your own quantized layers, use `fake_quantize`.
+
+    The first update starts from the `params` passed to it. Later updates overwrite any change made
+    to a quantized weight outside the optimizer, so always restore the optimizer state together with
+    the parameters.
 
     Args:
-        optimizer: gets the gradients at the rounded weights, and the float weights as `params`.
-        function: ``(params, *inputs)``, the model or its loss. It is only traced, to see which
-            parameters are weights and which of their axes are inputs.
-        *inputs: an example of the function's further arguments.
-        policy: has no rule for activations and no learned clips, such as `q4_0`; by default
-            ``low_bits(activation_bits=32)``.
-        release: the release whose quantization rules apply, as for `quantize`.
+        optimizer: the optimizer to wrap. It receives the gradients evaluated at the quantized
+            weights, and the float weights as `params`.
+        function: the model or its loss, as a function ``(params, *inputs)``. It is only traced, to
+            find the weights to quantize and their input axes.
+        *inputs: example values for the remaining arguments of `function`.
+        policy: a weight-only policy without learned clipping thresholds, such as `q4_0`. Defaults
+            to ``low_bits(activation_bits=32)``.
+        release: the gossamer release whose quantization rules apply; see `quantize`.
 
     Returns:
-        A transform whose ``update`` needs `params`, and whose state has the `float_params`.
+        A gradient transformation whose ``update`` requires `params`. Its state holds the float
+        weights in `float_params`.
 
     Example:
         >>> loss = lambda params, rows: jnp.mean((rows @ params["kernel"] - rows) ** 2)

@@ -63,25 +63,31 @@ def distill(
     seed: int = 0,
     show_progress: bool = True,
 ) -> PretrainedNetwork:
-    """Trains a quantized network by distillation; the same call resumes an interrupted run.
+    """Fine-tunes a quantized network to match the outputs of the original float network.
+
+    Distillation trains the scales and the parameters left in float; the quantized values stay
+    frozen. To resume an interrupted run, repeat the call with the same arguments.
 
     Args:
-        small: the result of `quantize_pretrained`.
-        params: the float parameters that it was given.
-        batches: inputs as for `quantize_pretrained`, the more the better; the last are held out.
-        run: a folder for checkpoints and metrics.
-        steps: training steps, of one batch per learner; by default one epoch.
-        learning_rate: Adam's peak rate, relative to the magnitude of each parameter.
-        learners: their number and mixing algorithm; by default one learner.
-        compression: gradient compression; by default none.
-        seed: of the batch order.
-        show_progress: whether progress and the report go to standard error.
+        small: the quantized network returned by `quantize_pretrained`.
+        params: the float parameters that were passed to `quantize_pretrained`.
+        batches: input batches in the same form as for `quantize_pretrained`; more data is better.
+            The last batches are held out for validation.
+        run: a directory for checkpoints and metrics.
+        steps: the number of training steps, each with one batch per replica. Defaults to one epoch.
+        learning_rate: Adam's peak learning rate, relative to the magnitude of each parameter.
+        learners: the number of data-parallel replicas and their averaging algorithm. Defaults to
+            one replica.
+        compression: the gradient compression settings. Defaults to no compression.
+        seed: the random seed for the batch order.
+        show_progress: whether to print progress and the final report to standard error.
 
     Returns:
-        The network with the least held-out divergence: `small`, if training did not reduce it.
+        The network whose outputs diverge least from the float network's on the held-out batches. If
+        training did not reduce the divergence, it has the parameters of `small`.
 
     Raises:
-        ValueError: if `params` are of another network, or the folder is of another run.
+        ValueError: if `params` belongs to a different network, or `run` contains a different run.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]

@@ -136,13 +136,16 @@ class PretrainedNetwork:
 
 
 def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> Callable[..., Any]:
-    """Lets any function of the float parameters take quantized ones, packed or in training.
+    """Wraps a function written for float parameters so that it accepts quantized parameters.
+
+    The quantized parameters can be packed weights or the result of `trainable`.
 
     Args:
-        function: ``(params, *inputs) -> outputs``, such as one step of generating.
-        native_attention: on a CPU, attention that is recognized in the function runs in a native
-            kernel, in float32, and an exact GELU beside it and depthwise convolutions take faster
-            forms. False leaves all as they are written.
+        function: a function ``(params, *inputs) -> outputs``, such as one decoding step.
+        native_attention: whether to substitute faster implementations on CPU. Attention that is
+            recognized in `function` then runs in a native float32 kernel, and any exact GELU that
+            accompanies it is replaced with a faster form, as are depthwise convolutions. If False,
+            these operations run as written.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]

@@ -63,36 +63,45 @@ def quantize_pretrained(
     damping: float = _rounding.DAMPING,
     compare: bool = True,
 ) -> PretrainedNetwork:
-    """Quantizes a trained network, calibrated on sample inputs.
+    """Applies post-training quantization to a model, using sample inputs for calibration.
 
     Args:
-        apply: ``(params, *inputs) -> outputs`` of flax, equinox or plain JAX; or a module of these.
-        params: a tree of arrays, of any floating-point type. NumPy arrays may be mapped from files:
-            they are read a block at a time. None for a module of nnx or equinox, which has its own.
-        batches: at least two representative inputs: each the one input of `apply`, or a tuple of
-            all. About 16,000 rows (tokens, frames, pixels) in all are enough; each shape is
-            compiled. The last tenth is held out.
-        weight_bits: 4 or 8. With 4, the most sensitive matrices still get 8.
-        activation_bits: 8, with a scale for each row; 2 to 4, with a step for each 32 inputs too;
-            or 32 for floats. The inputs of 8-bit matrices get at least 8.
-        max_bytes: the file size limit; spare bytes go to 8-bit matrices.
-        mixed: if False, all matrices get `weight_bits`, and their sensitivity is not measured.
-        keep: a regular expression for the whole names of parameters that stay in float.
-        logits: whether to compare logits (the output of that name, else the first) by KL
-            divergence; otherwise all outputs are compared by relative squared error.
-        show_progress: whether progress and the report go to standard error.
-        checkpoints: a folder that keeps each rounded block, so that the same call goes on after an
-            interruption. Remove it once the result is saved.
-        damping: how far GPTQ distrusts the correlations of the inputs in `batches`. Take 0.3 to 1
-            if these are few, or unlike the inputs in use.
-        compare: if False, no batch is held out, and the report has no divergence.
+        apply: a JAX function ``(params, *inputs) -> outputs``, or a Flax or Equinox module.
+        params: a pytree of arrays of any floating-point dtype. NumPy arrays may be memory-mapped,
+            and are read one model block at a time. Pass None for an NNX or Equinox module, which
+            stores its weights itself.
+        batches: two or more representative input batches. Each is either the single input of
+            `apply` or a tuple of all its inputs. About 16,000 tokens, frames or pixels in total are
+            enough. Each distinct batch shape triggers a compilation. The last tenth of the batches
+            is held out for evaluation.
+        weight_bits: the bit width of weights, 4 or 8. With 4, the most sensitive matrices still use
+            8 bits; see `mixed`.
+        activation_bits: the bit width of activations. 8 uses one scale per token, frame or pixel; 2
+            to 4 add a step size per group of 32 features; 32 leaves activations in float. Layers
+            with 8-bit weights use at least 8-bit activations.
+        max_bytes: the maximum file size. Spare space is used to store matrices at 8-bit precision.
+        mixed: whether to use mixed precision. If False, all matrices use `weight_bits`, and their
+            sensitivity is not measured.
+        keep: a regular expression for the full paths of parameters that stay in float.
+        logits: whether to compare the quantized and float models by the KL divergence of their
+            logits (the output named "logits", or else the first output). If False, all outputs are
+            compared by relative squared error.
+        show_progress: whether to print progress and the final report to standard error.
+        checkpoints: a directory in which each quantized block of the model is saved, so that
+            repeating an interrupted call resumes it. Delete the directory after saving the result.
+        damping: the GPTQ damping factor. Larger values rely less on the input correlations measured
+            on `batches`. Use 0.3 to 1 if the calibration data is scarce or differs from the inputs
+            at inference time.
+        compare: whether to evaluate the quantized model against the float model. If False, no batch
+            is held out, and the report has no divergence.
 
     Returns:
-        The network with its packed `params`, and a `report` of its size and divergence.
+        A `PretrainedNetwork` with the packed `params`, and a `report` of its size and its
+        divergence from the float model.
 
     Raises:
-        ValueError: if weights or activations are not finite, `max_bytes` is out of reach, or
-            another process uses `checkpoints`.
+        ValueError: if weights or activations are not finite, the model cannot fit in `max_bytes`,
+            or another process is using the `checkpoints` directory.
 
     Example:
         >>> import flax.linen as nn

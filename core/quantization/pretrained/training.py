@@ -25,19 +25,26 @@ Network = TypeVar("Network", bound=PretrainedNetwork)
 
 
 def trainable(params: Any, *, release: str | None = None) -> Any:
-    """Turns packed weights into floats that any optimizer trains, codes included.
+    """Converts packed quantized weights to float parameters that any optimizer can fine-tune.
 
-    The network's `apply` and `deployed` functions take the result, and give exactly the outputs of
-    the packed weights until it is trained. `pack_model` packs it again.
+    Pass the result to the network's `apply`, or to a function wrapped in `deployed`. Before
+    training, the outputs are exactly those of the packed weights. Training can change the quantized
+    values themselves, which `distill` leaves frozen. Afterwards, pack the weights again with
+    `pack_model`.
+
+    Use `trainable` when you start from a packed model, such as the result of `quantize_pretrained`.
+    For quantization-aware training of a float model, `quantize` is recommended; use
+    `straight_through` if you can change only the optimizer, or `fake_quantize` to write your own
+    quantized layers.
 
     Args:
-        params: the parameters of a `PretrainedNetwork`, a part of them, or its `module`.
-        release: "0.5.0" rounds as this release did, whose levels did not grow with their weights;
-            for its checkpoints. By default, and with "0.7.0", the weights keep the rules that they
-            were packed with.
+        params: the parameters of a `PretrainedNetwork`, a subtree of them, or its `module`.
+        release: the gossamer release whose quantization rules apply. Pass "0.5.0" for checkpoints
+            from that release, in which the quantization range did not grow with the weights. By
+            default, and with "0.7.0", each weight keeps the rules that it was packed with.
 
     Returns:
-        A tree or module like `params`, with float arrays in place of each packed weight.
+        A pytree or module like `params`, with float arrays in place of each packed weight.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]
@@ -89,22 +96,24 @@ def pack_model(
     module: Any = None,
     variables: Any = None,
 ) -> PretrainedNetwork:
-    """Deploys a model that was trained in few bits: its weights become packed codes.
+    """Packs weights into low-bit storage for inference, after quantization-aware training.
 
     Args:
-        model: whatever `quantize` or `straight_through` gave. For the result of `trainable`: the
-            `PretrainedNetwork`, or its float function.
-        params: its trained variables. An NNX or Equinox module holds its own; pass its
-            ``equinox.nn.State`` here, if it has one. For `straight_through`: the optimizer state,
-            or float parameters such as a moving average.
-        clips: those of a `QuantizedNetwork`, if its policy has any.
-        module: for `straight_through`, the trained Linen, NNX or Equinox module. The result then
-            runs that module, and includes the arrays that the optimizer does not see.
-        variables: with `module`, the trained arrays that it does not hold itself: Linen's other
-            collections, such as ``{"batch_stats": ...}``, or an ``equinox.nn.State``.
+        model: the result of `quantize` or `straight_through`. For parameters from `trainable`, pass
+            the `PretrainedNetwork` or its float function.
+        params: the trained variables. An NNX or Equinox module stores its weights itself, so pass
+            only its ``equinox.nn.State``, if it has one. For `straight_through`, pass the optimizer
+            state, or float parameters such as a moving average.
+        clips: the clipping thresholds of a `QuantizedNetwork`, if its policy has any.
+        module: the trained Linen, NNX or Equinox module, for `straight_through` only. The result
+            then runs that module, and includes the arrays that the optimizer does not see.
+        variables: the trained arrays that `module` does not store itself: Linen's other
+            collections, such as ``{"batch_stats": ...}``, or an ``equinox.nn.State``. Requires
+            `module`.
 
     Returns:
-        A `PretrainedNetwork`, of the same class if `model` is one, with the trained outputs.
+        A `PretrainedNetwork` that reproduces the trained model's outputs. If `model` is itself a
+        `PretrainedNetwork`, the result has the same class as `model`.
 
     Example:
         >>> import flax.linen as nn
@@ -148,19 +157,22 @@ def pack_model(
 
 
 def round_weights(model: Any, params: Any = None, clips: Clips | None = None) -> Any:
-    """Returns the weights that a model was trained to use, as floats for the unchanged model.
+    """Returns a model's quantized weights as float arrays, for use in the original float model.
 
-    After training under `q4_0`, give them to the usual converter of llama.cpp or ONNX Runtime,
-    which finds the trained codes in them. The weights of other policies are not on that grid.
+    After training with `q4_0`, pass these weights to the standard llama.cpp or ONNX Runtime
+    converter, which recovers the trained quantized values from them. Weights trained with other
+    policies do not lie on those converters' quantization grid.
 
     Args:
-        model: as for `pack_model`; or a `PretrainedNetwork` alone.
-        params: as for `pack_model`.
-        clips: as for `pack_model`.
+        model: the trained model or optimizer, as for `pack_model`. A `PretrainedNetwork` can be
+            passed without `params`.
+        params: the trained variables or optimizer state, as for `pack_model`.
+        clips: the clipping thresholds, as for `pack_model`.
 
     Returns:
-        The parameters or variables in their own tree, with their shapes and dtypes, and without
-        clips; for nnx and equinox, a float copy of the module. Activations are not rounded there.
+        The parameters or variables with their original pytree structure, shapes and dtypes, without
+        clipping thresholds. For NNX and Equinox, a float copy of the module. The float model does
+        not quantize activations.
 
     Example:
         >>> import flax.linen as nn
@@ -185,14 +197,14 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
     """Returns the trained quantized values and scales, for export to another runtime.
 
     Args:
-        model: the result of `quantize` or `straight_through`, with the policy `int4`, `mxfp4`,
-            `nvfp4` or `q4_0`.
-        params: its trained variables, or the optimizer state of `straight_through`. An NNX or
-            Equinox module holds its own.
+        model: the result of `quantize` or `straight_through`, with the `int4`, `mxfp4`, `nvfp4` or
+            `q4_0` policy.
+        params: the trained variables, or the optimizer state for `straight_through`. Omit it for an
+            NNX or Equinox module, which stores its weights itself.
 
     Returns:
-        The tree of `params`, with a `ScaledWeight` in place of each quantized weight. For an NNX or
-        Equinox module, a dictionary by path.
+        The parameter pytree, with a `ScaledWeight` in place of each quantized weight. For an NNX or
+        Equinox module, a dictionary keyed by parameter path.
 
     Example:
         >>> import flax.linen as nn

@@ -221,21 +221,27 @@ def load_pretrained(
 def load_pretrained(
     path: str | os.PathLike[str], apply: Any = None, like: Any = None
 ) -> PretrainedNetwork:
-    """Loads a quantized network, whether it was rounded or trained, by a call or by the command.
+    """Loads a quantized model from a file.
+
+    The file can come from post-training quantization (`quantize_pretrained` or the
+    ``gossamer quantize`` command) or from quantization-aware training (`pack_model`).
 
     Args:
-        path: the file.
-        apply: its float function or module; a file of ``gossamer quantize`` has its own. A module
-            keeps its flags, so turn off its dropout first, as by ``eval()`` in nnx.
-        like: the float parameters of a function, or their shapes; needed only where they are more
-            than dictionaries, lists and tuples. For a module of equinox, its fresh
-            ``equinox.nn.State``, if the file has one.
+        path: the path of the model file.
+        apply: the original float function or module. Omit it for a file written by
+            ``gossamer quantize``, which includes the computation graph. Loading does not switch a
+            module to inference mode, so disable dropout first, for example with ``eval()`` in NNX.
+        like: a template for the parameter pytree: the function's float parameters or their shapes.
+            It is needed only if the pytree has containers other than dictionaries, lists and
+            tuples. For an Equinox module that was saved with state, pass a newly created
+            ``equinox.nn.State``.
 
     Returns:
-        A `PretrainedNetwork`; without `apply`, a `StandaloneModel`.
+        A `PretrainedNetwork`, or a `StandaloneModel` if `apply` is omitted.
 
     Raises:
-        ValueError: if the file is of another format or network, or damaged.
+        ValueError: if the file is corrupt, has an unsupported format, or belongs to a different
+            model.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]
