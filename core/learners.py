@@ -46,29 +46,34 @@ def parallelize(
     donate_argnums: int | Sequence[int] = (),
     static_argnums: int | Sequence[int] = (),
 ) -> jax.stages.Wrapped:
-    """Runs a per-learner function for all learners at once.
+    """Maps a function written for one data-parallel replica over all replicas.
+
+    Use it for ``pmap``-style code, where every array has a leading replica axis, or to simulate
+    many replicas on one device. If your training step is written for the global batch with
+    ``jax.jit`` and shardings, use `across_nodes` and `per_node` instead.
 
     Args:
-        function: takes and returns pytrees of one learner's arrays; collectives inside it use
-            `axis_name`.
-        num_learners: number of learners n >= 1.
-        engine: "vmap" for n learners on one device, "shard_map" or "pmap" for one device each,
-            "auto" for one device each if there are enough, else for n / devices learners on each
-            if that is a whole number, else "vmap". If learners that share a device cannot run
-            `function`, "auto" warns and uses "vmap". It also moves arguments that are committed to
-            other devices; inside an outer ``jax.jit`` it cannot, so call `place` first.
-        axis_name: the name of the axis of learners inside `function`.
-        devices: JAX devices of the learners, in their order; the default is the first n of
-            ``jax.devices()``, none for "vmap".
-        mesh: a custom mesh for "shard_map", whose axis `axis_name` has size n; by default that of
-            ``jax.set_mesh``, if any.
-        donate_argnums: positions of arguments whose buffers the results may reuse.
-        static_argnums: positions of arguments that are no arrays and the same for all learners,
-            such as options; each new value compiles anew, see ``jax.jit``.
+        function: a function that accepts and returns pytrees of one replica's arrays. Collectives
+            inside it use `axis_name`.
+        num_learners: the number of replicas, n >= 1.
+        engine: the execution backend. "vmap" runs all replicas on one device. "shard_map" and
+            "pmap" use one device per replica. "auto" uses one device per replica if there are
+            enough devices, several replicas per device if n is a multiple of the device count, and
+            "vmap" otherwise. If `function` cannot run with several replicas per device, "auto"
+            warns and uses "vmap". "auto" also moves arguments that are committed to other devices,
+            except inside an outer ``jax.jit``, where you must call `place` first.
+        axis_name: the name of the replica axis inside `function`.
+        devices: the JAX devices to use, in replica order. Defaults to the first n of
+            ``jax.devices()``. Must be None for "vmap".
+        mesh: a custom mesh for "shard_map", whose axis `axis_name` has size n. Defaults to the mesh
+            set by ``jax.set_mesh``, if any.
+        donate_argnums: the positions of arguments whose buffers may be reused for the outputs.
+        static_argnums: the positions of non-array arguments that are the same for all replicas,
+            such as options. As in ``jax.jit``, each new value triggers a recompilation.
 
     Returns:
-        The jitted function, over arguments and results with a leading axis [num_learners, ...] on
-        every leaf. In a cluster of CPUs it keeps its compiled programs for the next start.
+        A jitted function whose arguments and outputs have a leading axis [num_learners, ...] on
+        every leaf. On a CPU cluster, it caches its compiled executables for the next run.
 
     Example:
         >>> shift = lambda x: jax.lax.ppermute(x, "learner", [(0, 1), (1, 2), (2, 0)])
@@ -206,16 +211,23 @@ def learner_sharding(
     elif mesh.shape.get(axis_name) != num_learners:
         raise ValueError(
             f"`mesh` must have an axis {axis_name!r} of {num_learners} learners, got the axes "
-            f"{dict(mesh.shape)}; name that of the learners by `axis_name`."
+            f"{dict(mesh.shape)}. Select the mesh axis by `axis_name`; its size must equal the "
+            "number of replicas (`num_learners`)."
         )
     return jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec(axis_name))
 
 
 def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> Any:
-    """Gives every learner the same values: the start that decentralized training needs.
+    """Copies a pytree to every replica, so that decentralized training starts from equal values.
 
-    Typed random keys are split instead, so that each learner draws its own dropout.  A sharded
-    array stays so, and if its mesh has the axis `axis_name`, each copy goes to its learner.
+    Typed PRNG keys are split instead of copied, so each replica draws different dropout masks.
+    Sharded arrays stay sharded. If an array's mesh has the axis `axis_name`, each copy is placed on
+    the devices of its replica.
+
+    Args:
+        tree: a pytree of arrays, such as parameters or an optimizer state.
+        num_learners: the number of replicas.
+        axis_name: the name of the replica axis in the mesh of sharded arrays.
 
     Returns:
         The pytree with a leading axis [num_learners, ...] on every leaf.
@@ -231,8 +243,9 @@ def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> An
             return keys.T.reshape(num_learners, *x.shape)
         if callable(x):
             raise TypeError(
-                f"`tree` must hold arrays, got the function {getattr(x, '__name__', x)}; part an "
-                "equinox module first, by eqx.partition(module, eqx.is_array)."
+                f"`tree` must contain only arrays, got the function {getattr(x, '__name__', x)}; "
+                "part an equinox module first into its arrays and the rest with "
+                "`eqx.partition(module, eqx.is_array)`, and pass only the arrays."
             )
         mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
         if mesh is None or mesh.shape.get(axis_name) != num_learners:
@@ -243,23 +256,25 @@ def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> An
 
 
 def average(params: Any) -> Any:
-    """Returns the mean over the learners, which is the model to evaluate.
+    """Averages parameters over the replicas, producing the model to evaluate.
 
-    Statistics of batch normalization are averaged in the same way, just before the evaluation.  The
-    mean of the learners' variances leaves out the variance between their means; where learners see
-    different data, estimate the statistics anew, by a pass over data with the averaged weights.
+    Average batch normalization statistics in the same way, just before evaluation. The mean of the
+    per-replica variances omits the variance between the per-replica means. If the replicas see
+    different data, re-estimate the statistics with a pass over the data using the averaged
+    parameters.
 
     Args:
-        params: pytree of arrays [num_learners, ...].  Of counters and random keys, which have no
-            mean, the first learner's are taken.
+        params: a pytree of arrays of shape [num_learners, ...]. Counters and PRNG keys cannot be
+            averaged, so the first replica's values are returned for them.
 
     Returns:
-        The pytree without the leading axis; sums run in float32 or better, dtypes are kept.  With
-        several processes all of them must call this, and each receives all of it.
+        The pytree without the leading axis. Sums are computed in at least float32, and dtypes are
+        preserved. In a multi-process run, every process must call this function, and each receives
+        the full result.
 
     Raises:
-        ValueError: if the arrays have no axis of learners, as the weights of a program of
-            `across_nodes`; their mean is `mean_model`.
+        ValueError: if the arrays have no leading replica axis. Parameters trained with
+            `across_nodes` have no such axis; use `mean_model` for them.
 
     Example:
         >>> gossamer.average({"bias": jnp.array([[1.0, 2.0], [3.0, 6.0]])})["bias"].tolist()
@@ -312,20 +327,24 @@ def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
 
 def _check_has_learners(arrays: list[Any]) -> None:
     """Refuses the weights of a single model, of which a mean would drop the first dimensions."""
-    remedy = "for the weights of a program of `across_nodes`, call mean_model(params, opt_state)"
+    remedy = (
+        "If the parameters were trained with `across_nodes`, call `mean_model(params, opt_state)` "
+        "instead"
+    )
     leading = {jnp.shape(array)[:1] for array in arrays}
     if len(leading) > 1 or () in leading:
         raise ValueError(
-            "all arrays of `params` must begin with the axis of learners, got the first dimensions "
-            f"{sorted(map(list, leading))}; {remedy}."
+            "`average` needs a leading replica axis of the same size on all arrays in `params`, "
+            f"got the first dimensions {sorted(map(list, leading))}. {remedy}."
         )
     # Square matrices pass that. Simulated learners may lie on any mesh too, so this only warns.
     placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
     are_learners = _spec_of(placed)[:1] == ("learner",)  # several to a device
     if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
         user_warnings.warn(
-            f"`average` takes the first dimension of each array for {len(placed)} learners, on a "
-            f"mesh of {dict(placed.sharding.mesh.shape)}; {remedy}."
+            f"`average` treats the first dimension of each array as {len(placed)} learners "
+            f"(replicas), but the mesh {dict(placed.sharding.mesh.shape)} has fewer devices, so "
+            f"the arrays may have no replica axis. {remedy}."
         )
 
 
@@ -352,7 +371,8 @@ def _share_or_simulate(share: Callable[[], Any], simulate: Callable[[], Any]) ->
         reason = f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(".")
     user_warnings.warn(
         'engine="auto" falls back to "vmap", which may use only one device, because tracing with '
-        f'several learners per device failed ({reason}). Pass engine="vmap" to silence this.'
+        f'several replicas per device failed ({reason}). Pass engine="vmap" to silence this '
+        "warning."
     )
     return results
 
@@ -426,7 +446,7 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
     changed = (new for new, old in zip(weights(), before, strict=True) if new is not old)
     if any(id(leaf) not in kept for leaf in changed):
         raise ValueError(
-            "`function` changed an nnx module and did not return it, so that nothing would be "
+            "`function` modified an NNX module in place without returning it, so nothing would be "
             "trained; return the module and its optimizer, and pass them to the next call."
         )
     return result
@@ -460,9 +480,10 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
     available = jax.devices() if devices is None else devices
     if len(available) < num_learners:
         raise ValueError(
-            f"`num_learners` must not exceed the number of devices, got {num_learners} learners on "
-            f'{len(available)}; use engine="vmap", or on CPU call jax.config.update('
-            f'"jax_num_cpu_devices", {num_learners}) before the first array exists.'
+            "`num_learners` (the number of replicas) must not exceed the number of devices, got "
+            f'{num_learners} learners on {len(available)} device(s). Use engine="vmap", or on CPU '
+            f'call jax.config.update("jax_num_cpu_devices", {num_learners}) before creating any '
+            "array."
         )
     return list(available)[:num_learners]
 
@@ -480,14 +501,16 @@ def choose_engine(
         raise ValueError(f'`engine` must be "auto", "vmap", "shard_map" or "pmap", got {engine!r}.')
     if engine == "vmap" and devices is not None:
         raise ValueError(
-            '`devices` must be None for engine="vmap", which runs where its arguments are; '
-            "move those with jax.device_put."
+            '`devices` must be None for engine="vmap", which runs on the device that holds its '
+            "arguments. To choose a device, move the arguments there with `jax.device_put`."
         )
     if mesh is not None:
         if engine not in ("auto", "shard_map"):
-            raise ValueError(f'`mesh` is for engine="shard_map", got {engine!r}.')
+            raise ValueError(
+                f'`mesh` is for engine="shard_map", got {engine!r}. Omit `mesh` or change `engine`.'
+            )
         if devices is not None:
-            raise ValueError("`mesh` has devices of its own; leave out `devices`.")
+            raise ValueError("`mesh` already specifies the devices; leave out `devices`.")
         return "shard_map", num_learners
     if engine != "auto":
         return engine, 1 if engine == "vmap" else num_learners
@@ -506,7 +529,7 @@ def _check_leading_axis(arguments: Any, num_learners: int) -> None:
         shape = jnp.shape(leaf)
         if shape[:1] != (num_learners,):
             raise ValueError(
-                f"`arguments` must have a leading axis of {num_learners} learners on every leaf, "
-                f"got shape {shape} at {jax.tree_util.keystr(path)}; use `replicate` for values "
-                "that all learners share."
+                f"every array argument must have a leading axis of {num_learners} learners (one "
+                f"entry per replica), got shape {shape} at {jax.tree_util.keystr(path)}. Use "
+                "`gossamer.replicate` to add this axis to values that all replicas share."
             )

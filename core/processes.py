@@ -51,7 +51,7 @@ def join(cluster: str, *, timeout: float = 300.0) -> None:
     _meet(cluster, math.ceil(timeout))
     gloo_address.use_coordinator_route()
     if _have_only_cpus():
-        jax_cache.turn_off("its programs can hang on the CPUs of several processes")
+        jax_cache.turn_off("cached executables can hang in multi-process runs on CPUs")
 
 
 def _have_only_cpus() -> bool:
@@ -88,28 +88,32 @@ def _meet(cluster: str, timeout: int) -> None:
         except Exception as error:  # JAX's own, or one of the launcher's package
             why = f"{error.args[0]} is not set" if isinstance(error, KeyError) else error
             raise ValueError(
-                f"`cluster` {cluster}: this process was not launched by it ({why}); name another "
-                f"of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX."
+                f"`cluster` selects the launcher {cluster!r}, but this process was not launched "
+                f"by it ({why}). Choose another launcher ({', '.join(DETECTED)}), or pass "
+                "HOST:PORT,NUMBER,INDEX (the coordinator address, the number of processes and the "
+                "index of this process)."
             ) from error
         return
     address, *numerals = cluster.split(",")
     if ":" not in address or len(numerals) != 2 or not all(place.isdecimal() for place in numerals):
         raise ValueError(
-            f"`cluster` must be one of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX such as "
+            f"`cluster` must be one of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX (the "
+            "coordinator address, the number of processes and the index of this process) such as "
             f"localhost:12345,2,0, got {cluster!r}."
         )
     number, index = map(int, numerals)
     if index >= number:
         raise ValueError(
-            f"`cluster` must number its {number} processes from 0 to {number - 1}, got {index}."
+            f"`cluster` must number its {number} processes from 0 to {number - 1}, got {index} as "
+            "the INDEX in HOST:PORT,NUMBER,INDEX."
         )
     host = address.rpartition(":")[0]
     try:
         socket.getaddrinfo(host.strip("[]"), None)
     except OSError as error:
         raise ValueError(
-            f"`cluster` must start with the address of the first process, got {address!r}: "
-            f"{error.strerror}."
+            f"`cluster` must start with the address of the first process, got {address!r}, whose "
+            f"host name cannot be resolved: {error.strerror}."
         ) from error
     show(f"process {index} of {number} waits for the others at {address}", file=sys.stderr)
     jax.distributed.initialize(
@@ -215,8 +219,9 @@ def check_learners(number: int, engine: str) -> None:
     fits = number % devices == 0 if engine == "auto" else (engine, number) == ("shard_map", devices)
     if are_several() and not fits:
         raise ValueError(
-            f"the {jax.process_count()} processes have {devices} devices in all, each of which "
-            f"carries one learner, or with the engine auto as many as the others; got {number} "
-            f"learners and the engine {engine}; add `--learners {devices} --engine auto`, or on "
-            "CPUs set JAX_NUM_CPU_DEVICES for each process."
+            f"the {jax.process_count()} processes have {devices} devices in total, so the number "
+            f"of replicas must be {devices} with `--engine shard_map`, or a multiple of {devices} "
+            f"with `--engine auto`; got {number} replicas with `--engine {engine}`. Pass "
+            f"`--learners {devices} --engine auto`, or on CPUs set JAX_NUM_CPU_DEVICES in each "
+            "process to change the number of devices."
         )

@@ -102,7 +102,7 @@ class _Translator:
         if any(type(effect).__name__ == "OrderedDebugEffect" for effect in equation.effects):
             raise _unsupported(f"an ordered {name}", equation)  # JAX allows it on one device only
         if self._needs_other_mesh(options.get("sharding")):
-            raise _unsupported(f"{name} on another mesh", equation)
+            raise _unsupported(f"{name} with a sharding on a different mesh", equation)
         return equation
 
     def _needs_other_mesh(self, sharding: Any) -> bool:
@@ -175,7 +175,7 @@ def _list_axes(equation: JaxprEqn) -> list[Any]:
 
 
 def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
-    return NotImplementedError(f"{operation} is not supported, at {jaxprs.locate(equation)}")
+    return NotImplementedError(f"{operation} at {jaxprs.locate(equation)} is not supported")
 
 
 def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
@@ -253,7 +253,9 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
     if groups is None:
         return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
     if len(set(map(len, groups))) > 1:
-        raise NotImplementedError(f"groups of different sizes are not supported, got {groups}")
+        raise NotImplementedError(
+            f"`axis_index_groups` of different sizes are not supported, got {groups}"
+        )
     size, by_distance = len(groups[0]), [x]
     for distance in range(1, size):
         pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
@@ -287,7 +289,7 @@ def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
 
 def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
     if options["axis_index_groups"]:
-        raise NotImplementedError("all_to_all in groups is not supported")
+        raise NotImplementedError("`all_to_all` with `axis_index_groups` is not supported")
     split, joined = options["split_axis"], options["concat_axis"]
     sizes = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
     parts = x.reshape(*x.shape[:split], *sizes, -1, *x.shape[split + 1 :])

@@ -41,12 +41,13 @@ _NUM_PROJECTIONS, _TOLERANCE = 4, 1e-3
 Sketches = dict[str, dict[str, Any]]  # by the array's name: its `part`, `norm` and `projections`
 
 _WARNINGS = {
-    "batch": "processes {} and {} pass different rows as `{}`, but JAX takes each one's for the "
-    "whole batch, so every node drops all but its share of them. Join the processes' own rows: "
-    "jax.make_array_from_process_local_data(jax.NamedSharding(mesh, {spec}), rows).",
+    "batch": "processes {} and {} pass different examples as `{}`, but JAX treats each process's "
+    "array as the global batch, so every node uses only its slice and drops the other examples. "
+    "Build a global batch from the per-process examples with "
+    "jax.make_array_from_process_local_data(jax.NamedSharding(mesh, {spec}), examples).",
     "weights": "processes {} and {} begin with different values of `{}`, so they train different "
-    "models. Make the weights from the same seed in every process, or take those of the first: "
-    "jax.experimental.multihost_utils.broadcast_one_to_all(weights).",
+    "models. Initialize the parameters from the same seed in every process, or broadcast them "
+    "from process 0 with jax.experimental.multihost_utils.broadcast_one_to_all(params).",
 }
 
 

@@ -44,8 +44,9 @@ class Call:
         result = self._step(*bound.args, **bound.kwargs)
         if changed := _all_variables(copied).keys() ^ copies.keys():
             raise ValueError(
-                f"the step must not add variables to its modules or remove any, got "
-                f"{paths.show(min(changed))}; take what is sown by nnx.pop, and return it."
+                "a step wrapped in `per_node` must not add or remove variables of its NNX "
+                f"modules, but {paths.show(min(changed))} was added or removed. Extract values "
+                "recorded by `sow` with `nnx.pop` inside the step, and return them."
             )
         after = {path: _value(copies[path]) for path in self._variables}
         # Arrays are immutable, so a variable that the step has set holds another object.
@@ -73,8 +74,8 @@ def name_arguments(step: Callable[..., Any], chosen: int | str | Sequence[int | 
             if argument == position:
                 return (name,)
         raise ValueError(
-            f"`batch` must name the step's argument that holds the examples, got {argument!r}; its "
-            f"arguments are {', '.join(names)}."
+            "`batch` must name the step function's argument that holds the examples, got "
+            f"{argument!r}; its arguments are {', '.join(names)}."
         )
 
     return [find(argument) for argument in ([chosen] if isinstance(chosen, int | str) else chosen)]

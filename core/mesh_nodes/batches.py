@@ -25,8 +25,9 @@ def find_examples(arrays: Arrays, roots: list[Path], batch_axis: int) -> Arrays:
     """Returns the arrays of the batch that have a dimension for examples."""
     if not state.find_roots(arrays):
         raise ValueError(
-            "the step must take the state of an optimizer of `across_nodes`, got none; wrap yours: "
-            "gossamer.across_nodes(optimizer, mesh)."
+            "a step wrapped in `per_node` must take the state of an optimizer of `across_nodes` "
+            "as an argument, but no argument contains such a state. Wrap your optimizer with "
+            "`gossamer.across_nodes(optimizer, mesh)`, and pass its state to the step."
         )
     examples = {
         path: array
@@ -35,8 +36,9 @@ def find_examples(arrays: Arrays, roots: list[Path], batch_axis: int) -> Arrays:
     }
     if roots and (not examples or any(map(state.is_in_state, examples))):
         raise ValueError(
-            "`batch` must name the argument of the step that has a row for each example, got "
-            f"{' and '.join(map(paths.show, roots))}; pass None if the step takes no examples."
+            "`batch` must name the step function's data argument, which has a row for each "
+            f"example, got {' and '.join(map(paths.show, roots))}. Pass `batch=None` if the step "
+            "has no data argument."
         )
     return examples
 
@@ -51,9 +53,10 @@ def divide(examples: Arrays, batch_axis: int, nodes: Nodes) -> dict[Path, Distri
     largest = max(examples, key=lambda path: examples[path].size, default=None)
     if largest is not None and held[largest] == REPLICATED:
         raise ValueError(
-            f"dimension {batch_axis} of `batch` must be a multiple of the {nodes.number} nodes, "
-            f"got the shape {examples[largest].shape} at {paths.show(largest)}; drop or pad a "
-            "last, short batch, or name the dimension of the examples by `batch_axis`."
+            f"the size of dimension {batch_axis} of `batch` must be a multiple of the "
+            f"{nodes.number} nodes, got shape {examples[largest].shape} at {paths.show(largest)}. "
+            "Drop or pad an incomplete final batch, or set `batch_axis` if the examples lie along "
+            "another dimension."
         )
     return held
 
@@ -66,9 +69,10 @@ def doubt_the_rows(batch: Mapping[Path, Distribution], roots: list[Path]) -> str
         if len(by_length) > 1:
             first, second, *_ = by_length.values()
             return (
-                f"{first} and {second} differ in length, and each node would get a part of both. "
-                "Pass what has no row for each example, such as weights of classes, as another "
-                "argument, and name batches of different sizes as arguments of their own."
+                f"{first} and {second} differ in length, but both would be split across the "
+                "nodes. Move arrays without a batch dimension, such as class weights, to an "
+                "argument that is not listed in `batch`. Pass batches of different sizes as "
+                "separate arguments, and list each in `batch`."
             )
     return None
 
@@ -89,8 +93,9 @@ def warn_if_nodes_are_unread(
         if 0 < len(read) < nodes.number:
             user_warnings.warn(
                 f"the step reads the examples of only {len(read)} of {nodes.number} nodes from "
-                f"{paths.show(path)}, since its indices count in the whole batch. If they are "
-                "meant for each node's own part, pass `local_batch=True` to `per_node`."
+                f"{paths.show(path)}, because its indices refer to the global batch. To index "
+                "into each node's shard of the batch instead, pass `local_batch=True` to "
+                "`per_node`."
             )
             return
 

@@ -21,21 +21,24 @@ class _Place(NamedTuple):
 
 
 def from_dense(dense_state: optax.OptState, new_state: optax.OptState) -> optax.OptState:
-    """Carries the state of a dense optimizer over into a new one, to continue its training.
+    """Transfers the state of a plain optax optimizer to a new optimizer, to continue training.
 
-    Schedules go on from their step. Arrays that the new optimizer gives to Adam or to a momentum
-    keep their moments, on every node. Residuals and the moments of compressed arrays begin at zero,
-    since dense training has none like them.
+    Schedules continue from their current step. Parameters that the new optimizer updates with Adam
+    or momentum keep their moment estimates, on every node. Error-feedback residuals and the moments
+    of compressed arrays start at zero, because dense (uncompressed) training has no equivalent
+    state.
 
     Args:
-        dense_state: as restored from a checkpoint; for nnx, the `opt_state` of its optimizer.
-        new_state: what ``init`` of the new optimizer gives for the restored weights.
+        dense_state: the state of the plain optimizer, as restored from a checkpoint. For NNX, pass
+            the `opt_state` of the ``nnx.Optimizer``.
+        new_state: the state that the new optimizer's ``init`` returns for the restored parameters.
 
     Returns:
-        A state like `new_state`.
+        An optimizer state with the structure of `new_state`.
 
     Raises:
-        ValueError: if the states have no transform in common, or are of different weights.
+        ValueError: if the two states have no transform in common, or were created for different
+            parameters.
 
     Example:
         >>> weights, schedule = jnp.ones(3), optax.cosine_decay_schedule(0.1, 100)
@@ -54,8 +57,9 @@ def from_dense(dense_state: optax.OptState, new_state: optax.OptState) -> optax.
     }
     if not carried:
         raise ValueError(
-            "`dense_state` must be the state of an optax optimizer with moments or a schedule, and "
-            "`new_state` that of one with the same, but they have nothing in common."
+            "`dense_state` and `new_state` have nothing in common, so `from_dense` has nothing to "
+            "copy. Pass the states of two optax optimizers that share a stateful transform, such "
+            "as Adam, momentum or a schedule."
         )
     return paths.replace(new_state, carried)
 
@@ -84,8 +88,9 @@ def _like(dense: Any, new: jax.Array, path: Path) -> jax.Array:
     shape = new.shape[1:] if is_per_node(path) else new.shape
     if jnp.shape(dense) != shape:
         raise ValueError(
-            f"both states must be of the same weights, got the shapes {jnp.shape(dense)} and "
-            f"{shape} at {paths.show(path)}."
+            "`dense_state` and `new_state` must be optimizer states for the same weights, got the "
+            f"shapes {jnp.shape(dense)} and {shape} at {paths.show(path)}. Initialize the new "
+            "optimizer with the restored parameters."
         )
 
     def broadcast(array: jax.Array) -> jax.Array:

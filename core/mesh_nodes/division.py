@@ -244,8 +244,8 @@ def is_summed(path: Path, summed: Collection[str]) -> bool:
 def _sum_if_named(of_nodes: jax.Array, path: Path, summed: Collection[str]) -> jax.Array:
     if not is_summed(path, summed):
         raise ValueError(
-            f"{paths.show(path)} of the step is a node's own, as its gradient is, and "
-            f'{of_nodes.dtype} has no mean over the nodes; pass `summed="{path[-1]}"` for their '
-            "sum, or return it as a float for their mean."
+            f"the step's output {paths.show(path)} differs between nodes, and its dtype "
+            f"{of_nodes.dtype} cannot be averaged. To sum it over the nodes, pass "
+            f'`summed="{path[-1]}"` to `per_node`; to average it, return it as a float.'
         )
     return jnp.sum(of_nodes, axis=0, dtype=None if of_nodes.dtype == bool else of_nodes.dtype)

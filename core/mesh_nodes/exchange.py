@@ -170,7 +170,7 @@ class Exchange:
     def _check(self, arrays: list[bool]) -> None:
         """Refuses shared state that differs; it takes which arrays of the state are batched."""
         if any(differs and not own for differs, own in zip(arrays, self._is_own, strict=True)):
-            raise ValueError(went_apart("the optimizer's state"))
+            raise ValueError(went_apart("the optimizer state that the nodes share"))
 
 
 def _divide(tree: Any, layouts: list[_Layout]) -> Any:

@@ -19,13 +19,16 @@ from .partitioning.update_call import UpdateCall, find_calls, update_p
 _SUSPICIOUS_SHARES = {messages.AVERAGED: 0.1, messages.GATHERED: 1.0}
 _NEGLIGIBLE_BYTES = 2**12  # a few packets, whatever the model
 _REMEDIES = {
-    messages.AVERAGED: "give gradients only to optimizers of `across_nodes`, accumulate them by "
-    "optax.MultiSteps or name your `accumulators` to `per_node`, and return only the small metrics "
-    "that you log",
-    messages.GATHERED: "shuffle or cut the batch outside the step, go through its examples by "
-    "jax.vmap and not by a loop, and name their dimension by `batch_axis`",
+    messages.AVERAGED: "pass gradients only to optimizers wrapped in `across_nodes`, accumulate "
+    "gradients with `optax.MultiSteps` or the `accumulators` option of `per_node`, and return "
+    "only the small metrics that you log",
+    messages.GATHERED: "shuffle or slice the batch outside the step, map over examples with "
+    "`jax.vmap` instead of a loop, and set `batch_axis` to the batch dimension",
 }
-_OWN_EXAMPLES = " Or let each node train on its own examples: `per_node(..., local_batch=True)`."
+_OWN_EXAMPLES = (
+    " Alternatively, run the step separately on each node's shard of the batch with "
+    "`per_node(..., local_batch=True)`."
+)
 
 
 def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collection[str]) -> None:
@@ -39,7 +42,7 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collect
     varying = [x for x, held in step.joined.items() if held == VARYING]
     sums = [path for path in varying if step.is_local and is_summed(path, summed)]
     means = [path for path in varying if path not in (*step.local_metrics, *sums)]
-    _note_results("the mean of the nodes' own values is returned for", means)
+    _note_results("the mean of the per-node values is returned for", means)
     _note_results("with `local_metrics`, each node returns its own estimate of", step.local_metrics)
     if step.is_local:
         _warn_of_carried_state(step, means)
@@ -107,9 +110,10 @@ def _warn_of_carried_state(step: DividedStep, means: Sequence[paths.Path]) -> No
     if carried := deviations.find_carried(step.traced, means, shared):
         names = paths.show_all(carried)
         user_warnings.warn(
-            f"with `local_batch`, each node writes its own examples into {names}, "
-            "and the step returns the average of the nodes. That corrupts a queue or a replay "
-            "buffer: return the new entries, and write them outside `per_node`."
+            f"with `local_batch=True`, each node writes its own examples into {names}, and the "
+            "step returns the average over the nodes. Averaging corrupts a queue or replay "
+            "buffer. Return the new entries instead, and write them to the buffer outside "
+            "`per_node`."
         )
 
 
@@ -123,25 +127,31 @@ def has_lag(step: DividedStep) -> bool:
 def tell_of_lag() -> None:
     """Says so through the log: nothing is wrong yet, so a suite that fails on warnings passes."""
     logging.getLogger("gossamer").warning(
-        "gossamer: each node trains weights of its own, and your program's follow them only "
-        "from time to time. To validate, stop early or save the latest model, take "
-        "gossamer.mean_model(weights, opt_state); `compact_state=True` ends this note."
+        "gossamer: the returned params are updated only when nodes synchronize, so they may be "
+        "stale. For validation, early stopping or export, take gossamer.mean_model(params, "
+        "opt_state) as the current model. Passing `compact_state=True` to `across_nodes` disables "
+        "this message."
     )
 
 
 def explain_equal_gradients(step: DividedStep) -> str:
     """Returns the message for a step in which no gradient is computed from a node's examples."""
-    rule = "the gradients must be each node's own, but all nodes have the same"
+    rule = (
+        "the gradients must be each node's own (computed from its shard of the batch), but all "
+        "nodes have the same gradients"
+    )
     sent = messages.list_sent(step.planned.plan, step.nodes)
     if gathered := [miss.name for miss in sent if miss.reason == messages.GATHERED]:
         return (
-            f"{rule}: the examples are gathered, first for {gathered[0]}. Wherever they are cut or "
-            f"joined, keep their number a multiple of the {step.nodes.number} nodes."
+            f"{rule}, because the examples of all nodes are gathered, first for {gathered[0]}. "
+            "Wherever the step slices or concatenates the batch, keep the batch size a multiple "
+            f"of the number of nodes ({step.nodes.number})."
         )
     return (
-        f"{rule}: they were averaged already, as by a pmean, or do not depend on the `batch` of "
-        "`per_node`. Name the step's argument that holds the examples, or None if it has none, and "
-        "leave the mean to the optimizer."
+        f"{rule}. Either they were already averaged, for example by `pmean`, or they do not "
+        "depend on the argument named by `per_node(batch=...)`. Leave the averaging to the "
+        "optimizer, and set `batch` to the argument that holds the examples, or to None if there "
+        "is none."
     )
 
 
@@ -158,7 +168,8 @@ def _warn_if_much(sent: Sequence[notes.Miss], dense_bytes: float, way_out: str) 
         if total > max(share * dense_bytes, _NEGLIGIBLE_BYTES):
             largest = max(alike, key=lambda miss: miss.num_bytes)
             user_warnings.warn(
-                f"the step may send {total:,.0f} bytes uncompressed, and dense gradients take "
-                f"{dense_bytes:,.0f}: {largest.name} {reason}. To send less, {_REMEDIES[reason]}."
-                f"{way_out}"
+                f"the step may send {total:,.0f} bytes uncompressed between nodes, compared with "
+                f"{dense_bytes:,.0f} bytes for a dense gradient all-reduce. The largest transfer "
+                f"occurs because {largest.name} {reason}. To send less, "
+                f"{_REMEDIES[reason]}.{way_out}"
             )

@@ -85,8 +85,9 @@ def choose(
         found = jax.eval_shape(lambda old, new: recompute(traced, models, old, new, nodes), *known)
     if missing := [path for path in required if path not in found]:
         raise ValueError(
-            f"{paths.show(missing[0])} follows the weights, but is updated in a loop whose course "
-            "depends on the batch. Wrap the loop's body in `per_node` instead of the whole loop."
+            f"{paths.show(missing[0])} tracks the parameters (for example as a moving average), "
+            "and `per_node` cannot update it in a loop whose control flow depends on the batch. "
+            "Wrap the loop body in `per_node` instead of the whole loop."
         )
     return required + [path for path in optional if path in found]
 

@@ -28,10 +28,11 @@ def warn_if_gathered(result: Any, nodes: Nodes) -> None:
         spec = getattr(sharding, "spec", sharding)
         if isinstance(spec, jax.P) and not _keeps_with_nodes(spec, nodes.axis_name):
             user_warnings.warn(
-                f"this step saves no bytes: its `out_shardings` gather {paths.show(path)} from all "
-                "nodes. Shard the first dimension of the arrays under `per_node` over "
-                f"{nodes.axis_name!r}, if need be by a logical rule from that axis to itself, or "
-                "give None as the sharding of the optimizer's state."
+                "this step saves no bytes compared with dense training: its `out_shardings` "
+                f"gather the per-node optimizer state {paths.show(path)} from all nodes. Pass "
+                "None as the sharding of the optimizer state, or shard the first dimension of the "
+                f"arrays under its `per_node` keys over {nodes.axis_name!r}. If you use logical "
+                "axis rules, you may need a rule that maps this axis name to itself."
             )
             return
 

@@ -26,21 +26,22 @@ class Nodes:
     def __init__(self, mesh: jax.sharding.Mesh, axis_name: str):
         if not isinstance(mesh, jax.sharding.Mesh):
             raise TypeError(
-                f"`mesh` must be the program's mesh, got {type(mesh).__name__}; if it has none, "
-                'make one: gossamer.make_mesh((2,), ("data",)).'
+                "`mesh` must be the `jax.sharding.Mesh` used for training, got "
+                f"{type(mesh).__name__}. If you have no mesh, create one, for example with "
+                'gossamer.make_mesh((2,), ("data",)).'
             )
         if axis_name == DEFAULT_AXIS:
             axis_name = find_slow_axis(mesh)
         if axis_name not in mesh.axis_names:
             raise ValueError(
-                f"`axis_name` must be the axis of the mesh that joins its nodes, got {axis_name!r} "
-                f"for the axes {dict(mesh.shape)}; leave it out for {find_slow_axis(mesh)!r}, or "
-                "name another of them."
+                f"`axis_name` must name the inter-node axis of the mesh, got {axis_name!r}, but "
+                f"the mesh has the axes {dict(mesh.shape)}. Pass one of these names, or leave it "
+                f"out for {find_slow_axis(mesh)!r}, the default."
             )
         if mesh.explicit_axes and mesh.auto_axes:
             raise ValueError(
-                f"`mesh` must have automatic or explicit axes, got both: {mesh.axis_types}; give "
-                "all of them one type."
+                f"`mesh` must not mix Auto and Explicit axes, got {mesh.axis_types}. Use the same "
+                "`AxisType` for all axes."
             )
         self.mesh, self.axis_name = mesh, axis_name
         self.number: int = mesh.shape[axis_name]

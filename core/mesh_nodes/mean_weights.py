@@ -19,20 +19,23 @@ _LARGE = 2**16
 
 
 def mean_model(params: Any, opt_state: Any) -> Any:
-    """Returns the mean of the nodes' weights at this moment: the model to evaluate and to publish.
+    """Returns the current average of the nodes' parameters, for evaluation and export.
 
-    With local steps or gossip under `across_nodes`, the program's weights are some steps old. This
-    sends as much as a step of dense training. With compressed gradients it changes nothing.
+    With local steps or gossip under `across_nodes`, the parameters returned by the training step
+    can be several steps out of date. Computing the current average communicates as much as one step
+    of dense training. With gradient compression alone, all nodes have the same parameters, which
+    are returned unchanged.
 
-    With a compact state, the default of `diloco`, training may continue from the result. Otherwise
-    keep it under another name, since the next step would apply the nodes' recent updates twice.
+    You can continue training from the result if `across_nodes` uses `compact_state=True`, the
+    default for `diloco`. Otherwise, do not pass the result to the training step, which would apply
+    the nodes' recent updates twice.
 
     Args:
-        params: the program's weights, or its module of nnx or equinox.
-        opt_state: the state of `across_nodes`, or the ``nnx.Optimizer`` that has it.
+        params: the parameters returned by the training step, or an NNX or Equinox module.
+        opt_state: the state of an `across_nodes` optimizer, or the ``nnx.Optimizer`` that holds it.
 
     Returns:
-        A new tree like `params`.
+        A new pytree with the structure of `params`.
 
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
@@ -45,8 +48,9 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     roots = find_roots(arrays)
     if len(roots) != 1:
         raise ValueError(
-            f"`opt_state` must have one state of `across_nodes`, got {len(roots)}; the mean of "
-            "learners under `parallelize` is `average`."
+            f"`opt_state` must have one state of `across_nodes`, got {len(roots)}. Pass the state "
+            "of exactly one optimizer wrapped in `across_nodes`. To average replicas trained with "
+            "`parallelize`, use `gossamer.average` instead."
         )
     shapes = {path: x.shape[1:] if is_per_node(path) else x.shape for path, x in arrays.items()}
     weights = find_weights(shapes, roots[0])
@@ -82,7 +86,8 @@ def _add_means(root: Path, weights: tuple[Weight, ...], arrays: Arrays) -> Array
 @functools.cache  # once in a process
 def _tell_not_to_continue() -> None:
     logging.getLogger("gossamer").warning(
-        "gossamer: use the result of `mean_model` only to evaluate or export. A training step that "
-        "gets it with the same optimizer state applies the nodes' recent updates twice. "
-        "`across_nodes(..., compact_state=True)` makes that safe, and ends this note."
+        "gossamer: use the result of `mean_model` only for evaluation or export. Continuing to "
+        "train from it with the same optimizer state applies the nodes' recent updates twice. "
+        "`across_nodes(..., compact_state=True)` makes it safe to continue, and disables this "
+        "message."
     )

@@ -18,10 +18,11 @@ from .partitioning.update_call import find_calls
 from .paths import Arrays, Path
 
 _TRACED_FOR_A_PART = (
-    "gossamer: this happened while the step was traced for one node's part of the batch. Take the "
-    "number of examples from the batch itself, and name all arguments that have a row for each as "
-    "`batch`. If the part is too small for the step's shardings, give the nodes an axis that the "
-    'step never names: gossamer.make_mesh((nodes, 1, ...), ("learner", "data", ...)).'
+    "gossamer: this error occurred while tracing the step on one node's shard of the batch. Take "
+    "the number of examples from the batch itself instead of hard-coding it, and list every "
+    "argument that has a batch dimension in `per_node(batch=...)`. If the shard is too small for "
+    "the step's shardings, add a separate inter-node mesh axis that the step never refers to: "
+    'gossamer.make_mesh((nodes, 1, ...), ("learner", "data", ...)).'
 )
 
 
@@ -63,12 +64,15 @@ def on_own_examples(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     if task.nodes.number == 1:  # whose part is the whole
         return on_whole_batch(task, options)
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
-        user_warnings.warn(f"`local_batch` divides all arrays of the batch: {doubt}")
+        user_warnings.warn(f"`local_batch` divides all arrays in `batch` among the nodes: {doubt}")
     return _run_parts(task, options)
 
 
 def _fall_back(task: Task, options: Options, obstacle: Exception) -> tuple[DividedStep, Arrays]:
-    no_way_out = "gossamer: the nodes cannot run the step on their own examples either:"
+    no_way_out = (
+        "gossamer: `per_node` could not partition this step and tried `local_batch=True`, but the "
+        "nodes cannot run the step on their own examples either:"
+    )
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
         obstacle.add_note(f"{no_way_out} {doubt}")
         raise obstacle
@@ -82,9 +86,11 @@ def _fall_back(task: Task, options: Options, obstacle: Exception) -> tuple[Divid
         raise obstacle from None
     cause = str(obstacle).strip().partition("\n")[0].rstrip(".")
     user_warnings.warn(
-        "each node runs this step on its own examples, so sums, contrastive terms and the balance "
-        "of experts in its loss see a node's part. Pass `local_batch=True` to `per_node` to accept "
-        f"that. The step cannot be divided as a whole: {cause}."
+        "each node runs this step on its own examples, as in PyTorch's DDP, so sums, contrastive "
+        "terms and expert load balancing in the loss only see a node's part of the batch. Pass "
+        "`local_batch=True` to `per_node` to accept this and silence the warning. This fallback "
+        "is used because the computation on the global batch cannot be divided as a whole: "
+        f"{cause}."
     )
     return divided, outputs
 

@@ -21,19 +21,20 @@ def make_mesh(
     axis_names: Sequence[str],
     axis_types: Sequence[jax.sharding.AxisType] | None = None,
 ) -> jax.sharding.Mesh:
-    """Makes a mesh as ``jax.make_mesh`` does, whose first axis joins the machines.
+    """Creates a device mesh like ``jax.make_mesh``, with the first axis spanning machines.
 
-    A machine is a host of GPUs, a process on CPUs, or a slice of TPUs. After
-    ``jax.distributed.initialize``, each position on that axis is a machine, a part of one, or
-    several consecutive ones, which the next axes then join. A single machine takes its own devices.
-    If it has too few, they are simulated on the CPU; for that, call this before JAX computes
-    anything.
+    A machine is a GPU host, a CPU process or a TPU slice. After ``jax.distributed.initialize``,
+    each index along the first axis is one node: a machine, part of a machine, or several
+    consecutive machines. In the last case, the remaining axes span the machines within a node.
+
+    On a single machine, the mesh uses the local devices. If there are too few, the mesh uses
+    simulated CPU devices, which requires calling this function before any JAX computation.
 
     Args:
-        axis_shapes: the number of nodes, then the sizes of the axes inside a node.
+        axis_shapes: the number of nodes, followed by the sizes of the axes within a node.
         axis_names: a name for each axis.
-        axis_types: by default automatic, as for ``jax.sharding.Mesh``, which suits a program with
-            or without shardings. The default of ``jax.make_mesh`` is explicit.
+        axis_types: the type of each axis. Defaults to ``Auto``, as in ``jax.sharding.Mesh``, which
+            works for code with or without shardings. ``jax.make_mesh`` defaults to ``Explicit``.
 
     Example:
         >>> mesh = gossamer.make_mesh((1, 1), ("data", "fsdp"))
@@ -41,8 +42,9 @@ def make_mesh(
     shape, names = tuple(axis_shapes), tuple(axis_names)
     if not shape or len(shape) != len(names) or min(shape) < 1:
         raise ValueError(
-            f"`axis_shapes` must have a positive size for each of `axis_names`, got {shape} for "
-            f'{names}; two machines of four devices are (2, 4), ("data", "fsdp").'
+            "`axis_shapes` must have one positive size for each name in `axis_names`, got "
+            f"{shape} for {names}. For example, for two machines with four devices each, use "
+            'make_mesh((2, 4), ("data", "fsdp")).'
         )
     kinds = tuple(axis_types or [jax.sharding.AxisType.Auto] * len(shape))
     size = math.prod(shape)
@@ -61,9 +63,10 @@ def make_mesh(
     nodes_hold_machines = shape[0] > 1 and len(set(counts)) == 1 and len(counts) % shape[0] == 0
     if size != len(devices) or not (machines_hold_nodes or nodes_hold_machines):
         raise ValueError(
-            "`axis_shapes` must begin with the number of machines, or of two or more equal groups "
-            f"of them, and have all their devices, got {shape} for {len(counts)} machines with "
-            f"{counts} devices."
+            f"`axis_shapes` must match the cluster, got {shape} for {len(counts)} machines with "
+            f"{counts} devices. The product of the sizes must equal the total number of devices. "
+            "Set the first size to the number of machines, or to a number of equal-sized groups "
+            "of machines (at least two)."
         )
     if machines_hold_nodes:
         blocks = [_lay_out((len(x) // node_size, *shape[1:]), x) for x in by_machine]
@@ -72,8 +75,9 @@ def make_mesh(
     mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=kinds)
     if (found := find_slow_axis(mesh)) != names[0]:
         user_warnings.warn(
-            f"both {names[0]!r} and {found!r} join machines, and by its name {found!r} is taken "
-            f"for the slow axis. Pass {names[0]!r} to `across_nodes`, or call that axis 'replica'."
+            f"mesh axes {names[0]!r} and {found!r} both span machines, and {found!r} will be used "
+            f"as the inter-node axis because of its name. Pass {names[0]!r} to `across_nodes` as "
+            f"`axis_name` to override this, or rename {names[0]!r} to 'replica'."
         )
     return mesh
 
@@ -98,10 +102,11 @@ def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
     inside = {**mesh.shape, axis_name: -(-num_nodes // num_machines)}
     new_axis = "machine" if DEFAULT_AXIS in inside else DEFAULT_AXIS
     user_warnings.warn(
-        f"the mesh axis {axis_name!r} makes {num_nodes} nodes of {num_machines} machines, which "
-        "sends more bytes between the machines and lets more replicas drift apart. For one node "
-        f"per machine, use gossamer.make_mesh({(num_machines, *inside.values())}, "
-        f"{(new_axis, *inside)}), pass {new_axis!r} to `across_nodes`, and shard the batch over "
+        f"the mesh axis {axis_name!r} creates {num_nodes} nodes (data-parallel replicas) on only "
+        f"{num_machines} machines, which increases the traffic between machines and lets more "
+        "replicas drift apart. For one node per machine, use "
+        f"gossamer.make_mesh({(num_machines, *inside.values())}, {(new_axis, *inside)}), pass "
+        f"{new_axis!r} to `across_nodes` as `axis_name`, and shard the batch over "
         f"{(new_axis, axis_name)}."
     )
 
@@ -144,7 +149,8 @@ def _warn_of_idle_hosts(mesh: jax.sharding.Mesh, devices: Sequence[Any]) -> None
     if idle := {device.process_index for device in devices} - used:
         user_warnings.warn(
             f"the mesh {dict(mesh.shape)} leaves {len(idle)} of {len(idle) + len(used)} processes "
-            f"without a device; to use them all, give `axis_shapes` the product {len(devices)}."
+            "without a device. To use all processes, choose `axis_shapes` whose sizes have the "
+            f"product {len(devices)}, the total number of devices."
         )
 
 
@@ -170,13 +176,13 @@ def _enough_devices(number: int) -> list[Any]:
     simulated = jax.devices("cpu")
     if len(simulated) < number:
         raise ValueError(
-            f"the mesh needs {number} devices, but JAX has started with {len(devices)}. To "
-            "simulate them, call `make_mesh` before any array is made or JAX is asked for its "
-            f"devices or processes, or start Python with JAX_NUM_CPU_DEVICES={number}; a notebook "
-            "must be restarted."
+            f"the mesh needs {number} devices, but JAX is already initialized with "
+            f"{len(devices)}. To simulate more devices on the CPU, call `make_mesh` before "
+            "creating any array or querying JAX's devices or processes, or start Python with "
+            f"JAX_NUM_CPU_DEVICES={number}. In a notebook, restart the kernel first."
         )
     user_warnings.warn(
-        f"the mesh needs {number} devices, and this machine has {len(devices)} of the kind "
-        f"{devices[0].device_kind}, so it is simulated on the CPU."
+        f"the mesh needs {number} devices, but this machine has only {len(devices)} "
+        f"({devices[0].device_kind}), so the whole mesh is simulated on the CPU."
     )
     return simulated[:number]

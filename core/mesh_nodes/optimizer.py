@@ -33,26 +33,39 @@ def across_nodes(
     *,
     compact_state: bool | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Makes each node of a mesh a learner of an optimizer; the step needs `per_node`.
+    """Wraps an optimizer for multi-node training, with one data-parallel replica per node.
 
-    Put it around the whole optimizer, with its clipping and ``optax.MultiSteps``, whose
-    microbatches then send no gradients. Weights keep their shapes and shardings.
+    A node is the group of devices at one index of the mesh axis `axis_name`. Wrap the training step
+    in `per_node` too. Parameters keep their shapes and shardings.
+
+    Use it for a training step that is written for the global batch with ``jax.jit`` and shardings.
+    For ``pmap``-style code, where every array has a leading replica axis, or to simulate many
+    replicas on one device, use `parallelize` with the unwrapped optimizer instead.
+
+    Wrap the entire optimizer, including gradient clipping and ``optax.MultiSteps``. With
+    ``MultiSteps`` as the outermost wrapped transform, only the last microbatch of each update sends
+    gradients.
 
     Args:
-        optimizer: has a transform that exchanges between learners: `diloco`, `sparse_adamw`,
-            `low_rank_adamw`, `local_steps`, `dpsgd`, `delay_by_one` or another of gossamer's.
-        mesh: the program's mesh, of automatic or of explicit axes.
-        axis_name: the axis of the mesh whose links are slow. No weight may be sharded over it.
-            By default the one that the optimizer names, "learner", or the one that joins machines;
-            on a single machine one called "data", "batch", "dp" or "replica", else the first.
-        compact_state: the layout of the state; pass True for a new training run. A compact state
-            stores nothing for frozen arrays, shares a moving average in the chain between the
-            nodes, counts skipped gradients, and lets training continue from `mean_model`'s
-            result. Checkpoints are not compatible across settings. None is True for `diloco` alone.
+        optimizer: an optimizer containing a gossamer transform that communicates between replicas,
+            such as `diloco`, `sparse_adamw`, `low_rank_adamw`, `local_steps`, `dpsgd` or
+            `delay_by_one`. For a dense AdamW baseline, use `sparse_adamw` with ``rate=1``.
+        mesh: the device mesh used for training. Its axes must be all ``Auto`` or all ``Explicit``.
+        axis_name: the inter-node mesh axis, which crosses the low-bandwidth links. Parameters must
+            not be sharded over it. The default is, in order of preference, the axis named by the
+            optimizer, an axis named "learner", or the axis that spans machines. On a single
+            machine, the fallback is an axis named "data", "batch", "dp" or "replica", or else the
+            first axis.
+        compact_state: the layout of the optimizer state; pass True for a new training run. The
+            compact layout stores nothing for frozen parameters, counts skipped gradients, and lets
+            training continue from the result of `mean_model`. If the optimizer chain keeps a moving
+            average of the parameters, the nodes share one copy. Checkpoints are not compatible
+            across settings. None means True for `diloco` and False for other optimizers.
 
     Returns:
-        An optimizer whose state has one residual, or whatever else differs, for each node. These
-        arrays are annotated, so that linen and nnx shard them over `axis_name`.
+        An optimizer whose state holds a per-node copy of each array that differs between nodes,
+        such as an error-feedback residual. These arrays are annotated so that Linen and NNX shard
+        them over `axis_name`.
 
     Example:
         >>> mesh = gossamer.make_mesh((1, 1), ("data", "fsdp"))
@@ -161,9 +174,9 @@ def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> Stat
 
 def _tell_of_reset() -> None:
     logging.getLogger("gossamer").warning(
-        "gossamer: a new optimizer state lacks what the nodes have learned since they last "
-        "synchronized. To reset the optimizer during training without losing that, first assign "
-        "`params = gossamer.mean_model(params, opt_state)`."
+        "gossamer: reinitializing the optimizer state discards the local updates that the nodes "
+        "have made since they last synchronized. To reset the optimizer during training without "
+        "losing these updates, first assign `params = gossamer.mean_model(params, opt_state)`."
     )
 
 
@@ -275,15 +288,19 @@ def _bind_options(
 def _describe(found: Survey, state: State, takes_mean: bool) -> list[notes.Fact]:
     """Returns what the report should tell of an optimizer."""
     if takes_mean:
-        return [notes.Cause("a rate of 1 is dense training; take a higher one")]
+        return [notes.Cause("`rate=1` disables compression; use a higher compression ratio")]
     if state.node_offsets is not None:
         what = (
-            "each node has weights of its own; the program's lag behind their `mean_model`, and "
-            "changing them between steps only shifts the nodes' by as much"
+            "each node trains a local copy of the parameters; the returned parameters lag behind "
+            "the nodes' average (`mean_model`), and editing them between steps shifts each copy "
+            "by the same amount instead of overwriting it"
         )
         return [notes.Difference(what)]
     if found.nonlinear_at is not None:
-        what = f"the optimizer clips or scales a node's own gradient, at {found.nonlinear_at}"
+        what = (
+            "the optimizer clips or scales each node's local gradient instead of the global "
+            f"gradient, at {found.nonlinear_at}"
+        )
         return [notes.Difference(what)]
     return []
 
@@ -306,9 +323,10 @@ def _check_inside_per_node() -> None:
         jax.lax.axis_size(MAPPED)
     except NameError:  # JAX's error for an axis that nothing maps
         raise ValueError(
-            "this step computes the gradient of the whole batch, which sends every byte of dense "
-            "training; wrap it: jax.jit(gossamer.per_node(step, mesh, batch=...)). One function "
-            "must both compute the gradient and call the optimizer."
+            "an `across_nodes` optimizer was called outside `per_node`, so this step computes the "
+            "gradient of the whole batch and communicates as much as dense training. Compute the "
+            "gradient and call the optimizer in one step function, and wrap it: "
+            "jax.jit(gossamer.per_node(step, mesh, batch=...))."
         ) from None
 
 
@@ -321,9 +339,10 @@ def _check_weights(params: Any, axis_name: str) -> None:
     for path, weight in jax.tree.leaves_with_path(params, is_leaf=annotations.is_box):
         if jax.tree.leaves(weight) and any(actual_spec(weight, (axis_name,))):
             raise ValueError(
-                f"each node must hold all weights, but {trees.join(path) or 'the array'} is "
-                f"sharded over {axis_name!r}, so that every step would fetch it over the slow "
-                "links; give the mesh one axis for the nodes and another for the weights."
+                "each node must hold a full copy of the parameters, but "
+                f"{trees.join(path) or 'the array'} is sharded over the inter-node axis "
+                f"{axis_name!r}, so every step would fetch it over the low-bandwidth links. Use "
+                "one mesh axis for the nodes and a different axis for sharding the parameters."
             )
 
 
@@ -332,12 +351,13 @@ def _check_accumulation(is_own: Any) -> None:
     for accumulation in trees.find(is_own, optax.MultiStepsState):
         if accumulation.mini_step:
             raise ValueError(
-                "`optax.MultiSteps` must not skip by a node's own gradient, since the others would "
-                "wait for that node; leave out `should_skip_update_fn`. Gradients that are not "
-                "finite are left out anyway."
+                "`optax.MultiSteps` must not skip updates based on a node's local gradient, "
+                "because the other nodes would wait for the node that skipped. Remove "
+                "`should_skip_update_fn`; `across_nodes` already skips non-finite gradients."
             )
         if accumulation is not is_own:
             user_warnings.warn(
-                "`optax.MultiSteps` sends gradients for every microbatch unless it is the "
-                "outermost part of the optimizer; put the other transforms inside it."
+                "`optax.MultiSteps` sends gradients between nodes for every microbatch unless it "
+                "is the outermost transform passed to `across_nodes`. Move the other transforms "
+                "inside `optax.MultiSteps`."
             )

@@ -21,7 +21,8 @@ def find_arguments(arrays: Arrays, names: Collection[str], nodes: Nodes) -> list
     found = [x for x in arrays if _is_named(x, names)]
     if unknown := set(names) - {key for path in found for key in path}:
         raise ValueError(
-            f"`accumulators` must name arguments, or keys in them, got {sorted(unknown)}."
+            "`accumulators` must name arguments of the step function, or pytree keys inside those "
+            f"arguments, got the unknown names {sorted(unknown)}."
         )
     # The optimizer may have chosen another slow axis than the default one, which its state shows.
     number = next((len(arrays[x]) for x in arrays if state.is_per_node(x)), nodes.number)
@@ -29,10 +30,11 @@ def find_arguments(arrays: Arrays, names: Collection[str], nodes: Nodes) -> list
         array = arrays[path]
         if array.shape[:1] != (number,) or not jnp.issubdtype(array.dtype, jnp.inexact):
             raise ValueError(
-                f"an accumulator must be floats with a first axis of the {number} nodes, got "
-                f"{array.dtype}{list(array.shape)} at {paths.show(path)}; make it by "
-                f"jax.tree.map(lambda x: jnp.stack([x] * {number}), zeros), and let the step "
-                "return it under its name."
+                "each array in `accumulators` must hold floats and have one entry per node along "
+                f"a first axis of the {number} nodes, got {array.dtype}{list(array.shape)} at "
+                f"{paths.show(path)}. Create the accumulator with "
+                f"jax.tree.map(lambda x: jnp.stack([x] * {number}), zeros), and return it from "
+                "the step under the same name."
             )
     return found
 

@@ -157,7 +157,10 @@ def _settle_alike(
 
 
 def _note_projections(offsets: Arrays, period: int) -> None:
-    reason = f"is changed after its update, and so is averaged every {period} steps"
+    reason = (
+        f"is modified after the optimizer update, so it is averaged across nodes every {period} "
+        "steps"
+    )
     for name, stacked in offsets.items():
         num_bytes = volume.all_reduce_bytes(
             savings.count_bytes(stacked) / len(stacked), len(stacked)

@@ -25,22 +25,23 @@ _NO_SAVING, _MUCH_OUTSIDE = 0.9, 0.1
 
 @dataclasses.dataclass(frozen=True)
 class Traffic:
-    """What one node sends to the others for an update; print it for a report.
+    """The traffic that one node sends to the others per update. Print it for a report.
 
     Attributes:
-        num_bytes: on average, with all-reduces around a ring.
-        num_messages: collectives on average; each takes at least one way over the slow links.
-        dense_bytes: what an all-reduce of the gradients would send; None if the step has no
-            optimizer of gossamer's, and so is dense training itself.
-        misses: the `name`, `num_bytes` and `reason` of arrays that are sent whole or miss their
-            rate, the largest first.
-        messages: the `kind`, the bytes `sent`, the `times` in a step and the `source` of each
-            collective, the largest first.
-        differences: the ways in which the step's results differ from those of the unchanged
-            program, such as batch statistics of a node's part.
-        causes: why the step saves little or nothing; empty if it saves what it should.
-        machine_bytes: the bytes that leave a machine, if the machines hold several nodes each.
-        dense_machine_bytes: the same for dense training.
+        num_bytes: the average number of bytes sent, assuming ring all-reduces.
+        num_messages: the average number of collectives. Each costs at least the one-way latency of
+            the inter-node link.
+        dense_bytes: the bytes that an all-reduce of the gradients would send. None if the step uses
+            no gossamer optimizer, and is therefore dense training itself.
+        misses: the `name`, `num_bytes` and `reason` of each array that is sent uncompressed or
+            falls short of the requested compression ratio, largest first.
+        messages: the `kind`, bytes `sent`, `times` per step and `source` of each collective,
+            largest first.
+        differences: the ways in which the results differ from those of the original, unwrapped
+            step, such as batch statistics that are computed per node.
+        causes: the reasons why the step saves little or no traffic. Empty if it saves as expected.
+        machine_bytes: the bytes that leave one machine, if each machine hosts several nodes.
+        dense_machine_bytes: the bytes that would leave such a machine in dense training.
     """
 
     num_bytes: float
@@ -56,14 +57,14 @@ class Traffic:
     def __str__(self) -> str:
         lines = [f"a node sends {self.num_bytes:,.0f} bytes in {self.num_messages:.3g} messages"]
         if self.dense_bytes is None:
-            lines.append("this is dense training: the step has no optimizer of `across_nodes`")
+            lines.append("this is dense training: the step uses no `across_nodes` optimizer")
         elif self.num_bytes:
             ratio = self.dense_bytes / self.num_bytes
             lines.append(
                 f"dense training: {self.dense_bytes:,.0f} bytes, {ratio:.1f} times as many"
             )
         if self.machine_bytes:
-            lines.append(f"a machine of several nodes sends {self.machine_bytes:,.0f} bytes")
+            lines.append(f"a machine hosting several nodes sends {self.machine_bytes:,.0f} bytes")
             if self.dense_machine_bytes:
                 ratio = self.dense_machine_bytes / self.machine_bytes
                 lines[-1] += f"; in dense training {ratio:.1f} times as many"
@@ -77,7 +78,7 @@ class Traffic:
         if others := self.misses[_SHOWN:]:
             rest = sum(miss.num_bytes for miss in others)
             lines.append(f"{rest:12,.0f}  {len(others)} more, see `misses`")
-        lines += [f"unlike the unchanged program: {one_line(what)}" for what in self.differences]
+        lines += [f"differs from the original step: {one_line(what)}" for what in self.differences]
         return "\n".join(lines)
 
 
@@ -89,22 +90,26 @@ def measure_traffic(
     axis_name: str = "learner",
     **keywords: Any,
 ) -> Traffic:
-    """Compiles a step, and counts what it sends over the slow axis of its mesh. Nothing is run.
+    """Compiles a training step and counts the bytes it sends between nodes, without running it.
 
-    An exchange after 100 local steps counts a hundredth. With ``optax.MultiSteps`` the count is of
-    the microbatch that updates. Dense steps at the start of a training are left out.
+    Counts are averages per step: a synchronization that happens every 100 steps contributes one
+    hundredth of its bytes. With ``optax.MultiSteps``, the count is for the microbatch that applies
+    the update. Uncompressed warmup steps at the start of training are excluded.
 
     Args:
-        step: the result of ``jax.jit``, ``nnx.jit`` or ``eqx.filter_jit``, with or without
-            `per_node`; or of ``jax.pmap``.
-        *arguments: what it is called with, placed as in training.
-        mesh: the program's mesh. Without one, as for ``pmap``, each device is a node.
-        axis_name: the axis of the mesh whose links are slow; a step of `per_node` knows its own.
-        **keywords: further arguments of the step.
+        step: a function returned by ``jax.jit``, ``nnx.jit`` or ``eqx.filter_jit``, with or without
+            `per_node`, or by ``jax.pmap``.
+        *arguments: the positional arguments of `step`, sharded as in training.
+        mesh: the device mesh used for training. Without a mesh, as with ``pmap``, each device
+            counts as a node.
+        axis_name: the inter-node mesh axis. It is detected automatically for a step wrapped in
+            `per_node`.
+        **keywords: the keyword arguments of `step`.
 
     Returns:
-        The bytes and messages that a node sends in a step, beside those of dense training. Print
-        it to see which arrays miss their rate.
+        A `Traffic` report with the bytes and messages that one node sends per step, and the bytes
+        that dense training would send. Print it to see which arrays fall short of the requested
+        compression ratio.
 
     Example:
         >>> mesh = jax.make_mesh((1,), ("node",))
@@ -113,7 +118,10 @@ def measure_traffic(
         0
     """
     if mesh is None and find_roots(paths.flatten((arguments, keywords))):
-        raise TypeError("`mesh` must be given for a step of `per_node`, to tell its nodes.")
+        raise TypeError(
+            "`mesh` must be given for a step wrapped in `per_node`, so that `measure_traffic` "
+            "knows which devices belong to each node."
+        )
     jaxpr, lowered = _lower(step, arguments, keywords)
     noted = notes.read(jaxpr)
     if axis_name == "learner":
@@ -160,8 +168,8 @@ def _lower(step: Any, arguments: Any, keywords: Any) -> tuple[Any, jax.stages.Lo
         return traced.jaxpr.jaxpr, traced.lower()
     if not hasattr(step, "lower"):
         raise TypeError(
-            f"`step` must be compiled, got {type(step).__name__}; pass jax.jit(step), with the "
-            "shardings that it has in training."
+            f"`step` must be compiled, got {type(step).__name__}. Pass `jax.jit(step)`, with the "
+            "same shardings as in training."
         )
     # `pmap` and equinox do not hand out their trace, so a call of the step is traced.
     leaves, structure = jax.tree.flatten((arguments, keywords))
@@ -185,7 +193,8 @@ def _assign_devices(num_devices: int, nodes: Nodes | None) -> np.ndarray:
     if num_devices != mesh.size:
         raise ValueError(
             f"`step` must run on the {mesh.size} devices of `mesh`, got a program for "
-            f"{num_devices}; place its arguments as in training."
+            f"{num_devices} device(s). Shard the step's arguments over the mesh as you do in "
+            "training."
         )
     return np.indices(mesh.axis_sizes)[mesh.axis_names.index(nodes.axis_name)].ravel()
 
@@ -211,7 +220,10 @@ def _find_causes(
     if saves_nothing:
         yield from of_optimizer
     if gathered:
-        yield "`out_shardings` give each node the arrays under `per_node` of all other nodes"
+        yield (
+            "`out_shardings` give each node a copy of every other node's local optimizer state "
+            "(the arrays under the `per_node` keys)"
+        )
 
     outside = [message for message in messages if SCOPE not in message.source]
     outside_bytes = volume.total_bytes(outside) - sum(miss.num_bytes for miss in gathered)
@@ -221,18 +233,22 @@ def _find_causes(
         is_local = notes.Difference(OWN_EXAMPLES) in noted
         yield (
             f"{outside_bytes:,.0f} bytes are sent outside the optimizer, most by "
-            f"{_describe(outside[0])}. Return no large results, and shard only the batch over the "
-            f"nodes{'' if is_local else '; or give `per_node` the option `local_batch=True`'}"
+            f"{_describe(outside[0])}. Avoid returning large results from the step, and shard "
+            "only the batch over the inter-node axis"
+            f"{'' if is_local else '; or pass `local_batch=True` to `per_node`'}"
         )
     elif saves_nothing and not of_optimizer and not gathered:
         yield (
-            f"most is sent by {_describe(messages[0])}. Neither average the gradients yourself, "
-            "nor return large results"
+            f"of all the traffic, most is sent by {_describe(messages[0])}. Do not average the "
+            "gradients yourself, and avoid returning large results from the step"
         )
 
 
 def _describe(message: volume.Message) -> str:
-    return f"the {message.kind} of {message.payload:,} bytes at {message.source or 'no operation'}"
+    return (
+        f"the {message.kind} of {message.payload:,} bytes at "
+        f"{message.source or 'an unknown operation'}"
+    )
 
 
 def _find_gathered(results: Any, shardings: Any, num_nodes: int) -> Iterator[notes.Miss]:
@@ -243,7 +259,7 @@ def _find_gathered(results: Any, shardings: Any, num_nodes: int) -> Iterator[not
         # A device that holds more than one row of [nodes, ...] has got the others by messages.
         if is_per_node(path) and sharding.shard_shape(array.shape)[0] > 1:
             sent = array.size * array.dtype.itemsize * (num_nodes - 1) / num_nodes
-            reason = "gathered from all nodes; shard its first dimension over them"
+            reason = "gathered from all nodes; shard its first dimension over the inter-node axis"
             yield notes.Miss(paths.show(path), sent, reason)
 
 
@@ -255,5 +271,8 @@ def _find_interleaved(arguments: Any, nodes: Nodes) -> Iterator[notes.Miss]:
             outer = axes[: axes.index(nodes.axis_name)] if nodes.axis_name in axes else ()
             if any(nodes.mesh.shape[axis] > 1 for axis in outer):
                 sent = array.size * array.dtype.itemsize * (nodes.number - 1) / nodes.number**2
-                reason = f"is dealt to the nodes anew; put {nodes.axis_name!r} first in {axes}"
+                reason = (
+                    f"is dealt to the nodes anew; put {nodes.axis_name!r} first in the "
+                    f"PartitionSpec entry {axes} to avoid this resharding at every step"
+                )
                 yield notes.Miss(paths.show(path), sent, reason)

@@ -37,25 +37,26 @@ Shapes = dict[Path, tuple[int, ...]]
 
 
 def from_checkpoint(checkpoint: Any, template: Any) -> Any:
-    """Restores a training under `across_nodes`, whatever number of nodes has saved it.
+    """Restores an `across_nodes` training run, on the same or a different number of nodes.
 
-    On as many nodes, every array is restored bit for bit. On fewer or more, each node gets the mean
-    of the residuals, weights and moments that the old nodes had for themselves. So `mean_model`
-    stays, and gradients that were held back still arrive. All processes must call this.
+    On the same number of nodes, every array is restored bit for bit. On a different number, each
+    new node receives the mean of the old nodes' local error-feedback residuals, parameters and
+    optimizer moments. This preserves the result of `mean_model`, and gradients that have not been
+    sent yet are still applied later. All processes must call this function.
 
     Args:
-        checkpoint: the folder into which orbax has saved the training, which all processes can
-            read; or the saved tree itself, as ``flax.serialization.msgpack_restore`` gives it.
-        template: the same tree as a new training on the new mesh begins with it, such as
-            ``(weights, optimizer.init(weights))``, a ``TrainState`` or an ``nnx.State``. Its arrays
-            may be ``jax.ShapeDtypeStruct`` with shardings.
+        checkpoint: an Orbax checkpoint directory that all processes can read, or the saved pytree
+            itself, as returned by ``flax.serialization.msgpack_restore``.
+        template: a freshly initialized training state on the new mesh, with the structure that was
+            saved, such as ``(weights, optimizer.init(weights))``, a ``TrainState`` or an
+            ``nnx.State``. Its leaves may be ``jax.ShapeDtypeStruct`` objects with shardings.
 
     Returns:
-        A tree with the shapes, dtypes and shardings of `template`.
+        A pytree with the shapes, dtypes and shardings of `template`.
 
     Raises:
-        FileNotFoundError: if the folder holds no checkpoint.
-        ValueError: if the checkpoint is of other weights or another optimizer.
+        FileNotFoundError: if the directory contains no checkpoint.
+        ValueError: if the checkpoint was saved for a different model or optimizer.
 
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
@@ -108,8 +109,9 @@ def _find_shardings(leaves: dict[Path, Any]) -> dict[Path, Any]:
     for path in filter(is_per_node, leaves):
         if path not in on_mesh:
             raise ValueError(
-                f"`template` must be sharded over the new mesh, but {paths.show(_name(path))} is "
-                "not; pass what the optimizer's `init` returns, or shapes with their shardings."
+                "the per-node arrays in `template` must be sharded over the new mesh, but "
+                f"{paths.show(_name(path))} is not. Use the state returned by the optimizer's "
+                "`init`, or `jax.ShapeDtypeStruct` leaves with shardings."
             )
     # Counters begin on a single device. Restored there, they could not enter a step on the mesh.
     everywhere = next((jax.NamedSharding(x.mesh, jax.P()) for x in on_mesh.values()), None)
@@ -143,9 +145,10 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
     if unmatched := by_name.keys() ^ set(new_names.values()):
         name = min(unmatched)
         raise ValueError(
-            "`template` must be the tree that was saved, of the same model and optimizer, but only "
-            f"the {'checkpoint' if name in by_name else 'template'} has {paths.show(name)}. A "
-            "dense training is continued by `from_dense`."
+            "`template` must have the same pytree structure as the checkpoint, but only the "
+            f"{'checkpoint' if name in by_name else 'template'} has {paths.show(name)}. Use the "
+            "same model and optimizer as in the saved run. To continue a run that used a plain "
+            "optax optimizer, use `gossamer.from_dense`."
         )
 
     sources = {path: by_name[name] for path, name in new_names.items()}
@@ -154,8 +157,10 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
         new_shape = new[path][1:] if is_per_node(path) else new[path]
         if old_shape != new_shape:
             raise ValueError(
-                f"`template` must have the shapes that were saved, got {new_shape} for {old_shape} "
-                f"at {paths.show(_name(path))}; keep the model and the optimizer's rate."
+                f"`template` must have the same array shapes as the checkpoint, got {new_shape} "
+                f"for {old_shape} at {paths.show(_name(path))} (template and checkpoint, "
+                "respectively). Use the same model and compression ratio (`rate`) as in the saved "
+                "run."
             )
     return sources
 

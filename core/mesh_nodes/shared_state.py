@@ -24,8 +24,9 @@ def select(tree: Any) -> dict[str, Any]:
     local = find_local(leaves)
     if not local:
         raise ValueError(
-            "`shared_only` needs the optimizer state of `across_nodes(diloco(...))`, but the tree "
-            "has none; other optimizers need full checkpoints."
+            "`shared_only` requires the optimizer state of `across_nodes(diloco(...))`, but the "
+            "pytree being saved contains none. Omit `shared_only`: other optimizers need full "
+            "checkpoints."
         )
     selected: dict[str, Any] = {MARK: 1}
     for path, leaf in leaves.items():

@@ -28,20 +28,21 @@ _TOTAL, _IN_A_ROW, _CULPRIT = range(3)
 # Skips in a row at which a node warns. A dynamic loss scale may overflow a few times at the start.
 _STREAKS = 20, 200, 2000, 20_000
 _MOMENTS = {"mu", "nu", "trace", "residual"}  # fields that any gradient leaves nonzero
-_ADVICE = "Look for NaN in the gradient, for example from the norm or square root of zero."
+_ADVICE = "Check the gradient for NaNs, which can come from taking the norm or square root of zero."
 _LOG = logging.getLogger("gossamer")
 
 
 def count_skipped(opt_state: Any) -> np.ndarray:
     """Returns how many gradients each node has skipped because they were not finite.
 
-    On several hosts, all processes must call this.
+    In multi-host training, all processes must call this function.
 
     Args:
-        opt_state: a compact state of `across_nodes`, or the ``nnx.Optimizer`` that has it.
+        opt_state: the state of an `across_nodes` optimizer with `compact_state=True` (the default
+            for `diloco`), or the ``nnx.Optimizer`` that holds it.
 
     Returns:
-        An integer array [nodes]. With ``optax.MultiSteps`` it counts microbatches.
+        An integer array with one count per node. With ``optax.MultiSteps``, it counts microbatches.
 
     Example:
         >>> mesh = gossamer.make_mesh((2,), ("data",))
@@ -52,8 +53,9 @@ def count_skipped(opt_state: Any) -> np.ndarray:
     found = [array for path, array in paths.arrays(opt_state).items() if SKIPS in path]
     if len(found) != 1:
         raise ValueError(
-            f"`opt_state` must contain one compact state of `across_nodes`, got {len(found)}; for "
-            "optimizers other than `diloco`, pass `compact_state=True` to `across_nodes`."
+            "`opt_state` must contain exactly one `across_nodes` state with the compact layout, "
+            f"got {len(found)}. Only this layout counts skipped gradients. For optimizers other "
+            "than `diloco`, pass `compact_state=True` to `across_nodes`."
         )
     (counts,) = found
     if not getattr(counts, "is_fully_addressable", True):
@@ -118,7 +120,12 @@ def warn_on_host(arrays: Arrays, root: Path) -> None:
     if counts := [array for path, array in state.items() if SKIPS in path]:
         streak = max(np.asarray(x.data)[:, _IN_A_ROW].max() for x in counts[0].addressable_shards)
         if streak >= _STREAKS[0]:
-            _LOG.warning("gossamer: a node has skipped its last %d gradients. %s", streak, _ADVICE)
+            _LOG.warning(
+                "gossamer: a node has skipped its last %d gradients because they were not finite. "
+                "%s",
+                streak,
+                _ADVICE,
+            )
         return
 
     # The other layout has no counts, but shows if no gradient has ever arrived.
@@ -126,7 +133,12 @@ def warn_on_host(arrays: Arrays, root: Path) -> None:
     parts = (x.data for array in sorted(moments, key=jnp.size) for x in array.addressable_shards)
     num_steps = int(state[STEPS,].addressable_data(0))
     if moments and num_steps >= _STREAKS[0] and not any(np.asarray(x).any() for x in parts):
-        _LOG.warning("gossamer: all %d gradients were zero or skipped. %s", num_steps, _ADVICE)
+        _LOG.warning(
+            "gossamer: all %d gradients were zero or skipped as non-finite, so the model is not "
+            "training. %s",
+            num_steps,
+            _ADVICE,
+        )
 
 
 def _lower(context: mlir.LoweringRuleContext, *operands: Any, names: tuple[Path, ...]) -> Any:

@@ -147,9 +147,9 @@ def find_roots(arrays: Iterable[Path]) -> list[Path]:
 def went_apart(what: str) -> str:
     """Returns the message for a step in which the nodes treat what they share differently."""
     return (
-        f"{what} must stay the same on all nodes, but the step changes it by a value of one node, "
-        "as when it skips an update whose loss is not finite; always take the update. The "
-        "optimizer leaves out a node's gradient that is not finite."
+        f"{what} must stay the same on all nodes, but the step makes it depend on a per-node "
+        "value, for example by skipping the update when a node's loss is not finite. Apply the "
+        "update unconditionally; the optimizer already skips a node's non-finite gradient."
     )
 
 

@@ -45,44 +45,52 @@ def per_node(
     accumulators: str | Collection[str] = (),
     warn_if_stalled: bool | None = None,
 ) -> Callable[..., Any]:
-    """Lets each node take a training step on its part of the batch; goes inside ``jax.jit``.
+    """Wraps a training step so that each node computes gradients on its shard of the batch.
 
-    Only the optimizer, of `across_nodes`, then sends gradients between nodes. The step draws the
-    same random numbers as without this call, returns the same losses, counts and other results, and
-    changes modules of nnx in place. Batch normalization and functions of a compressed gradient,
-    such as its norm, see one node's part; `measure_traffic` names them.
+    Use it with an `across_nodes` optimizer, and apply ``jax.jit`` to the result. Gradients are then
+    sent between nodes only by the optimizer.
+
+    The wrapped step draws the same random numbers as the original step, returns the same losses,
+    counts and other outputs, and still updates NNX modules in place. The exceptions are batch
+    normalization and functions of a gradient that the optimizer compresses, such as its norm: these
+    are computed per node. `measure_traffic` lists such differences.
 
     Args:
-        step: takes the state of `across_nodes` among its arguments, and updates it.
-        mesh: the program's mesh.
-        axis_name: the axis of the mesh whose links are slow; by default that of `across_nodes`.
-        batch: the name or position of the argument that holds the examples, or several; None if
-            the step draws its examples itself, as a generator's does.
-        batch_axis: the dimension of the examples in the arrays of `batch`, such as 1 for
-            [steps, examples, ...]. It is divided among the nodes.
-        summed: the keys of integer results that are computed from a node's own gradient or
-            weights, and are to be summed over the nodes. Counts of examples need not be named.
-            With `local_batch` it also takes floats for which the report names a mean.
-        mean_every: for gossip, whose nodes never hold the same weights: after how many steps, at
-            most, the program's weights become their mean. Early in a training that happens more
-            often, with local steps too. None leaves all such means to your calls of `mean_model`.
+        step: the training step. It must accept and update the state of an `across_nodes` optimizer.
+        mesh: the device mesh used for training.
+        axis_name: the inter-node mesh axis. Defaults to the axis used by `across_nodes`.
+        batch: the name or position of the argument that holds the examples, or a sequence of names
+            or positions. Pass None if the step samples its examples internally, as when training a
+            generator.
+        batch_axis: the batch dimension of the arrays in `batch`, which is split across the nodes.
+            For example, use 1 for arrays of shape [steps, examples, ...].
+        summed: the keys of integer outputs that are computed from a node's local gradient or
+            parameters and should be summed over the nodes. Example counts need not be listed. With
+            `local_batch`, you can also list float outputs that `measure_traffic` reports as
+            averaged over the nodes.
+        mean_every: the maximum number of steps between refreshes of the returned parameters with
+            the average over the nodes. It applies to gossip, where the nodes never hold identical
+            parameters. Early in training, refreshes are more frequent and also happen with local
+            steps. None disables all these refreshes; call `mean_model` when you need the average.
             It has no effect on `diloco`.
-        local_metrics: whether each node estimates single numbers, such as the loss or a count of
-            tokens, from its own examples. Local steps then send nothing between exchanges. Each
-            process reads its own node's value, so log it, but let no decision depend on it.
-        local_batch: whether each node runs the step on its own examples, as in PyTorch's DDP, so
-            that only the optimizer and the metrics send anything. Sums, contrastive terms and the
-            balance of experts in a loss then see a node's part. A step that cannot be divided
-            otherwise is run so too, with a warning.
-        accumulators: the names of arguments, or of keys in them, in which the trainer adds up
-            gradients from call to call. Give their arrays a first axis of nodes; the step sees its
-            node's row.
-        warn_if_stalled: whether a node with a compact state logs a warning after it has skipped
-            20 gradients in a row. That needs a host callback, and JAX does not store compiled
-            programs that have one. So None is True unless the persistent compilation cache is on.
+        local_metrics: whether each node estimates scalar outputs, such as the loss or a token
+            count, from its local examples. Local steps then need no communication between
+            synchronizations. Each process sees the value of its node, so use these values for
+            logging only, never for control flow.
+        local_batch: whether each node runs the step independently on its shard of the batch, as in
+            PyTorch's DDP, so that only the optimizer and the metrics communicate. Sums, contrastive
+            terms and expert load balancing in the loss then cover only that shard. A step that
+            cannot be partitioned otherwise falls back to this mode with a warning.
+        accumulators: the names of arguments, or of pytree keys inside them, in which the trainer
+            accumulates gradients across calls. These arrays need a leading axis with one entry per
+            node. Inside the step, each node sees only its entry.
+        warn_if_stalled: whether to log a warning when a node has skipped 20 consecutive non-finite
+            gradients. It applies only to the compact state layout of `across_nodes`. The warning
+            needs a host callback, which keeps the step out of JAX's persistent compilation cache,
+            so None means True unless that cache is enabled.
 
     Returns:
-        A function with the arguments of `step`.
+        A function with the same arguments as `step`.
 
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
@@ -102,8 +110,9 @@ def per_node(
     batch_roots = [] if batch is None else name_arguments(step, batch)
     if local_batch and batch is None:
         raise ValueError(
-            "`local_batch` needs the argument that holds the examples, got `batch=None`; name it, "
-            "or leave `local_batch` out for a step that draws its examples itself."
+            "`local_batch` needs the argument that holds the examples, got `batch=None`. Set "
+            "`batch` to that argument's name or position, or omit `local_batch` if the step "
+            "generates its examples internally."
         )
     summed, accumulator_names = _as_set(summed), _as_set(accumulators)
     tell_of_lag = functools.cache(findings.tell_of_lag)  # once, however often the step is traced
@@ -117,7 +126,10 @@ def per_node(
         totals = own_sums.find_arguments(call.arrays, accumulator_names, given_nodes)
         traced = tracing.trace(call, examples, totals, given_nodes)
         if unknown := summed - {key for path in traced.known_as for key in path}:
-            raise ValueError(f"`summed` must name results of the step, got {sorted(unknown)}.")
+            raise ValueError(
+                "`summed` must name results of the step by their pytree keys, got the unknown "
+                f"keys {sorted(unknown)}."
+            )
         updates = find_calls(traced.jaxpr.jaxpr)
         nodes = _agree_on_nodes(given_nodes, axis_name, list(updates))
 
@@ -165,9 +177,10 @@ def _agree_on_nodes(given: Nodes, axis_name: str, updates: list[UpdateCall]) -> 
     for other in (update.nodes for update in updates):
         if (other.mesh, other.axis_name) != (given.mesh, nodes.axis_name):
             raise ValueError(
-                f"`across_nodes` and `per_node` must have one mesh and one slow axis, got "
-                f"{other.axis_name!r} of {other.mesh} and {nodes.axis_name!r} of {given.mesh}; "
-                "name the axis to `across_nodes`."
+                "`across_nodes` and `per_node` must use the same mesh and inter-node axis, got "
+                f"axis {other.axis_name!r} of {other.mesh} and axis {nodes.axis_name!r} of "
+                f"{given.mesh}. Pass the same mesh to both, and name the axis to `across_nodes` "
+                "with `axis_name`; `per_node` uses that axis by default."
             )
     return nodes
 
@@ -176,7 +189,8 @@ def _check_own_state(arrays: Arrays, nodes: Nodes) -> None:
     for path, array in arrays.items():
         if state.is_per_node(path) and len(array) != nodes.number:
             raise ValueError(
-                f"the optimizer's state must be that of {nodes.number} nodes, got {len(array)} at "
-                f"{paths.show(path)}; restore it by `gossamer.from_checkpoint(folder, template)`, "
-                "which carries it over to any number of nodes."
+                f"the optimizer state must match the mesh of {nodes.number} nodes, got "
+                f"{len(array)} per-node entries at {paths.show(path)}. To resume on a different "
+                "number of nodes, restore the state with "
+                "`gossamer.from_checkpoint(folder, template)`."
             )

@@ -70,8 +70,8 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
     committed = folder.parent if (folder.parent / _MARK_OF_V1).exists() else folder
     if not orbax.utils.is_checkpoint_finalized(committed):
         raise ValueError(
-            f"`checkpoint` must be complete, but orbax has not finished writing {committed}; wait "
-            "for that, or take an earlier step."
+            f"`checkpoint` is incomplete: Orbax has not finished writing {committed}. Wait for "
+            "the save to finish, or restore an earlier step."
         )
     handler = orbax.PyTreeCheckpointHandler()
     tree = handler.metadata(folder).tree
@@ -103,9 +103,16 @@ def _find_tree(folder: Any) -> Any:
     trees = sorted(item.name for item in items if (item / _MARK_OF_TREE).exists())
     if len(trees) == 1:
         return folder / trees[0]
-    remedy = "for a `CheckpointManager`, name the step and any item, as in checkpoints/1000/state"
+    remedy = (
+        "for a `CheckpointManager`, the path must also name the step and the item (if any), as in "
+        "checkpoints/1000/state"
+    )
     if trees:
-        remedy = f"name one of its items {', '.join(trees)}, as in {folder / trees[0]}"
+        remedy = (
+            f"the path must also name one of its items {', '.join(trees)}, as in "
+            f"{folder / trees[0]}"
+        )
     raise FileNotFoundError(
-        f"`checkpoint` must be a folder into which orbax has saved a tree, got {folder}; {remedy}."
+        f"`checkpoint` must be a directory containing a pytree saved by Orbax, got {folder}; "
+        f"{remedy}."
     )

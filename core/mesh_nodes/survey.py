@@ -81,9 +81,11 @@ def survey(
     for name, labels in zip(names, results, strict=False):
         if nodes.number > 1 and scopes and _GRADIENT in labels and _RECEIVED not in labels:
             raise ValueError(
-                f"every part of `optimizer` must exchange something between the nodes, but each "
-                f"would train a copy of {name} of its own. Give that part one of gossamer's "
-                "optimizers too: with `rate=1`, `sparse_adamw` and `sparse_sgd` are those of optax."
+                "every part of `optimizer` must exchange something (gradients or parameters) "
+                f"between nodes, but each node would train a copy of {name} of its own that is "
+                "never synchronized. Use a gossamer optimizer for this parameter too. With "
+                "`rate=1` (no compression), `sparse_adamw` and `sparse_sgd` are equivalent to "
+                "`optax.adamw` and `optax.sgd`."
             )
     shares = notes.find_shares(" ".join(scopes))
     of_optax = (jaxprs.locate(x) for x in nonlinear if jaxprs.comes_from(x, optax))
@@ -149,6 +151,8 @@ def _check_asks_for_axis(optimizer: optax.GradientTransformationExtraArgs, argum
     except NameError:  # as for gossip with a single node, which knows the axis and sends nothing
         return
     raise ValueError(
-        "`optimizer` must exchange something between the nodes, or each would train a model of its "
-        "own; take one of gossamer's, such as sparse_adamw(1e-3)."
+        "`optimizer` must exchange something (gradients or parameters) between nodes, or each "
+        "node would train a separate model. Pass `across_nodes` a distributed optimizer such as "
+        "`gossamer.diloco(1e-3)` or `gossamer.sparse_adamw(1e-3)`. For a dense (uncompressed) "
+        "baseline equivalent to `optax.adamw`, use `gossamer.sparse_adamw(1e-3, rate=1)`."
     )

@@ -76,9 +76,10 @@ def find_weights(
     if len(prefixes) != 1:
         found = " and ".join(map(paths.show, prefixes)) or "none"
         raise ValueError(
-            "where each node has weights of its own, the step must take and update exactly one "
-            f"tree with the names and shapes that the optimizer was made for, got {found}. Return "
-            "the result of optax.apply_updates once, and compute any copies from it."
+            "cannot identify the model parameters. With DiLoCo, local steps or gossip, the step "
+            "must accept and update exactly one tree with the keys and shapes that were passed to "
+            f"the optimizer's `init`, got {found}. Return the result of `optax.apply_updates` "
+            "once, and derive any copies from that result."
         )
     return [Weight(name, (*prefixes[0], *name), offset) for name, offset in offsets.items()]
 

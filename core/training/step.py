@@ -59,8 +59,9 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
     def divide(rows: jax.Array) -> jax.Array:
         if len(rows) % num_parts:
             raise ValueError(
-                f"`num_parts` must divide the rows of a learner's batch, got {num_parts} for "
-                f"{len(rows)} rows; choose another or change the batch size."
+                f"`num_parts` must divide the per-replica batch size, got {num_parts} for "
+                f"{len(rows)} rows. Change the number of microbatches (`num_parts`) or the batch "
+                "size."
             )
         return rows.reshape(num_parts, len(rows) // num_parts, *rows.shape[1:])
 
@@ -96,15 +97,17 @@ def init_state(
     num_learners: int | None = None,
     statistics: Any = (),
 ) -> TrainState:
-    """Makes the `TrainState` from which the step of `train_step` starts.
+    """Creates the initial `TrainState` for a step built by `train_step`.
 
     Args:
-        params: pytree of arrays, without a leading axis.
-        optimizer: the transform given to `train_step`.
-        key: typed random key, ``jax.random.key(seed)``.
-        num_learners: None for one learner; else all n start from the same parameters, each with
-            its own key, and every leaf has a leading axis [num_learners, ...].
-        statistics: pytree of initial statistics, without a leading axis, see `train_step`.
+        params: a pytree of parameters, without a replica axis.
+        optimizer: the optimizer passed to `train_step`.
+        key: a typed PRNG key, from ``jax.random.key(seed)``.
+        num_learners: the number of data-parallel replicas, or None for a single replica. If set,
+            every leaf gets a leading axis [num_learners, ...], and all replicas start with the same
+            parameters but different keys.
+        statistics: a pytree of initial running statistics, without a replica axis. See
+            `statistics_decay` in `train_step`.
 
     Example:
         >>> key = jax.random.key(0)
@@ -114,8 +117,8 @@ def init_state(
     """
     if not jnp.issubdtype(key.dtype, jax.dtypes.prng_key):
         raise TypeError(
-            f"`key` must be a typed random key, got {key.dtype}{list(key.shape)}; make it with "
-            "jax.random.key(seed)."
+            f"`key` must be a typed random key, got {key.dtype}{list(key.shape)}. Create it with "
+            "`jax.random.key(seed)`."
         )
     step, skipped = (jnp.zeros([], jnp.int32) for _ in range(2))  # no array is donated twice
     state = TrainState(step, params, optimizer.init(params), key, skipped, statistics)
@@ -138,39 +141,49 @@ def train_step(
     weight: Callable[[Any], jax.Array] | None = None,
     **update_options: Any,
 ) -> Callable[[TrainState, Any], tuple[TrainState, dict[str, jax.Array]]]:
-    """Builds the training step of one learner, a pure function that is not jitted yet.
+    """Builds the training step for one replica, as a pure function that is not yet jitted.
 
     Args:
-        loss: ``loss(params, batch, key) -> (scalar, {name: scalar})`` on one learner's batch.
-        optimizer: an optax transform, which may use collectives over `axis_name`.  It gets the
-            gradient at `gossip.gradient_params`, which are x unless it asks for delayed weights.
-        axis_name: the axis of learners, None for a single learner.
-        num_parts: microbatches of a learner's batch, see `gradient_in_parts`.
-        diagnostics: measures the step beside the update, for instance `landscape.diagnose`:
-            ``diagnostics(state, batch, key, gradients) -> {name: scalar}`` with the state before
-            the step, what `loss` was given, and its gradients.
-        consensus_every: number of steps from one measurement of the consensus distance to the next,
-            the first after ``consensus_every - 1`` steps; None for none.  It takes an all-reduce of
-            all weights, as many bytes as gossip on a ring: where learners are devices, measure as
-            often as you log.  A chain with `gossip.all_reduce` or a compressor in it keeps learners
-            equal, and its distance is 0 without a message.
-        statistics_decay: None for a loss without statistics.  Else the loss returns
-            ``(scalar, (metrics, statistics))``, the latter those of its batch, such as means and
-            variances of batch norm, and ``state.statistics`` moves by
-            s <- decay s + (1 - decay) statistics.  They are no parameters: each learner keeps those
-            of its own data, see `learners.average`.
-        global_messages: False sends nothing but what the optimizer does, so that a learner waits
-            for its neighbors alone.  Metrics are then each learner's own, without the consensus
-            distance, and a learner's gradient that is not finite counts as zero.
-        weight: ``weight(batch) -> []``, such as the number of valid rows or tokens that the loss is
-            a mean over; learners and microbatches then count by it, not equally.
-        update_options: further arguments of the optimizer's update, such as ``compress=False``.
+        loss: a function ``loss(params, batch, key) -> (scalar, {name: scalar})`` that returns the
+            loss and metrics for one replica's batch.
+        optimizer: an optax transform, which may use collectives over `axis_name`. The gradient is
+            evaluated at `gossip.gradient_params`: the current parameters, unless the optimizer
+            requests delayed parameters.
+        axis_name: the name of the replica axis, or None for a single replica.
+        num_parts: the number of microbatches per replica for gradient accumulation. See
+            `gradient_in_parts`.
+        diagnostics: a function ``diagnostics(state, batch, key, gradients) -> {name: scalar}`` that
+            computes extra metrics; see `landscape.diagnose` for an example. It receives the state
+            before the update, the batch and key passed to `loss`, and the gradients.
+        consensus_every: the number of steps between measurements of the consensus distance (how far
+            the replicas' parameters are from their mean), or None to disable them. The first
+            measurement follows ``consensus_every - 1`` steps. Each one all-reduces all parameters,
+            which sends as many bytes as a step of ring gossip, so with replicas on separate
+            devices, measure only as often as you log. An optimizer that contains
+            `gossip.all_reduce` or a gradient compressor keeps the replicas identical, so the
+            distance is reported as 0 without communication.
+        statistics_decay: the decay rate of running statistics, such as batch normalization means
+            and variances, or None if there are none. If set, `loss` must return
+            ``(scalar, (metrics, statistics))`` with the statistics of its batch, and
+            ``state.statistics`` is updated as ``s = decay * s + (1 - decay) * statistics``. Unlike
+            parameters, statistics are not synchronized: each replica tracks its local data. See
+            `learners.average`.
+        global_messages: whether the step may use collectives over all replicas. If False, only the
+            optimizer communicates, so a gossip replica waits only for its neighbors. Metrics are
+            then per replica and omit the consensus distance, and a replica's non-finite gradient is
+            treated as zero.
+        weight: a function ``weight(batch) -> scalar``, such as the number of valid examples or
+            tokens that the loss averages over. Replicas and microbatches are then weighted by this
+            value instead of equally.
+        update_options: extra keyword arguments for the optimizer's ``update``, such as
+            ``compress=False``.
 
     Returns:
-        ``step(state, batch) -> (state, metrics)``.  Metrics are [] floats, averaged over the
-        learners: those of `loss` and `diagnostics`, and "loss", "grad_norm", "finite" (1, or 0 for
-        a skipped step) and, with an axis, "consensus_distance", NaN in steps that do not measure
-        it.  A skipped step advances ``state.step`` and ``state.skipped`` and nothing else.
+        A function ``step(state, batch) -> (state, metrics)``. The metrics are float scalars
+        averaged over the replicas. They include the metrics from `loss` and `diagnostics`, "loss",
+        "grad_norm" and "finite" (1, or 0 if the step was skipped for a non-finite loss or
+        gradient). With `axis_name`, they also include "consensus_distance", which is NaN on steps
+        that do not measure it. A skipped step only increments ``state.step`` and ``state.skipped``.
 
     Example:
         >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
@@ -181,7 +194,7 @@ def train_step(
         >>> float(metrics["loss"])
         1.0
 
-        With eight learners that gossip:
+        With eight replicas that communicate by gossip:
 
         >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8))
         >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
@@ -193,7 +206,10 @@ def train_step(
     if statistics_decay is not None and not 0 <= statistics_decay < 1:
         raise ValueError(f"`statistics_decay` must be in [0, 1), got {statistics_decay}.")
     if weight is not None and axis_name is not None and not global_messages:
-        raise ValueError("`weight` takes a sum over all learners; leave out `global_messages`.")
+        raise ValueError(
+            "`weight` requires a sum over all replicas, which `global_messages=False` disables. "
+            "Omit one of the two arguments."
+        )
     gradient_in_parts(loss, num_parts)  # checks their number
     shared = axis_name if global_messages else None
     skips = axis_name is None or global_messages

@@ -98,7 +98,7 @@ class NodePlanner(Planner):
             elif is_float(equation.invars[index]) and not is_state:
                 routes.append((VARYING, REPLICATED))
             else:
-                raise ValueError(went_apart("what the optimizer takes besides the gradients"))
+                raise ValueError(went_apart("the optimizer's non-gradient input"))
         results = [Value(VARYING if varies else REPLICATED) for varies in call.results_vary]
         return Instruction(equation, routes, [(x.held,) for x in results]), results
 

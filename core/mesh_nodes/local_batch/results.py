@@ -38,8 +38,8 @@ from .growth import Growth, Source
 from .planning import NodePlanner
 
 OWN_EXAMPLES = (
-    "each node computes the gradient of its own examples' loss, so sums, contrastive terms and "
-    "statistics in that loss see a node's part"
+    "each node computes the loss and gradient on its local examples, so sums, contrastive terms "
+    "and statistics in the loss only see a node's part of the batch"
 )
 
 
@@ -69,10 +69,10 @@ def plan_local_step(
     flags = zip(part.outputs, routes, is_nonlinear, strict=True)
     nonlinear = [path for path, route, flag in flags if flag and route[-1] != VARYING]
     inexact = {
-        "each node's own sums, not the totals, are used for": [
+        "per-node sums are used instead of global sums to compute": [
             x for x in nonlinear if not is_in_state(x)
         ],
-        "rows are computed and ordered node by node in": deviations.find_reordered(
+        "rows are computed per node and concatenated in node order in": deviations.find_reordered(
             whole, rows, inputs, nodes
         ),
     }
@@ -144,8 +144,9 @@ def _find_rows(part: TracedStep, whole: TracedStep, nodes: Nodes) -> dict[Path, 
     """Returns how the nodes share each output that has a row for each example."""
     if unmatched := part.outputs.keys() ^ whole.outputs.keys():
         raise ValueError(
-            f"the step must have the same results for any size of the batch, but only one has "
-            f"{paths.show(min(unmatched))}; stack the results of single examples into an array."
+            "the step must return the same pytree structure for every batch size, but "
+            f"{paths.show(min(unmatched))} is not returned for both the global batch and a node's "
+            "shard. Stack per-example outputs into one array."
         )
     rows = {}
     for path, own in part.outputs.items():
@@ -155,8 +156,9 @@ def _find_rows(part: TracedStep, whole: TracedStep, nodes: Nodes) -> dict[Path, 
         dimension = alignment.find_longer_dimension(own.shape, shape, nodes.number)
         if dimension is None:
             raise ValueError(
-                f"{paths.show(path)} must have a row for each example, or a fixed shape, got "
-                f"{own.shape} on a node and {shape} for the whole batch; do not return it."
+                f"the step's output {paths.show(path)} must have a row for each example, or a "
+                f"shape that does not depend on the batch size, got {own.shape} for one node's "
+                f"shard and {shape} for the global batch. Remove it from the step's outputs."
             )
         rows[path] = shard_evenly(shape, dimension, nodes.number)
     return rows

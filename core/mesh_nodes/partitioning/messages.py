@@ -14,8 +14,8 @@ from .distributions import PARTIAL, REPLICATED, Kind, read_sharding, shape_of
 from .plans import Plan, Route
 from .shardings import maps_over_nodes
 
-AVERAGED = "differs between nodes, and is averaged"
-GATHERED = "is used with the examples of other nodes"
+AVERAGED = "differs between nodes and is averaged across them"
+GATHERED = "is combined with examples from other nodes"
 # They have no rule here, but the compiler divides them as it does in the unchanged program.
 _LEFT_TO_THE_COMPILER = {"custom_partitioning", "custom_linear_solve", "while"}
 
@@ -49,7 +49,7 @@ def _describe(
                 continue
             num_bytes = size * variable.aval.dtype.itemsize
             # Equations inside the functions of `jax.numpy` have no line of the user's.
-            line = next(filter(None, map(jaxprs.locate, stack)), "the end")
+            line = next(filter(None, map(jaxprs.locate, stack)), "the end of the step")
             name = f"an array {list(shape_of(variable))} at {line}"
             if old.kind == Kind.SHARDED:  # At the least, a node's part is dealt to all anew.
                 yield notes.Miss(name, num_bytes * (num_nodes - 1) / num_nodes**2, GATHERED)

@@ -203,7 +203,10 @@ class Planner:
         if value.sums & self._local.batch_statistics:
             what = "batch statistics are those of a node's examples"
         else:
-            what = "a norm, a clip or another function of the gradient sees a node's own gradient"
+            what = (
+                "a norm, a clipping operation or another function of the gradient uses each "
+                "node's local gradient instead of the global gradient"
+            )
         if self.differences.get(what, what) == what:  # JAX has no line for some equations
             line = jaxprs.locate(equation)
             self.differences[what] = f"{what}, at {line}" if line else what
@@ -366,7 +369,7 @@ class Planner:
                 self.needs.own_gradients |= gradient.sums
         others = list(zip(operands, call.operands_vary, strict=True))[call.num_gradients :]
         if self._local is not None and any(x.held == VARYING and not may for x, may in others):
-            raise ValueError(went_apart("what the optimizer takes besides the gradients"))
+            raise ValueError(went_apart("the optimizer's non-gradient input"))
         routes, _ = self.convert_operands(equation, operands, wanted)
         own = Value(VARYING, has_own_weights=True)
         results = [own if varies else Value(REPLICATED) for varies in call.results_vary]

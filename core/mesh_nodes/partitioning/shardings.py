@@ -146,8 +146,9 @@ def _bind_with_body(
         return run(*operands)
     if not is_whole:
         raise ValueError(
-            f"a jax.shard_map over {nodes.axis_name!r} must not take weights or gradients that "
-            f"differ between the nodes, as the one at {jaxprs.locate(equation)} does."
+            f"the `jax.shard_map` at {jaxprs.locate(equation)} maps over the inter-node axis "
+            f"{nodes.axis_name!r}, so its inputs must not include parameters or gradients that "
+            "differ between nodes."
         )
 
     # `vmap` refuses a second map over its axis, so that one runs in a batching rule, outside it.

@@ -49,8 +49,9 @@ class UpdateCall:
 
 def _refuse_transformation(*operands: Any, call: UpdateCall) -> Any:
     raise ValueError(
-        "the update of `across_nodes` must be called by the step itself, or in its loops and "
-        "branches, but it stands under jax.vmap, jax.grad or jax.shard_map; move it out of them."
+        "the `update` of an `across_nodes` optimizer cannot be called inside `jax.vmap`, "
+        "`jax.grad` or `jax.shard_map`. Call it directly in the step function, or in one of the "
+        "step's loops or conditional branches."
     )
 
 

@@ -131,6 +131,7 @@ SPARSE = gossamer.sparse_adamw(0.1)
     ("optimizer", "weights", "error", "message"),
     [
         (optax.adam(0.1), WEIGHTS, ValueError, "must exchange something"),
+        (optax.adamw(0.1), WEIGHTS, ValueError, r"baseline .*sparse_adamw\(1e-3, rate=1\)"),
         *(
             (
                 optax.MultiSteps(

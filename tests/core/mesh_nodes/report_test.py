@@ -136,7 +136,7 @@ def test_machines_of_several_nodes_get_a_warning_and_a_count_of_their_own(monkey
         monkeypatch.setattr(name, lambda devices: np.array([x.id // 2 for x in devices]))
     mesh = jax.sharding.Mesh(np.array(jax.devices()[:4]), ("data",))
     monkeypatch.setattr(small_steps, "make_mesh", lambda *_, kind: mesh)
-    with pytest.warns(UserWarning, match=r"4 nodes of 2 machines.*\(2, 2\), \('learner', 'data'\)"):
+    with pytest.warns(UserWarning, match=r"4 nodes .* 2 machines.*\(2, 2\), \('learner', 'data'\)"):
         training = small_steps.Training(gossamer.diloco(0.1, inner="adamw"))
     traffic = training.traffic()
     # Two nodes each send half of their codes across, and then half of the means cross once.
