@@ -15,7 +15,8 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..speech.api import Alignment
 
-DESCRIPTION = """Force-align a transcript to audio: times of words and, with a hybrid model, phones.
+DESCRIPTION = """Force-align a transcript to audio. Prints word timestamps and, with a hybrid model,
+phone timestamps.
 
 examples:
   gossamer align recording.wav "please enter your password"
@@ -33,24 +34,26 @@ class Arguments:
     text: Annotated[str, tyro.conf.Positional]
     """Transcript, or the path of a text file."""
     channel: int | None = None
-    """Channel in which the text is spoken, from 1; needed where there are several."""
+    """Audio channel that contains the speech, starting at 1. Required for multi-channel audio."""
     audio_stream: int | None = None
-    """Audio stream of a video, counted from 1; by default the one that players select."""
+    """Audio stream of a video file, starting at 1. Defaults to the stream that media players
+    select."""
     run: Annotated[Path, spellings.flag("--model", "--run", "--pretrained", metavar="MODEL")] = (
         Path(hybrid_folder.ENGLISH.name)
     )
-    """A recognizer of any family, as for `transcribe`; hybrids give the most precise times."""
+    """Any speech recognition model that `transcribe` accepts. Hybrid models produce the most
+    precise timestamps."""
     lexicon: str | None = None
-    """For hybrids: `cmu`, `graphemic` or a file; by default the model's, with letter-to-sound
-    conversion for unknown words."""
+    """Pronunciation lexicon for hybrid models: `cmu`, `graphemic` or a file. Defaults to the
+    model's lexicon, with letter-to-sound conversion for unknown words."""
     format: Literal["ctm", "textgrid"] = "ctm"
-    """NIST's CTM, or a Praat TextGrid with words and phones."""
+    """Output format: NIST CTM, or a Praat TextGrid with words and phones."""
     phones: bool = False
     """Write phones instead of words in CTM."""
     confidence: bool = True
     """Write the confidence as the sixth column of CTM."""
     spell_digits: bool = False
-    """Align each digit as an English word of its own: `25` as `two` and `five`."""
+    """Align each digit as a separate English word, for example `25` as `two` and `five`."""
 
 
 def main(words: list[str]) -> int:

@@ -17,8 +17,8 @@ from .search import SearchOptions
 if TYPE_CHECKING:
     from ..speech.corpora.corpus import Corpus
 
-DESCRIPTION = """Decode n-best lists of a corpus, by one or more recognizers, for n-best label
-smoothing. The same command resumes an interrupted one.
+DESCRIPTION = """Decode a corpus with one or more speech recognition models and write n-best lists
+for n-best label smoothing. Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer alternatives runs/demo --output nbest.jsonl
@@ -32,13 +32,14 @@ class Arguments(SearchOptions):
     """Recognizers, corpus and output."""
 
     models: Annotated[tuple[str, ...], tyro.conf.Positional]
-    """Run folders, packed files, bundled models, Parakeet or Whisper."""
+    """Models to decode with: run folders, packed model files, bundled models, Parakeet or
+    Whisper."""
     output: Path
-    """JSON Lines file to write; recordings that it already has are skipped."""
+    """JSON Lines file to write. Recordings that are already in the file are skipped."""
     corpus: Annotated[str, spellings.CORPUS] = "prompts"
-    """`prompts` or the path of a manifest."""
+    """Corpus to decode: `prompts` (bundled telephone prompts) or the path of a manifest."""
     split: Literal["train", "dev", "test"] = "train"
-    """Split of the corpus."""
+    """Corpus split to decode."""
     number: int = 8
     """Maximum number of hypotheses per recording."""
     beam: int = 16

@@ -11,8 +11,9 @@ from ..core.guards.texts import show
 from ..speech.config.run import PolicyName
 from ._parsing import parse
 
-DESCRIPTION = """Analyze a quantized recognizer: the bits of every matrix product, model size,
-sensitivity of each tensor and word error rate, with plots. Language models: bits and size only.
+DESCRIPTION = """Analyze a quantized speech recognition model. Reports the bit widths of every
+matmul, the model size, each tensor's sensitivity to quantization and the word error rate (WER),
+with plots. For language models, only bit widths and size are reported.
 
 examples:
   gossamer audit runs/quantized                    a run with quantization-aware training
@@ -25,13 +26,13 @@ class Arguments:
     """What to audit."""
 
     model: Annotated[str, tyro.conf.Positional]
-    """Run folder, packed transducer or language model, or the bundled model `prompts`."""
+    """Run folder, packed transducer or language model file, or the bundled model `prompts`."""
     quantize: PolicyName | None = None
-    """Quantize a float model by a named policy, calibrated on training recordings."""
+    """Quantization policy to apply to a float model. Calibration uses training recordings."""
     batches: int = 4
-    """Batches of validation recordings for the sensitivities."""
+    """Number of validation batches used to measure sensitivity to quantization."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
-    """Output folder; by default `quantization` in the run folder, or `runs/MODEL-POLICY`."""
+    """Output folder. Defaults to `quantization` in the run folder, or to `runs/MODEL-POLICY`."""
 
 
 def main(words: list[str]) -> int:

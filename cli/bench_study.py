@@ -10,8 +10,9 @@ from ..vision.study_config import StudyConfig
 from ._parsing import parse
 from .train_vision import offer_devices
 
-DESCRIPTION = """Compare training methods at several batch sizes, with a table and plots at the end.
-The same command resumes an interrupted study; --part divides it between processes.
+DESCRIPTION = """Compare distributed training methods at several batch sizes, then write a results
+table and plots. Rerun the same command to resume an interrupted study. Use --part to split the
+study across processes.
 
 examples:
   gossamer bench study                                 ten networks on the bundled images
@@ -25,14 +26,15 @@ _COMMON = ("--scale", "--data", "--networks", "--methods", "--batches", "--seeds
 
 @dataclasses.dataclass(frozen=True)
 class Arguments(StudyConfig):
-    """The grid and its folder."""
+    """Study execution and output."""
 
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/study")
-    """Folder of runs, table and plots."""
+    """Output folder for the runs, the results table and the plots."""
     part: tuple[int, int] = (1, 1)
-    """K N: run the K-th of N parts of the grid; the table has all finished runs."""
+    """K N: split the grid of runs into N parts and run only part K. The results table includes all
+    finished runs."""
     table_only: bool = False
-    """Only write the table and plots of finished runs."""
+    """Skip training, and only write the table and plots for finished runs."""
 
 
 def main(words: list[str]) -> int:

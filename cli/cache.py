@@ -10,8 +10,9 @@ from ..core.guards.texts import show
 from ..core.hub_names import SHORT_NAMES
 from ._parsing import parse
 
-DESCRIPTION = """List the cache, or remove entries. What is removed is made again when it is needed.
-Models that were downloaded are in the cache of the Hugging Face hub; see `hf cache --help`.
+DESCRIPTION = """List or remove entries in gossamer's cache. Removed entries are rebuilt when
+needed. Downloaded models are stored separately, in the Hugging Face Hub cache; see
+`hf cache --help`.
 
 examples:
   gossamer cache
@@ -22,10 +23,10 @@ examples:
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     remove: tuple[str, ...] = ()
-    """Entries to remove, by their names in the list or by their folder, such as `texts`; a
-    quantized model also by its own name."""
+    """Cache entries to remove. Pass an entry's name as listed, a cache folder such as `texts`, or
+    the name of a quantized model."""
     clear: bool = False
-    """Remove all entries. Files that gossamer did not write always stay."""
+    """Remove all cache entries. Files that gossamer did not write are never removed."""
 
 
 def main(words: list[str]) -> int:

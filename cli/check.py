@@ -17,11 +17,11 @@ from ._devices import comparison, report
 from ._devices.check import Check, Devices
 from ._parsing import parse
 
-DESCRIPTION = """Check that gossamer computes on your GPU or TPU what it does on the CPU.
+DESCRIPTION = """Check that gossamer computes the same results on your GPU or TPU as on the CPU.
 
-Small programs run on both, those of the README first, and each is timed beside its plain
-counterpart. The exit status is 1 if any fails. Nothing is downloaded or sent. The report is a small
-file without personal data, which you may attach to a report of a fault.
+Runs small test computations on both devices, starting with the README's examples, and times each
+one against its plain baseline. Exits with status 1 if any check fails. Nothing is downloaded or
+uploaded. The report is a small file with no personal data, which you can attach to a bug report.
 
 examples:
   gossamer check
@@ -34,9 +34,9 @@ _SHOWN_CHARACTERS = 1000  # of an error; a compiler's may hold the whole program
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     checks: tyro.conf.Positional[tuple[str, ...]] = ()
-    """The checks to run; by default all."""
+    """Checks to run. Defaults to all checks."""
     output: Path = Path("gossamer-check.json")
-    """The file for the report."""
+    """File to write the report to."""
 
 
 def main(words: list[str]) -> int:

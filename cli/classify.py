@@ -9,9 +9,9 @@ import tyro
 from ..core.guards.texts import one_line, show
 from ._parsing import parse
 
-DESCRIPTION = """Label images by a classifier of `gossamer train vision`. Each line has a file, its
-label and the probability, with tabs between them. A file that cannot be read is named on standard
-error, and the exit status is then 1.
+DESCRIPTION = """Classify images with a model trained by `gossamer train vision`. Prints one
+tab-separated line per image: file, predicted label and probability. Unreadable files are reported
+on standard error and cause exit status 1.
 
 examples:
   gossamer classify --model runs/pets photo.jpg
@@ -23,9 +23,10 @@ class Arguments:
     """What to label."""
 
     files: tyro.conf.Positional[tuple[str, ...]]
-    """Images, or folders of them."""
+    """Image files or folders of images."""
     model: Annotated[Path, tyro.conf.arg(metavar="MODEL")]
-    """A run folder, its classifier.safetensors, or the file that `gossamer quantize` made of it."""
+    """Run folder, its classifier.safetensors file, or a quantized model from
+    `gossamer quantize`."""
 
 
 def main(words: list[str]) -> int:

@@ -14,11 +14,11 @@ from ._parsing import parse
 USAGE = """usage: gossamer corpus KIND ...
 
 kinds:
-  check         your own manifest: durations, splits, characters, suspect lines
-  an4           AN4, for the long forms of `gossamer paper`
-  switchboard   Switchboard-1, Fisher and Hub5'00 as the LDC delivers them
-  synthetic     any text, by speech synthesizers over simulated telephone channels
-  voices        voices of the installed speech synthesizers
+  check         validate your manifest: durations, splits, characters and suspicious entries
+  an4           prepare AN4 for `gossamer paper --full`
+  switchboard   prepare Switchboard-1, Fisher and Hub5'00 from the LDC distributions
+  synthetic     synthesize speech from any text, over simulated telephone channels
+  voices        list the voices of the installed speech synthesizers
 
 examples:
   gossamer corpus check my/recordings.tsv
@@ -26,23 +26,25 @@ examples:
   gossamer corpus synthetic spoken --text sentences.txt --hours 10
   gossamer train transducer paper_swb300 --data swb/switchboard.tsv"""
 
-CHECK = """Check a manifest before training: size of each split, durations, character set, speaking
-rate, and suspect lines (unreadable, silent, clipped, duplicated, too fast or slow, without words).
+CHECK = """Validate a manifest before training. Reports split sizes, durations, the character set,
+the speaking rate and suspicious entries (unreadable, silent, clipped, duplicated, too fast, too
+slow or without words).
 
 examples:
   gossamer corpus check my/recordings.tsv
   gossamer corpus check LibriSpeech/dev-clean
   gossamer corpus check cv-corpus/de/train.tsv --language de"""
 
-AN4 = """Write the manifest of AN4 that the long forms of the papers on speech take, from a clone of
-https://github.com/cmusphinx/an4. Recordings are not copied.
+AN4 = """Write a manifest for the AN4 corpus from a clone of https://github.com/cmusphinx/an4. The
+full speech experiments (`gossamer paper --full`) use this manifest. Audio files are not copied.
 
 examples:
   gossamer corpus an4 an4
   gossamer paper 2203.15176 --full --data an4.tsv"""
 
-SWITCHBOARD = """Write a manifest of the LDC's corpora of telephone conversations, for training
-and evaluation. Recordings are not copied. The corpora are licensed by the LDC and not included.
+SWITCHBOARD = """Write a training and evaluation manifest for the LDC's conversational telephone
+speech corpora. Audio files are not copied. The corpora are licensed by the LDC and are not
+included.
 
 examples:
   gossamer corpus switchboard swb --audio LDC97S62 --transcripts swb_ms98_transcriptions
@@ -52,9 +54,10 @@ examples:
   gossamer evaluate runs/swb300 --sclite scores"""
 
 
-SYNTHETIC = """Synthesize telephone speech from any text with espeak-ng, flite and festival: 300
-to 3400 Hz, several levels, noise, mu-law and other codecs, at 8 kHz. The same command resumes an
-interrupted build; with more hours it extends the corpus.
+SYNTHETIC = """Synthesize telephone speech from any text with espeak-ng, flite and festival. The 8
+kHz audio is band-limited to 300-3400 Hz, with varying levels, added noise, and mu-law and other
+codecs. Rerun the same command to resume an interrupted build, or increase --hours to extend the
+corpus.
 
 examples:
   gossamer corpus synthetic spoken --hours 2
@@ -62,7 +65,7 @@ examples:
   gossamer train transducer small --data spoken/synthetic.tsv"""
 _COMMON_SYNTHETIC = ("--text", "--hours", "--language", "--engines")
 
-VOICES = """List the voices of the speech synthesizers that are installed.
+VOICES = """List the voices of the installed speech synthesizers.
 
 examples:
   gossamer corpus voices
@@ -76,7 +79,7 @@ class Check:
     corpus: Annotated[Path, tyro.conf.Positional]
     """Manifest or corpus folder, in any format that training accepts."""
     language: str = "en"
-    """As `--data.language` in training."""
+    """Language code of the transcripts, as for `--data.language` in training."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -84,7 +87,7 @@ class An4:
     """The corpus and its manifest."""
 
     folder: Annotated[Path, tyro.conf.Positional]
-    """Folder of the corpus, with `etc` and `wav`."""
+    """Corpus folder, which contains `etc` and `wav`."""
     output: Path = Path("an4.tsv")
     """Manifest to write."""
 
@@ -94,50 +97,52 @@ class Switchboard:
     """Folders of the corpora; files may be arranged in any way."""
 
     output: Annotated[Path, tyro.conf.Positional]
-    """Folder for the manifest, `switchboard.tsv`, and its files."""
+    """Output folder for the manifest, `switchboard.tsv`, and its accompanying files."""
     audio: tuple[Path, ...]
-    """Recordings of Switchboard-1 (LDC97S62): sw02001.sph, or decoded to .wav or .flac."""
+    """Switchboard-1 audio (LDC97S62): files such as sw02001.sph, or decoded .wav or .flac files."""
     transcripts: tuple[Path, ...]
-    """Its transcripts by Mississippi State University: swb_ms98_transcriptions."""
+    """Switchboard-1 transcripts from Mississippi State University: swb_ms98_transcriptions."""
     hub5_audio: tuple[Path, ...] = ()
-    """Recordings of Hub5'00 (LDC2002S09), for the test split."""
+    """Hub5'00 audio (LDC2002S09), used as the test split."""
     hub5_transcripts: tuple[Path, ...] = ()
-    """Their reference (LDC2002T43): hub5e00.english.000405.stm and en20000405_hub5.glm."""
+    """Hub5'00 reference transcripts (LDC2002T43): hub5e00.english.000405.stm and
+    en20000405_hub5.glm."""
     fisher_audio: tuple[Path, ...] = ()
-    """Recordings of Fisher English (LDC2004S13, LDC2005S13), to train on as well."""
+    """Fisher English audio (LDC2004S13, LDC2005S13), used as additional training data."""
     fisher_transcripts: tuple[Path, ...] = ()
-    """Fisher transcripts (LDC2004T19, LDC2005T19); without audio, for language models only."""
+    """Fisher transcripts (LDC2004T19, LDC2005T19). Without the audio, they are used only for
+    language models."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Synthetic:
-    """Text, voices and channel."""
+    """Speech synthesis options."""
 
     output: Annotated[Path, tyro.conf.Positional]
-    """Folder for the recordings and their manifest, `synthetic.tsv`."""
+    """Output folder for the audio files and their manifest, `synthetic.tsv`."""
     text: tuple[str, ...] = ("prompts",)
     """Text to synthesize: `prompts` (the transcripts of the telephone prompts, without their test
     split), or UTF-8 files with one sentence per line, plain or gzipped."""
     hours: float = 1.0
-    """Hours of speech."""
+    """Hours of speech to synthesize."""
     engines: tuple[str, ...] = ()
-    """Synthesizers: espeak-ng, flite, festival; all that are installed by default."""
+    """Synthesizers to use: espeak-ng, flite or festival. Defaults to all installed synthesizers."""
     voices: tuple[str, ...] = ()
-    """Voices by name, see `gossamer corpus voices`; all by default."""
+    """Voices to use, as listed by `gossamer corpus voices`. Defaults to all voices."""
     language: str = "en"
-    """Language of the texts and voices; other than English needs espeak-ng."""
+    """Language of the text and voices. Languages other than English require espeak-ng."""
     speed: tuple[float, float] = (0.85, 1.2)
-    """Range of the speed, relative to that of the voice."""
+    """Range of speaking rates, relative to the voice's normal rate."""
     pitch: tuple[float, float] = (0.9, 1.1)
-    """Range of the pitch, relative to that of the voice."""
+    """Pitch range, relative to the voice's normal pitch."""
     snr: tuple[float, float] = (10.0, 40.0)
     """Range of the signal-to-noise ratio in dB."""
     max_seconds: float = 9.0
-    """Maximum utterance length; must fit the longest training bucket."""
+    """Maximum utterance duration in seconds. Must fit in the longest training bucket."""
     seed: int = 0
     """Random seed."""
     processes: int | None = None
-    """Number of processes; by default one per processor."""
+    """Number of worker processes. Defaults to one per CPU core."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -145,7 +150,7 @@ class Voices:
     """Which voices to list."""
 
     engines: tuple[str, ...] = ()
-    """Synthesizers; all that are installed by default."""
+    """Synthesizers whose voices to list. Defaults to all installed synthesizers."""
     language: str = "en"
     """Language of the voices."""
 

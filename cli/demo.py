@@ -12,9 +12,9 @@ from ..speech.config.whisper import RUNS, WhisperOptimizer, WhisperRun
 from . import _fine_tuning, train_hybrid, transcribe
 from ._parsing import parse
 
-DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
-telephone voice with four learners on a ring. It takes three to four minutes on two cores,
-once Whisper is downloaded."""
+DESCRIPTION = """Transcribe a bundled recording, quantize Whisper to 4 bits, and fine-tune it on one
+speaker's telephone speech with four data-parallel replicas in a gossip ring. Takes three to four
+minutes on two cores once Whisper has been downloaded."""
 
 _MODEL = "openai/whisper-tiny"
 _PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the test split
@@ -32,7 +32,7 @@ For your own flax program, the README begins with the lines to change."""
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/adaptation")
-    """Run folder, with the report."""
+    """Output folder for the run and its report."""
 
 
 def main(words: list[str]) -> int:

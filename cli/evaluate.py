@@ -24,21 +24,21 @@ if TYPE_CHECKING:
     from ..speech.jobs.evaluation import Evaluation
     from ..speech.transcript import Transcript
 
-DESCRIPTION = """Evaluate a model on held-out data; for a run folder, also rewrite its report.
+DESCRIPTION = """Evaluate a model on held-out data. For a run folder, also regenerate the report.
 
 examples:
-  gossamer evaluate english --data calls.tsv         the bundled recognizer, on your recordings
+  gossamer evaluate english --data calls.tsv         the bundled model, on your recordings
   gossamer evaluate english-transducer --data calls.tsv
   gossamer evaluate runs/demo --beam 16
   gossamer evaluate parakeet --data calls.tsv
   gossamer evaluate runs/demo --data my/manifest.tsv
   gossamer evaluate runs/a --combine runs/b runs/c   an ensemble
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
-  gossamer evaluate runs/swb300 --sclite scores      files for NIST's sclite, errors by set
-  gossamer evaluate runs/hybrid --tune               a hybrid, with tuned acoustic scale
+  gossamer evaluate runs/swb300 --sclite scores      files for NIST's sclite, WER per subset
+  gossamer evaluate runs/hybrid --tune               a hybrid model, tuning its acoustic scale
   gossamer evaluate runs/resnet18                    an image classifier
-  gossamer evaluate runs/resnet18 --data my/images   the same, on other images
-  gossamer evaluate runs/translation --beam 8        a translator, whose default is 4"""
+  gossamer evaluate runs/resnet18 --data my/images   the same classifier, on other images
+  gossamer evaluate runs/translation --beam 8        a translation model (default beam width: 4)"""
 _COMMON = ("--data", "--beam", "--language", "--words", "--language-model", "--tune")
 
 GRID = {  # what `--tune` tries
@@ -56,25 +56,28 @@ SCALES = (0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 0.8)  # what `--tune` tries for a
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments(ModelOptions):
-    """Model and options."""
+    """Evaluation options."""
 
     run: Annotated[str, tyro.conf.Positional, tyro.conf.arg(metavar="MODEL")]
-    """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
-    `hybrid`), or Parakeet or Whisper by name or folder. Runs other than of hybrids get a
-    report."""
+    """Run folder, packed speech model file, bundled model (`english`, `english-transducer`,
+    `prompts`, `hybrid`), or the name or folder of a Parakeet or Whisper model. A report is written
+    for run folders, except for hybrid models."""
     corpus: Annotated[str | None, spellings.HIDDEN] = None
     """The recordings of `data`."""
     data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None
-    """Other data than the model's own, which gets no report: a list of recordings, `prompts`, or a
-    folder of images. Its test split is scored, or all of it if it has no splits."""
+    """Evaluate on this data instead of the model's own dataset: a manifest of recordings,
+    `prompts`, or an image folder. Uses the test split, or all the data if there are no splits. No
+    report is written."""
     sclite: Path | None = None
-    """Folder for references (.stm) and time-marked hypotheses (.ctm) for NIST's sclite; also prints
-    the error rate of each set, such as SWB and CH of Hub5'00."""
+    """Folder to write references (.stm) and time-marked hypotheses (.ctm) to, for NIST's sclite.
+    Also prints the error rate of each subset, such as SWB and CH in Hub5'00."""
     tune: bool = False
-    """Tune language model weights, or a hybrid's acoustic scale, on the dev split."""
+    """Tune the language model weights, or a hybrid model's acoustic scale, on the validation
+    set."""
     normalizer: Literal["auto", "whisper"] = "auto"
-    """`whisper` transcribes as `gossamer transcribe` does, and compares by Whisper's rules for
-    numbers, spellings and contractions; so does `auto` for Parakeet, Whisper and hotwords."""
+    """Text normalization for scoring. `whisper` transcribes like `gossamer transcribe` and applies
+    Whisper's rules for numbers, spellings and contractions. `auto` does the same for Parakeet and
+    Whisper models, and when hotwords are used."""
 
 
 @dataclasses.dataclass(frozen=True)

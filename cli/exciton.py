@@ -16,11 +16,12 @@ from ..core.guards.texts import show
 from ._parsing import parse
 from .quantities import UNITS, Duration, Energy, Length, Temperature, split_unit
 
-DESCRIPTION = """Solve a monolayer's exciton in in-plane electric or perpendicular magnetic fields.
+DESCRIPTION = """Compute the exciton states of a monolayer in an in-plane electric field (Stark
+effect) or a perpendicular magnetic field.
 
-Writes states.csv, spectra.csv, four PNG figures and the report exciton.html; in magnetic fields
-levels.csv, a figure and the report. Values may carry a unit: --band-gap 1.89eV,
---field "0:60:5 kV/cm"; figures show fields in the unit given.
+For electric fields, writes states.csv, spectra.csv, four PNG figures and the report exciton.html.
+For magnetic fields, writes levels.csv, one figure and the report. Values can include a unit, as in
+--band-gap 1.89eV or --field "0:60:5 kV/cm". Figures show fields in the unit that you pass.
 
 examples:
   gossamer exciton --material WSe2/hBN --field 0:6:0.25
@@ -37,7 +38,7 @@ MAGNETIC = ("electron-mass", "g-factor", "p-splitting")
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to solve."""
+    """Material, solver and output options."""
 
     material: str = "WSe2/hBN"
     """Published parameter set; see --list."""
@@ -46,45 +47,50 @@ class Arguments:
     list_: Annotated[bool, tyro.conf.arg(name="list", help_behavior_hint="")] = False
     """List the parameter sets with their sources and exit."""
     mass: float | None = None
-    """Reduced mass in electron masses, instead of that of the material."""
+    """Reduced mass in electron masses. Overrides the material's value."""
     screening_length: Length | None = None
-    """Screening length r0 in nm, instead of that of the material."""
+    """Screening length r0 in nm. Overrides the material's value."""
     dielectric: float | None = None
-    """Mean dielectric constant of the surroundings, instead of that of the material."""
+    """Mean dielectric constant of the environment. Overrides the material's value."""
     band_gap: Energy | None = None
-    """Band gap in meV, instead of that of the material."""
+    """Band gap in meV. Overrides the material's value."""
     p_shift: Energy = 0.0
     """Energy in meV added to all p states, to account for Berry curvature."""
     broadening: Energy = 2.0
-    """Homogeneous half width at half maximum, meV."""
+    """Homogeneous broadening (half width at half maximum) in meV."""
     temperature: Temperature | None = None
-    """Temperature in K, to estimate phonon broadening in place of `broadening`."""
+    """Temperature in K. If set, an estimate of phonon broadening replaces `--broadening`."""
     disorder: Energy = 0.0
-    """Disorder: standard deviation of the band gap, meV."""
+    """Disorder strength: the standard deviation of the band gap in meV."""
     lifetime: Duration = 1.0
-    """Lifetime of excitons without ionization, ps; determines the photocurrent."""
+    """Exciton lifetime in ps in the absence of ionization. Determines the photocurrent."""
     radial: int = 28
-    """Radial basis functions per angular momentum."""
+    """Number of radial basis functions per angular momentum."""
     angular: int = 12
-    """Angular momenta of the basis; more for higher photon energies."""
+    """Number of angular momenta in the basis. Increase it for higher photon energies."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
-    """Output folder; by default `runs/exciton-MATERIAL`, with overridden parameters appended."""
+    """Output folder. Defaults to `runs/exciton-MATERIAL`, with overridden parameters appended."""
     magnetic_field: str | None = None
-    """Magnetic fields in T instead, perpendicular to the layer."""
+    """Perpendicular magnetic fields in T, to use instead of electric fields."""
     junction_width: Length | None = None
-    """Average spectra over a p-n junction: half width, nm, over which `field` falls to zero."""
+    """Average the spectra over a p-n junction with this half width in nm, the distance over which
+    `--field` falls to zero."""
     spot: Length | None = None
-    """1/e^2 radius of the light spot on the junction, nm; by default only the junction is lit."""
+    """1/e^2 radius of the light spot on the junction in nm. By default, only the junction is
+    illuminated."""
     electron_mass: float | None = None
-    """Mass of the electron in a magnetic field, in electron masses; by default that of the hole."""
+    """Effective electron mass for magnetic fields, in electron masses. Defaults to the hole
+    mass."""
     g_factor: float = -4.0
-    """Valley Zeeman splitting E(sigma+) - E(sigma-) over the Bohr magneton times the field."""
+    """Valley g-factor: the Zeeman splitting E(sigma+) - E(sigma-), divided by the product of the
+    Bohr magneton and the field."""
     p_splitting: Energy = 0.0
-    """Energy in meV of 2p+ above 2p- without a field, by Berry curvature; for magnetic fields."""
+    """Zero-field splitting E(2p+) - E(2p-) in meV, due to Berry curvature. Applies to magnetic
+    fields."""
     energy_axis: Literal["gap", "eV"] = "gap"
-    """Energies in figures: meV from the band gap, or photon energies in eV."""
+    """Energy axis of the figures: meV relative to the band gap, or photon energy in eV."""
     vector: Literal["pdf", "svg"] | None = None
-    """Write figures as vector graphics too."""
+    """Also save the figures in this vector format."""
 
 
 def main(words: list[str]) -> int:

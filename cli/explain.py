@@ -17,11 +17,12 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..language.explanation import Explanation
 
-DESCRIPTION = """Explain a text classifier's prediction by supporting and opposing training texts.
+DESCRIPTION = """Explain a text classifier's prediction by finding the training examples that
+support and oppose it.
 
-Prints them with the important spans highlighted, and writes an HTML page. With a file of texts,
-writes an explanation of each as a line of JSON. For a classifier of transformers the first call
-makes an index of the training texts, which later calls use.
+Prints these examples with their important spans highlighted, and writes an HTML report. With
+--texts, writes one JSON line per input text. For a Hugging Face `transformers` classifier, the
+first call builds an index of the training examples, which later calls reuse.
 
 examples:
   gossamer explain distilbert/distilbert-base-uncased-finetuned-sst-2-english \\
@@ -34,45 +35,51 @@ _COMMON = ("--data", "--label", "--span", "--top", "--texts", "--page")
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to explain."""
+    """Explanation options."""
 
     run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="MODEL")]
-    """A classifier: its name on the Hugging Face hub, its folder of `save_pretrained`, or a run
-    folder or packed file of `gossamer train classifier`."""
+    """Text classifier: a Hugging Face Hub name, a `save_pretrained` folder, or a run folder or
+    packed model file from `gossamer train classifier`."""
     text: tyro.conf.Positional[str | None] = None
-    """The text whose class is explained; of a pair, "first [SEP] second"."""
+    """Text whose prediction to explain. For a text pair, write "first [SEP] second"."""
     span: str | None = None
-    """Words of the text to explain; by default the most important span."""
+    """Span of the text to explain. Defaults to the most important span."""
     label: str | None = None
-    """Class to explain; by default the predicted one."""
+    """Class to explain. Defaults to the predicted class."""
     top: int = 5
-    """Number of supporting texts to show, and of opposing ones."""
+    """Number of supporting examples to show. The same number of opposing examples is shown."""
     candidates: int = 10
-    """Of a packed classifier: number of supporting texts whose spans are scored, and of opposing
-    ones."""
+    """Number of supporting examples, and of opposing examples, whose spans are scored. Applies only
+    to packed classifiers from `gossamer train classifier`."""
     longest: int = 4
     """Maximum number of words in a span."""
     page: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
-    """HTML page to write; by default explanation.html in the run folder, or in this one."""
+    """HTML report to write. Defaults to explanation.html in the run folder or the current
+    folder."""
     texts: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
-    """Texts to explain, instead of one: a table with a column text, or a text in each line."""
+    """File with multiple texts to explain: a table with a `text` column, or one text per line."""
     shortlist: int = 0
-    """Of a packed classifier: score only this many training texts, preselected by gradient
-    sketches, which are cached beside it; 0 scores all."""
+    """Score only this many training examples, preselected using gradient sketches that are cached
+    next to the model. 0 scores all examples. Applies only to packed classifiers from
+    `gossamer train classifier`."""
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
-    """JSON Lines to write for `--texts`; by default explanations.jsonl, where the page would be."""
+    """JSON Lines output file for `--texts`. Defaults to explanations.jsonl in the run folder or the
+    current folder."""
     corpus: Annotated[str | None, spellings.flag("--data", "--corpus", metavar="TABLE")] = None
-    """The texts and labels that the classifier was trained on; a run knows its own."""
+    """Table of texts and labels that the classifier was trained on. Not needed for a run folder,
+    which records its dataset."""
     classes: str | None = None
-    """The labels of the table in the order of the model's classes, separated by commas; needed
-    if they are neither the names nor the numbers of the classes."""
+    """Comma-separated labels from the table, in the model's class order. Required if the labels
+    match neither the model's class names nor its class indices."""
     index: Annotated[Path | None, tyro.conf.arg(metavar="FOLDER")] = None
-    """Where the index is kept; by default in the cache."""
+    """Folder for the index of training examples. Defaults to a folder in the cache."""
     sketch_size: int = 64
-    """Side k of a gradient sketch; the index takes k x k bytes for each text and dense layer."""
+    """Side length k of each gradient sketch. The index uses k x k bytes per training example and
+    dense layer."""
     columns: Columns = dataclasses.field(default_factory=Columns)
     against: str | None = None
-    """Another class, to ask why the text has its class and not that one; needs an index."""
+    """Contrast class: explain why the text is assigned its class rather than this one. Requires an
+    index of the training examples."""
 
 
 class _Method(NamedTuple):

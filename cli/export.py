@@ -15,8 +15,9 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..speech.decoding.recognizer import Recognizer
 
-DESCRIPTION = """Export a transducer to a self-contained folder that needs only NumPy, ONNX Runtime
-and soundfile, or to StableHLO; or a hybrid recognizer to a small folder for `gossamer transcribe`.
+DESCRIPTION = """Export a speech recognition model. A transducer is exported to StableHLO, or to a
+self-contained folder that needs only NumPy, ONNX Runtime and soundfile. A hybrid model is exported
+to a compact folder for `gossamer transcribe`.
 
 examples:
   gossamer export runs/quantized --output exported
@@ -34,38 +35,44 @@ _OF_HYBRIDS = ("output", "overwrite", "arpa", "acoustic_scale", "quantize")  # t
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments:
-    """What to export."""
+    """Export options."""
 
     model: Annotated[str, tyro.conf.Positional]
-    """Run folder or packed recognizer; of the bundled models only `prompts` exports to ONNX."""
+    """Run folder or packed model file. `prompts` is the only bundled model that exports to ONNX."""
     output: Path = Path("exported")
-    """Folder to write."""
+    """Output folder."""
     overwrite: bool = False
     """Overwrite an existing export."""
     quantize: PolicyName | None = None
-    """Quantize a float model by a named policy, calibrated on training recordings."""
+    """Quantization policy to apply to a float model. Calibration uses training recordings."""
     arithmetic: Literal["integer", "blockwise", "float"] = "integer"
-    """Quantized matrix products: exact integers, ONNX Runtime's 4-bit weights, or float32."""
+    """Implementation of quantized matmuls: exact integer arithmetic (`integer`), ONNX Runtime's
+    4-bit weights (`blockwise`), or float32 (`float`)."""
     model_arithmetic: Literal["integer", "blockwise", "float"] | None = None
-    """Arithmetic of language models; `blockwise` is faster for those that exceed the CPU cache."""
+    """Like `--arithmetic`, but for the language models. `blockwise` is faster for models that do
+    not fit in the CPU cache."""
     language_model: Path | None = None
     """Language model for shallow fusion: a `train language-model` run folder or packed file."""
     language_weight: float = 0.3
-    """Weight of its log probability."""
+    """Weight of the language model's log probability."""
     source_model: Path | None = None
-    """Language model of the training transcripts, whose score is subtracted (density ratio)."""
+    """Source language model for density ratio fusion. It is trained on the training transcripts,
+    and its score is subtracted."""
     source_weight: float = 0.2
-    """Weight of its log probability."""
+    """Weight of the source language model's log probability."""
     length_reward: float = 0.0
-    """Score added for each label, since language models prefer short texts."""
+    """Score bonus per label, to offset the language model's preference for short transcripts."""
     arpa: Path | None = None
-    """N-gram language model for a hybrid's decoding graph; by default that of its run."""
+    """N-gram language model for a hybrid model's decoding graph. Defaults to the run's n-gram
+    model."""
     acoustic_scale: float | None = None
-    """Weight of a hybrid's acoustic log-likelihoods; `gossamer evaluate --tune` tunes it."""
+    """Weight of a hybrid model's acoustic log-likelihoods. Tune it with
+    `gossamer evaluate --tune`."""
     stablehlo: Path | None = None
-    """Write one StableHLO file for `jax.export.deserialize` instead; greedy decoding only."""
+    """Write one StableHLO file for `jax.export.deserialize` instead of a folder. Supports only
+    greedy decoding."""
     seconds: float = 12.0
-    """Length that recordings are padded to, for `stablehlo`."""
+    """Duration in seconds that audio is padded to, for `--stablehlo`."""
 
 
 def main(words: list[str]) -> int:

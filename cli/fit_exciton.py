@@ -20,17 +20,19 @@ if TYPE_CHECKING:
     from ..physics.excitons.materials import Material
     from ..physics.excitons.measured.study import Setup, Stack
 
-DESCRIPTION = """Fit the parameters of an exciton to a file of measured lines or spectra.
+DESCRIPTION = """Fit exciton parameters to measured line positions or spectra.
 
-Lines have columns state, energy, and optionally field and error. A spectrum has a column of photon
-energies or wavelengths, and one of absorption, reflectance contrast, luminescence or photocurrent
-for each field. The header names the units: `state, energy (eV)`, `wavelength (nm); 0 kV/cm`.
+A file of line positions has the columns `state` and `energy`, and optionally `field` and `error`. A
+spectrum file has one column of photon energies or wavelengths, plus one column per field with
+absorption, reflectance contrast, luminescence or photocurrent. Specify units in the header, as in
+`state, energy (eV)` or `wavelength (nm); 0 kV/cm`.
 
-Writes parameters.csv, lines.csv, the figure fit.png and the page fit.html. lines.csv can be edited
-and fitted again.
+Writes parameters.csv, lines.csv, the figure fit.png and the report fit.html. You can edit lines.csv
+and fit it again.
 
-Several files, or columns such as `10 K`, are a series against temperature, power, gate voltage or
-magnetic field. All its lines are followed, and written to series.csv, series.png and series.html.
+Multiple files, or columns with titles such as `10 K`, are treated as a series in temperature,
+power, gate voltage or magnetic field. Every spectral line is tracked through the series, and the
+results are written to series.csv, series.png and series.html.
 
 examples:
   gossamer fit-exciton lines.csv --material WSe2/hBN
@@ -48,58 +50,67 @@ Parameter = Literal["band-gap", "dielectric", "screening-length", "mass", "p-shi
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to fit."""
+    """Input and fit options."""
 
     file: Annotated[Path, tyro.conf.Positional]
-    """Measured lines or spectra, as text or xlsx."""
+    """Text or xlsx file with measured line positions or spectra."""
     material: str | None = None
-    """Initial parameter set, see `gossamer exciton --list`; by default WSe2/hBN."""
+    """Initial parameter set (see `gossamer exciton --list`). Defaults to WSe2/hBN."""
     free: tuple[Parameter, ...] = ()
-    """Parameters to fit; by default those that the lines determine. The others stay fixed."""
+    """Parameters to fit; all others stay fixed. Defaults to the parameters that the measured lines
+    determine."""
     mass: float | None = None
-    """Reduced mass in electron masses, instead of that of the material."""
+    """Reduced mass in electron masses. Overrides the material's value."""
     screening_length: Length | None = None
-    """Screening length r0 in nm, instead of that of the material."""
+    """Screening length r0 in nm. Overrides the material's value."""
     dielectric: float | None = None
-    """Mean dielectric constant of the surroundings, instead of that of the material."""
+    """Mean dielectric constant of the environment. Overrides the material's value."""
     unit: str | None = None
-    """Unit of the energies or wavelengths, if the header does not name it: meV, eV or nm."""
+    """Unit of the energies or wavelengths, if the header does not specify it: meV, eV or nm."""
     decimal: Literal["point", "comma"] | None = None
-    """Decimal mark of the file, if ambiguous."""
+    """Decimal separator used in the file, if it is ambiguous."""
     field: str | None = None
-    """Fields of the spectra in V/um, as START:STOP:STEP or one number, if not in the header."""
+    """Electric fields of the spectra in V/um, as START:STOP:STEP or one number, if the header does
+    not specify them."""
     column: str | None = None
     """Name or number of the column with the spectrum, if there are several."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
-    """Output folder; by default `runs/fit-FILE`."""
+    """Output folder. Defaults to `runs/fit-FILE`."""
     band_gap: Energy | None = None
-    """Band gap in meV, instead of that of the material; `--free` without it keeps it."""
+    """Band gap in meV. Overrides the material's value. To keep the band gap fixed, pass a `--free`
+    list that omits it."""
     kind: Literal["absorption", "reflectance", "luminescence"] | None = None
-    """What the spectrum is of; by default told by its column's name, or by its shape."""
+    """Type of spectrum. By default, it is inferred from the column name or the spectrum's shape."""
     window: Annotated[tuple[str, str] | None, tyro.conf.arg(metavar="FROM TO")] = None
-    """Range of the spectrum to fit, in meV, eV or nm; by default around the material's lines."""
+    """Spectral range to fit, in meV, eV or nm. Defaults to a range around the material's lines."""
     lines: Annotated[tuple[str, ...], tyro.conf.arg(metavar="NAME ENERGY ...")] = ()
-    """Names of lines that you know, as `1s 1.715eV 2s 1817`; also trion, B and none, and in a
-    series any name."""
+    """Known line assignments, such as `1s 1.715eV 2s 1817`. The names trion, B and none are also
+    accepted, and a series accepts any name."""
     reference: str | None = None
-    """File or column with the reflection R0 beside the monolayer; (R - R0) / R0 is fitted."""
+    """File or column with the reference reflectance R0, measured next to the monolayer. The
+    contrast (R - R0) / R0 is fitted."""
     substrate: Literal["silicon", "silica", "sapphire"] | None = None
-    """Fit the contrast through a stack on this; silicon if only thicknesses are given."""
+    """Fit the reflectance contrast with a model of the layer stack on this substrate. Defaults to
+    silicon if you pass only layer thicknesses."""
     oxide: Length | None = None
-    """Thickness of the SiO2 on the silicon, nm."""
+    """Thickness in nm of the SiO2 layer on the silicon."""
     top_hbn: Length | None = None
-    """Thickness of the hBN above the monolayer, nm; searched for if the material is in hBN."""
+    """Thickness in nm of the hBN above the monolayer. Fitted by default for hBN-encapsulated
+    materials."""
     bottom_hbn: Length | None = None
-    """Thickness of the hBN below the monolayer, nm; searched for if the material is in hBN."""
+    """Thickness in nm of the hBN below the monolayer. Fitted by default for hBN-encapsulated
+    materials."""
     bare_reference: bool = False
-    """R0 was measured beside the hBN too."""
+    """Treat the reference R0 as measured on the bare substrate, without the monolayer or the
+    hBN."""
     aperture: float | None = None
-    """Numerical aperture of the objective, 0 for normal incidence; by default fitted."""
+    """Numerical aperture of the objective, or 0 for normal incidence. Fitted by default."""
     more: Annotated[tuple[Path, ...], tyro.conf.Positional] = ()
-    """Further spectra of a series."""
+    """Additional spectrum files that form a series with the first."""
     at: Annotated[tuple[str, ...], tyro.conf.arg(metavar="VALUE ...")] = ()
-    """Of each spectrum of a series, as `4K 50K`, `20nW 1uW`, `0T 9T` or `m2V 0V` for -2 V; by
-    default read from the titles of the columns, the names of the files, or their headers."""
+    """Value of the swept variable for each spectrum in a series, such as `4K 50K`, `20nW 1uW`,
+    `0T 9T` or `m2V 0V` (`m2V` means -2 V). By default, values are read from column titles, file
+    names or file headers."""
 
 
 def main(words: list[str]) -> int:

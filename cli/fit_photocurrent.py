@@ -17,10 +17,12 @@ from ..core.guards.texts import show
 from ._parsing import parse
 from .quantities import Energy, Length
 
-DESCRIPTION = """Fit a map of photocurrent for the field per volt and the splitting of 2s and 2p.
+DESCRIPTION = """Fit a photocurrent map to obtain the electric field per volt of bias and the 2s-2p
+splitting.
 
-The map is a matrix with biases and photon energies or wavelengths in its first row and column, or
-has three columns such as `bias (V), energy (eV), photocurrent`. It must show the 2p and 2s lines.
+The map is either a matrix with biases and photon energies (or wavelengths) in its first row and
+column, or a table with three columns such as `bias (V), energy (eV), photocurrent`. The 2p and 2s
+lines must be visible in the map.
 
 Writes parameters.csv, map.csv and the figure fit.png.
 
@@ -33,38 +35,41 @@ _COMMON = ("--material", "--band-gap", "--window", "--bias", "--output")
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to fit."""
+    """Input and fit options."""
 
     file: Annotated[Path, tyro.conf.Positional, tyro.conf.arg(metavar="MAP")]
-    """The measured map, as text or xlsx."""
+    """Text or xlsx file with the measured photocurrent map."""
     material: str = "WSe2/hBN"
-    """Parameter set, see `gossamer exciton --list`."""
+    """Material parameter set (see `gossamer exciton --list`)."""
     band_gap: Energy | None = None
-    """Rough band gap in meV, if that of the material is off by more than 50 meV."""
+    """Approximate band gap in meV. Pass it if the material's value is off by more than 50 meV."""
     mass: float | None = None
-    """Reduced mass in electron masses, instead of that of the material."""
+    """Reduced mass in electron masses. Overrides the material's value."""
     screening_length: Length | None = None
-    """Screening length r0 in nm, instead of that of the material."""
+    """Screening length r0 in nm. Overrides the material's value."""
     dielectric: float | None = None
-    """Hold the mean dielectric constant of the surroundings; by default it is fitted."""
+    """Fix the mean dielectric constant of the environment at this value. Fitted by default."""
     zero_field_bias: float | None = None
-    """Hold the bias in V at which the field vanishes; by default it is fitted."""
+    """Fix the bias at which the field vanishes at this value, in V. Fitted by default."""
     window: tuple[Energy, Energy] | None = None
-    """Lowest and highest photon energy to fit, meV; by default from above 1s to above the gap."""
+    """Lowest and highest photon energy to fit, in meV. The default range starts above the 1s line
+    and ends above the band gap."""
     junction_width: Length | None = None
     """Half width in nm of a p-n junction, over which the field falls from its peak to zero."""
     spot: Length | None = None
-    """1/e^2 radius of the light spot on the junction, nm; by default only the junction is lit."""
+    """1/e^2 radius of the light spot on the junction in nm. By default, only the junction is
+    illuminated."""
     unit: str | None = None
-    """Unit of the energies or wavelengths, if the file does not name it: meV, eV or nm."""
+    """Unit of the energies or wavelengths, if the file does not specify it: meV, eV or nm."""
     bias: str | None = None
-    """Biases of the columns of a matrix in V, as START:STOP:STEP, if the file lacks them."""
+    """Bias of each matrix column in V, as START:STOP:STEP, if the file does not specify the
+    biases."""
     column: str | None = None
-    """Name or number of the column with the current, if there are more than three."""
+    """Name or number of the photocurrent column, if the table has more than three columns."""
     vector: Literal["pdf", "svg"] | None = None
-    """Write the figure as vector graphics too."""
+    """Also save the figure in this vector format."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
-    """Output folder; by default `runs/photocurrent-MAP`."""
+    """Output folder. Defaults to `runs/photocurrent-MAP`."""
 
 
 def main(words: list[str]) -> int:

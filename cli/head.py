@@ -14,8 +14,9 @@ from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
 from ._parsing import parse
 
-DESCRIPTION = """Start the head of a Ray cluster, where peers of `gossamer.join` find each other.
-It shows them until Ctrl-C. Whoever has its token can run code on all machines of the cluster.
+DESCRIPTION = """Start a Ray head node, through which peers that call `gossamer.join` discover each
+other. It displays the connected peers until you press Ctrl-C. Anyone who has the cluster's token
+can run code on every machine in the cluster.
 
 examples:
   gossamer head
@@ -25,16 +26,17 @@ examples:
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     port: int = 6379
-    """The port at which peers find the head."""
+    """Port that the head node listens on."""
     host: str = _ray_cluster.LOOPBACK
-    """The address of this machine in your network; by default only its own programs can join."""
+    """Network address of this machine. By default, only processes on this machine can join."""
     cpus: int = 0
-    """Workers of `run_elastic` or `gossamer train --engine ray` that this machine takes."""
+    """Number of `run_elastic` or `gossamer train --engine ray` workers that this machine can
+    host."""
     show_every: float = 60.0
-    """Seconds between two tables of the peers, which standard error also gets whenever one comes
-    or goes; 0 shows none."""
+    """Seconds between peer status tables on standard error. A table is also printed whenever a peer
+    joins or leaves. 0 disables the tables."""
     node_timeout: float | None = None
-    """Seconds after which a silent machine counts as dead; by default about 60."""
+    """Seconds after which an unresponsive machine is considered dead. Defaults to about 60."""
 
 
 def main(words: list[str]) -> int:

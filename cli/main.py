@@ -18,46 +18,46 @@ from . import _messages, train
 
 JOBS = {  # the commands by what their user wants, with the purpose of each
     "start here": {
-        "quickstart": "train by ScaleCom, by gossip and in four bits, without a download",
-        "demo": "transcribe, quantize Whisper and adapt it by gossip",
-        "check": "compare your GPU or TPU with the CPU",
-        "paper": "test the claims of one of the ten papers",
+        "quickstart": "try sparse gradients, gossip and 4-bit training (no download needed)",
+        "demo": "transcribe audio, then quantize Whisper and fine-tune it with gossip",
+        "check": "check that results on your GPU or TPU match the CPU",
+        "paper": "test the claims of one of the ten implemented papers",
     },
     "recordings": {
         "transcribe": "transcribe audio files",
-        "serve": "transcribe over HTTP, for clients of OpenAI's audio API",
+        "serve": "run an OpenAI-compatible speech-to-text server",
         "align": "force-align a transcript to audio",
-        "export": "export a recognizer to run without JAX",
+        "export": "export a speech recognition model to run without JAX",
     },
     "quantization": {
-        "quantize": "quantize a trained model of the hub, an ONNX file or a run to four bits",
-        "audit": "analyze a quantized recognizer or language model",
+        "quantize": "quantize a Hugging Face model, ONNX file or training run to 4 bits",
+        "audit": "analyze a quantized speech recognition model or language model",
     },
     "training": {
-        "train": "train or fine-tune a model in a run folder",
+        "train": "train or fine-tune a model, with resumable checkpoints",
         "evaluate": "evaluate a model on held-out data",
         "corpus": "check or prepare speech corpora",
-        "alternatives": "decode n-best lists of a corpus",
+        "alternatives": "generate n-best lists for a speech corpus",
     },
-    "several machines": {
-        "head": "start the meeting point of peers that train without a barrier",
-        "node": "lend this machine to the learners of `train --engine ray`",
+    "multi-host training": {
+        "head": "start a Ray head node for asynchronous or elastic training",
+        "node": "add this machine to a cluster to host workers for `train --engine ray`",
     },
-    "texts and images": {
-        "explain": "explain a text classifier by its training texts",
-        "suspects": "find the texts of a table whose labels look wrong",
+    "text and images": {
+        "explain": "attribute a text classifier's predictions to training examples",
+        "suspects": "find likely label errors in a text classification dataset",
         "translate": "translate sentences",
-        "classify": "label images by a trained classifier",
+        "classify": "classify images with a trained model",
     },
     "physics": {
-        "exciton": "solve the exciton of a monolayer in an electric or magnetic field",
+        "exciton": "compute a monolayer's exciton states in an electric or magnetic field",
         "fit-exciton": "fit exciton parameters to measured lines or spectra",
         "fit-photocurrent": "fit the field per volt and the 2s-2p splitting to a photocurrent map",
         "spins": "simulate a layered magnet: Curie temperature, order, hysteresis",
         "transition": "find the ordering temperature of a magnet from its couplings",
     },
-    "upkeep": {
-        "cache": "list or remove quantized models, programs and prepared data",
+    "utilities": {
+        "cache": "list or remove cached quantized models, compiled code and prepared data",
         "bench": "run benchmarks and the large-batch study",
     },
 }
@@ -68,7 +68,7 @@ ON_CLUSTERS = (*(["train", field] for field in TRAINED), ["bench", "study"])
 
 USAGE = """usage: gossamer [--cluster CLUSTER] COMMAND [options]
 
-Four-bit quantization, gossip averaging and sparse gradients for JAX, with the systems of ten
+4-bit quantization, gossip averaging and sparse gradients for JAX, with implementations of ten
 papers.
 
 {commands}
@@ -79,11 +79,11 @@ examples:
   gossamer paper 2110.11199
   srun gossamer --cluster slurm train vision --model resnet18 --learners 16
 
-`--cluster` trains in several processes, with one learner per device. CLUSTER is slurm, ompi,
-mpi4py, k8s, auto, or HOST:PORT,NUMBER,INDEX: address of the first process, number of processes, and
-index of this one.
-`gossamer COMMAND --help` lists the common options of a command, and `--help-all` all of them.
-Set GOSSAMER_DEBUG=1 for the traceback of an error."""
+`--cluster` runs multi-process training, with one data-parallel replica per device. CLUSTER is
+slurm, ompi, mpi4py, k8s, auto, or HOST:PORT,NUMBER,INDEX (the address of the first process, the
+number of processes, and the index of this process).
+`gossamer COMMAND --help` lists a command's common options, and `--help-all` lists all its options.
+Set GOSSAMER_DEBUG=1 to show tracebacks for errors."""
 _YOUNG_OBJECTS = 50_000  # between two collections; Python 3.11 has 700
 
 

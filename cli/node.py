@@ -10,10 +10,10 @@ from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
 from ._parsing import parse
 
-DESCRIPTION = """Add this machine to the cluster of `gossamer head`, until Ctrl-C. A run of
-`gossamer train --engine ray` that has fewer learners than it wants starts more of them here, and
-goes on without them when the machine leaves. So does `run_elastic`. Peers of `gossamer.join` do
-not need this command.
+DESCRIPTION = """Add this machine to a cluster started by `gossamer head`, until you press Ctrl-C.
+If a `gossamer train --engine ray` or `run_elastic` job has fewer workers than requested, it starts
+more on this machine, and continues without them when the machine leaves. Peers that use
+`gossamer.join` do not need this command.
 
 example:
   gossamer node 192.168.0.7:6379 --cpus 2"""
@@ -22,9 +22,9 @@ example:
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     head: tyro.conf.Positional[str]
-    """HOST:PORT, as `gossamer head` prints it."""
+    """Address of the head node as HOST:PORT, printed by `gossamer head`."""
     cpus: int = resources.count_cores()
-    """Learners (data-parallel replicas) that this machine takes."""
+    """Number of workers (data-parallel replicas) that this machine can host."""
 
 
 def main(words: list[str]) -> int:

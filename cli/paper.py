@@ -12,11 +12,12 @@ from ..core.guards.texts import show
 from ..papers import catalog
 from ._parsing import parse
 
-DESCRIPTION = """Test the claims of one of the ten papers, and write a page with the verdicts.
+DESCRIPTION = """Test the claims of one of the ten implemented papers, and write a report with a
+verdict on each claim.
 
-Without a number it lists the papers. The short form of a test takes some minutes on two cores, with
-bundled or generated data. The same command resumes an interrupted test, and measures anew if the
-code has changed.
+Without an arXiv ID, lists the papers. By default, a short version of the experiment runs on bundled
+or generated data and takes a few minutes on two cores. Rerun the same command to resume an
+interrupted experiment. Measurements are repeated if the code has changed.
 
 examples:
   gossamer paper
@@ -29,15 +30,16 @@ _SEEDS = range(1000)  # tests derive a key for each step from the seed, within 3
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     number: tyro.conf.Positional[str | None] = None
-    """The paper's number on arXiv."""
+    """The paper's arXiv ID."""
     full: bool = False
-    """Run the long form, with more seeds and longer trainings: up to an hour."""
+    """Run the full experiment, with more seeds and longer training runs. Takes up to an hour."""
     data: str | None = None
-    """Your data in place of the bundled ones; the list of papers says of which kind."""
+    """Dataset to use instead of the bundled data. `gossamer paper` lists the kind of data that each
+    paper accepts."""
     seed: int = 0
-    """Repeat the test with other initial weights, batches and noise: 0 to 999."""
+    """Random seed for the initial weights, batches and noise, from 0 to 999."""
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/papers")
-    """Folder for the pages of all papers, and for the measurements that they share."""
+    """Output folder for all papers' reports and their shared measurements."""
 
 
 def main(words: list[str]) -> int:

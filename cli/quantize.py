@@ -11,15 +11,19 @@ from ..core.guards.texts import show
 from . import _classifiers
 from ._parsing import parse
 
-DESCRIPTION = """Write a network in four bits into one file, which runs without the original.
-This is post-training quantization (PTQ), by default with 8-bit activations (W4A8). The function
-`gossamer.quantize` is for quantization-aware training (QAT).
+DESCRIPTION = """Quantize a trained model to 4 bits and save it as one file that runs without the
+original model. This is post-training quantization (PTQ), with 8-bit activations by default (W4A8).
+For quantization-aware training (QAT), use the function `gossamer.quantize`.
 
-An encoder of the hub with its head, or any ONNX file, is calibrated on your samples. Its
-.safetensors file opens by `gossamer.load_pretrained`, and its .onnx file in ONNX Runtime.
-Parakeet and Whisper need no samples. On the Hugging Face hub, name their file
-quantized.safetensors; then the repository's name opens it. The run of an image classifier is
-calibrated on its training images, and `gossamer classify` and `evaluate` take its file.
+Hugging Face Hub encoders (including their task heads) and ONNX models are calibrated on your
+--samples. Load a .safetensors output with `gossamer.load_pretrained`, or run an .onnx output in
+ONNX Runtime.
+
+Parakeet and Whisper need no samples. If you upload their output to the Hub as
+quantized.safetensors, it can be loaded by repository name.
+
+An image classifier run is calibrated on its training images. Pass the output to `gossamer classify`
+or `gossamer evaluate`.
 
 examples:
   gossamer quantize intfloat/e5-small-v2 --samples texts.txt --output e5.safetensors
@@ -32,30 +36,34 @@ _COMMON = ("--output", "--samples", "--bits", "--max-bytes")
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     model: tyro.conf.Positional[str]
-    """An ONNX file, or a model's name on the hub or its folder; for a recognizer also a LoRA
-    adapter or a fine-tuning run; or a run of `gossamer train vision`."""
+    """Model to quantize: an ONNX file, a Hugging Face Hub name, a model folder, or a
+    `gossamer train vision` run. For speech recognition, a LoRA adapter or a fine-tuning run is also
+    accepted."""
     output: Path
-    """The file to write."""
+    """Output file."""
     samples: Path | None = None
-    """Typical inputs: a table of texts, a file with one on each line (for a pair, two and a tab
-    between them), a folder of images or recordings, or an .npz file of arrays by input name."""
+    """Representative inputs for calibration: a table of texts, a file with one text (or one
+    tab-separated pair) per line, a folder of images or audio files, or an .npz file of arrays keyed
+    by input name."""
     bits: Literal[4, 8] = 4
-    """Bits of the weights. With 4, the most sensitive matrices still get 8."""
+    """Weight bit width. With 4, the most sensitive matrices still use 8 bits."""
     activation_bits: Literal[4, 8, 32] = 8
-    """Bits of the activations; 32 leaves them in float."""
+    """Activation bit width. 32 keeps activations in floating point."""
     max_bytes: int | None = None
-    """The most bytes of the weights; sensitive matrices get 8 bits as long as they fit."""
+    """Size budget for the weights, in bytes. Sensitive matrices use 8 bits as far as the budget
+    allows."""
     mixed: bool = True
-    """Whether sensitive matrices get 8 bits."""
+    """Use mixed precision: quantize sensitive matrices to 8 bits."""
     keep: str | None = None
-    """A regular expression for the names of weights that stay in float."""
+    """Regular expression that matches the names of weights to keep in floating point."""
     logits: bool | None = None
-    """Whether outputs are compared as distributions; by default if the model has logits."""
+    """Whether to compare quantized and float outputs as probability distributions. Enabled by
+    default if the model outputs logits."""
     checkpoints: Path | None = None
-    """A folder that keeps each quantized block, so that an interrupted command resumes."""
+    """Folder in which to save each quantized block, so that an interrupted command can resume."""
     nbits: bool = False
-    """For an .onnx file: multiply by MatMulNBits, which keeps four bits in memory too. On a
-    processor with AVX2 that is slower than the default, which unpacks matrices to bytes."""
+    """For .onnx output, use the MatMulNBits operator, which keeps weights 4-bit in memory too. On
+    AVX2 CPUs this is slower than the default, which unpacks the weights to 8 bits."""
 
 
 _OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkpoints", "nbits"

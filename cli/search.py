@@ -65,7 +65,7 @@ def _tell_defaults(name: str, *, of_parakeet: object = None) -> Any:
 
 
 _BEAMS = tyro.conf.arg(
-    help_behavior_hint=f"(default: 1; with hotwords {BiasOptions.BEAM}, for Parakeet then "
+    help_behavior_hint=f"(default: 1; with hotwords {BiasOptions.BEAM}, Parakeet with hotwords "
     f"{ParakeetOptions.BIASED_BEAM}; {bundled.ENGLISH} "
     f"{bundled.shipped_search(bundled.ENGLISH)['beam']})"
 )
@@ -74,10 +74,10 @@ _REWARDS = f"{ParakeetOptions.PLAIN_REWARD}, with a language model {ParakeetOpti
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class _ParakeetOnly:
-    """Options of Parakeet."""
+    """Parakeet options."""
 
     activation_bits: Literal[4, 8] = 8
-    """Bits of the activations; 4 is no faster, and less exact."""
+    """Activation bit width. 4-bit activations are less accurate and no faster."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -85,17 +85,18 @@ class ModelOptions(SearchOptions, _ParakeetOnly, WhisperOptions, BiasOptions):
     """The decoding options of all families of recognizers."""
 
     beam: Annotated[int, _BEAMS] = SearchOptions.beam
-    """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower."""
+    """Beam width. 1 is greedy decoding, and 4 to 16 is typical. Wider beams are slower."""
     language_weight: Annotated[float, _tell_defaults("language_weight")] = (
         SearchOptions.language_weight
     )
     """Weight of the language model's log probability."""
     source_weight: Annotated[float, _tell_defaults("source_weight")] = SearchOptions.source_weight
-    """Weight of the source model's log probability."""
+    """Weight of the source language model's log probability."""
     length_reward: Annotated[float, _tell_defaults("length_reward", of_parakeet=_REWARDS)] = (
         SearchOptions.length_reward
     )
-    """Score added per character or token, since language models prefer short texts."""
+    """Score bonus per character or token, to offset the language model's preference for short
+    transcripts."""
     graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
 

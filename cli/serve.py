@@ -16,9 +16,9 @@ from ..speech.server.settings import Access, Limits, parse_host, parse_origin
 from ._parsing import parse
 from .search import ModelOptions, load_options, parse_search
 
-DESCRIPTION = """Keep a recognizer loaded, and transcribe for clients of OpenAI's audio API.
-It prints its URL when it is ready. SIGTERM and Ctrl-C end it after the requests that were begun;
-a second signal ends it at once.
+DESCRIPTION = """Run a speech-to-text server that is compatible with OpenAI's audio API. The server
+keeps the model loaded, and prints its URL when it is ready. On SIGTERM or Ctrl-C, it finishes the
+requests in progress and exits. A second signal stops it immediately.
 
 examples:
   gossamer serve --model parakeet
@@ -31,33 +31,39 @@ _EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments(ModelOptions, Limits):
-    """Model, address and limits."""
+    """Model and server options."""
 
     pretrained: Annotated[
         str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
     ] = None
-    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub;
-    or your own run folder, file or export. By default that of `gossamer transcribe`."""
+    """Model to serve: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
+    of a Parakeet or Whisper model, or your own run folder, model file or export. The default is the
+    same as for `gossamer transcribe`."""
     run: Annotated[Path | None, spellings.HIDDEN] = None
     """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
-    """Inference runtime; `onnx` needs a folder of `gossamer export`."""
+    """Inference runtime. `onnx` requires a folder written by `gossamer export`."""
     vad: bool = True
-    """Skip silence, and keep of sound that a voice activity detector rejects only what is sure."""
+    """Use voice activity detection: skip silence, and keep only high-confidence words from audio
+    that is classified as non-speech."""
     host: str = "127.0.0.1"
-    """Address to listen on. One that other machines can reach needs a key, or `--without-key`."""
+    """Address to listen on. An address that other machines can reach requires an API key or
+    `--without-key`."""
     port: int = 8000
-    """Port to listen on; 0 takes a free one."""
+    """Port to listen on. 0 selects a free port."""
     key_file: Path | None = None
-    """File with the key that clients must send; by default the key is `$GOSSAMER_API_KEY`."""
+    """File with the API key that clients must send. By default, the key is `$GOSSAMER_API_KEY`."""
     without_key: bool = False
-    """Allow an address beyond loopback although there is no key."""
+    """Allow listening on a non-loopback address without an API key."""
     any_model: bool = False
-    """Take any name of a model in a request, or none; by default its own names and OpenAI's."""
+    """Accept requests with any model name, or none. By default, only the served model's names and
+    OpenAI's model names are accepted."""
     allow_origin: Annotated[tuple[str, ...], tyro.conf.UseAppendAction] = ()
-    """Origin whose web pages may call the server, such as http://localhost:3000; '*' for all."""
+    """Origin whose web pages may call the server (CORS), such as http://localhost:3000. '*' allows
+    all origins."""
     allow_host: Annotated[tuple[str, ...], tyro.conf.UseAppendAction] = ()
-    """Name besides localhost by which browsers may call a server on loopback without a key."""
+    """Host name, in addition to localhost, that browsers may use to reach a loopback server that
+    has no API key."""
 
     @property
     def model(self) -> str:

@@ -18,11 +18,13 @@ if TYPE_CHECKING:
     from ..physics.spins.model.materials import Magnet
     from ..physics.spins.study.study import Settings
 
-DESCRIPTION = """Monte Carlo simulation of a layered magnet: Curie temperature, order, hysteresis.
+DESCRIPTION = """Run a Monte Carlo simulation of a layered magnet to compute its Curie temperature,
+magnetic order and hysteresis loops.
 
-Writes curie.csv, order.csv, loops.csv, five PNG figures and the report spins.html. The same command
-resumes an interrupted run with bit-identical results. A part that fails, for instance because
-Binder cumulants do not cross, is reported at the end and left out.
+Writes curie.csv, order.csv, loops.csv, five PNG figures and the report spins.html. Rerun the same
+command to resume an interrupted run with bit-identical results. If part of the analysis fails, for
+example because the Binder cumulants do not cross, it is omitted and the failure is reported at the
+end.
 
 examples:
   gossamer spins --material VSe2 --layers 1:8
@@ -37,20 +39,22 @@ _COMMON = ("--material", "--list", "--layers", "--temperature", "--sizes", "--ru
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to simulate."""
+    """Simulation options."""
 
     material: str = "VSe2"
-    """Parameter set; see --list."""
+    """Material parameter set; see --list."""
     layers: str = "1:8"
-    """Numbers of layers, as FIRST:LAST, or as 1,2,4."""
+    """Layer counts to simulate, as FIRST:LAST or a list such as 1,2,4."""
     list_: Annotated[bool, tyro.conf.arg(name="list", help_behavior_hint="")] = False
     """List the parameter sets with their sources and exit."""
     exchange: Energy | None = None
-    """Exchange J in meV (each bond counted once, unit spins), instead of that of the material."""
+    """Exchange coupling J in meV (each bond counted once, unit spins). Overrides the material's
+    value."""
     anisotropy: Energy | None = None
     """Anisotropy K of the monolayer in meV; negative for an easy plane."""
     bulk_anisotropy: Energy | None = None
-    """Bulk anisotropy K in meV, to model surface anisotropy; by default that of the monolayer."""
+    """Bulk anisotropy K in meV, for modeling surface anisotropy. Defaults to the monolayer
+    value."""
     interlayer: Energy | None = None
     """Interlayer exchange in meV; negative is antiferromagnetic."""
     moment: float | None = None
@@ -60,27 +64,29 @@ class Arguments:
     sizes: tuple[int, ...] = (12, 24)
     """Lattice sizes whose Binder cumulants are compared."""
     measurements: int = 600
-    """Measurements per replica and temperature."""
+    """Number of measurements per independent run and temperature."""
     replicas: int = 4
-    """Independent runs at each temperature."""
+    """Number of independent runs at each temperature."""
     temperature: Temperature | None = None
-    """Temperature of the hysteresis loops, K; by default min(300, 0.6 times the estimated Tc)."""
+    """Temperature of the hysteresis loops in K. Defaults to min(300, 0.6 times the estimated
+    Tc)."""
     amplitude: Field | None = None
-    """Largest field of the hysteresis loops, T; by default 1.3 times 2 K / mu, or a multiple
-    where a loop would not close."""
+    """Maximum field of the hysteresis loops in T. Defaults to 1.3 times the anisotropy field 2 K /
+    mu, or a multiple of that value if a loop would not close."""
     loop_steps: int = 100
     """Monte Carlo sweeps at each field of a hysteresis loop."""
     seed: int = 0
     """Random seed."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Output folder; `runs/spins-MATERIAL` by default."""
+    """Output folder. Defaults to `runs/spins-MATERIAL`."""
     bulk_moment: float | None = None
-    """Bulk moment, which thick films approach; by default that of the monolayer. Couplings scale
-    with the square of the moment."""
+    """Bulk magnetic moment, which thick films approach. Defaults to the monolayer value. Couplings
+    scale with the square of the moment."""
     magnetic_layers: int | None = None
-    """Layers up to which a film keeps the moment of the monolayer; by default 1."""
+    """Largest number of layers at which a film still has the monolayer's moment. Defaults to 1."""
     export: tuple[Literal["ovf", "vtk"], ...] = ()
-    """Also export the spins of textures.png: ovf (OOMMF, mumax, Ubermag) or vtk (ParaView)."""
+    """Also export the spin configurations shown in textures.png, as ovf (OOMMF, mumax, Ubermag) or
+    vtk (ParaView)."""
 
 
 CHANGES = (

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from ..language.explanation.suspects import Suspicions
     from ..language.texts.data import Text
 
-DESCRIPTION = """Find the texts of a table whose labels look wrong.
+DESCRIPTION = """Find likely label errors in a text classification dataset.
 
-Every row is checked by cross-validation. The most suspect texts are printed with a suggested class
-and with texts that speak for it. `--output` writes all rows, the most suspect first, as a table to
-correct and train on. If the judging models do little better than always guessing the commonest
-label, and do not find the rarer classes either, the command says so, and neither counts wrong
-labels nor changes any.
+Checks every example by cross-validation, and prints the most suspicious ones with a suggested label
+and the examples that support it. `--output` writes all examples, most suspicious first, to a table
+that you can correct and train on. If the cross-validated models barely beat the majority-class
+baseline and also fail to detect the rarer classes, the command reports this and does not count or
+change wrong labels.
 
 examples:
   gossamer suspects reviews.xlsx
@@ -35,20 +35,22 @@ WIDTH = 300  # characters of a text that are printed
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """Texts and options."""
+    """Label checking options."""
 
     run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="TABLE")]
-    """A table of texts and labels, or the run folder of a classifier that was trained on one."""
+    """Table of texts and labels, or the run folder of a classifier trained on such a table."""
     number: int = 20
-    """Texts to print."""
+    """Number of suspicious examples to print."""
     folds: int = 5
-    """Cross-validation folds."""
+    """Number of cross-validation folds."""
     words_only: bool = False
-    """Use only word n-grams, without the pretrained MiniLM, which is downloaded on first use."""
+    """Use only word n-gram features. Otherwise a pretrained MiniLM is also used, and is downloaded
+    on first use."""
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
-    """Table to write, separated by tabs or, if its name ends in .csv, by commas."""
+    """Output table. Comma-separated if the name ends in .csv, and tab-separated otherwise."""
     relabel: int = 0
-    """Relabel this many of the most suspect texts, if the suggested class is more probable."""
+    """Relabel this many of the most suspicious examples, where the suggested label is more probable
+    than the current one."""
     columns: Columns = dataclasses.field(default_factory=Columns)
 
 

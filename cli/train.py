@@ -7,15 +7,15 @@ from ..core.guards.texts import show
 from ._messages import HELP_FLAGS
 
 FIELDS = {
-    "parakeet": "Parakeet, fine-tuned on your recordings by adapters on 4 bits",
-    "whisper": "Whisper, fine-tuned on your recordings: all weights, or adapters on 4 bits",
-    "transducer": "an LSTM transducer on telephone prompts or on your own recordings",
-    "language-model": "an LSTM language model of a recognizer's labels, on any text",
-    "hybrid": "a hybrid recognizer: bidirectional LSTM with hidden Markov models",
-    "ngram": "an n-gram language model of words, for hybrid recognizers",
-    "vision": "a convolutional network for image classification",
-    "classifier": "a text classifier, for `gossamer explain`",
-    "translation": "a Transformer for translation, on any parallel text",
+    "parakeet": "fine-tune Parakeet on your recordings (LoRA on a 4-bit base model)",
+    "whisper": "fine-tune Whisper on your recordings (all weights, or LoRA on a 4-bit base)",
+    "transducer": "train an LSTM transducer (RNN-T) on telephone prompts or your recordings",
+    "language-model": "train an LSTM language model for speech recognition on any text",
+    "hybrid": "train a hybrid speech recognition model (bidirectional LSTM and HMM)",
+    "ngram": "estimate a word n-gram language model for speech recognition",
+    "vision": "train a convolutional image classifier",
+    "classifier": "train a text classifier for use with `gossamer explain`",
+    "translation": "train a Transformer translation model on any parallel corpus",
 }
 EARLIER_FIELDS = {"speech": "transducer", "language": "classifier"}  # understood, and never shown
 # The options that `--help` shows of each training; `COMMON` follows them.

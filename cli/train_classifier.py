@@ -7,14 +7,14 @@ from ..language.config import LanguageRun
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = """Train a text classifier, whose predictions `gossamer explain` attributes to
-training texts. The same command resumes an interrupted run.
+DESCRIPTION = """Train a text classifier. `gossamer explain` can then attribute its predictions to
+training examples. Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer train classifier --run runs/sentiment
   gossamer train classifier --data my/texts.tsv --run runs/mine
   gossamer train classifier --data my/texts.tsv --model FacebookAI/roberta-base \\
-      --run runs/roberta   writes a model for transformers"""
+      --run runs/roberta   saves the model in `transformers` format"""
 
 
 def main(words: list[str]) -> int:

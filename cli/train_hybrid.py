@@ -10,23 +10,24 @@ from ..speech.config import hybrid_presets
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = r"""Train a hybrid recognizer from a flat start: alignment, state tying, and an
-acoustic model, a bidirectional LSTM or Whisper's encoder. The same command resumes a run.
+DESCRIPTION = r"""Train a hybrid (neural network and HMM) speech recognition model from a flat
+start. Runs alignment and state tying, then trains the acoustic model, which is a bidirectional LSTM
+or a Whisper encoder. Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer train hybrid --run runs/hybrid
   gossamer train hybrid --run runs/hybrid4 --model runs/hybrid --quantize int4_paper \
-      --optimizer.steps 300 --optimizer.learning-rate 1e-3   at 4 bits
+      --optimizer.steps 300 --optimizer.learning-rate 1e-3   4-bit QAT
   gossamer train hybrid --lexicon graphemic --data my/manifest.tsv --pdfs 800
-  gossamer train hybrid speakers --data my/speakers.tsv      hours of many speakers
+  gossamer train hybrid speakers --data my/speakers.tsv      hours of multi-speaker audio
   gossamer train hybrid whisper --data my/speakers.tsv       from a pretrained encoder
-  gossamer train hybrid gentle --data my/voice.tsv           from the bundled recognizer
-  gossamer train hybrid demo                                 the same by four 4-bit learners
+  gossamer train hybrid gentle --data my/voice.tsv           fine-tune the bundled model
+  gossamer train hybrid demo                                 4-bit fine-tuning with four replicas
   gossamer train hybrid paper --data swb300/manifest.tsv     6 layers of 512 cells"""
 
 _PRESETS = hybrid_config.RUNS | hybrid_presets.RUNS
 _OF_PAPERS = textwrap.fill(
-    f"Rows of the papers' tables, for Switchboard and GPUs: {', '.join(hybrid_presets.RUNS)}.",
+    f"Presets from the papers' tables (Switchboard, on GPUs): {', '.join(hybrid_presets.RUNS)}.",
     width=96,
     break_on_hyphens=False,
 )

@@ -5,14 +5,14 @@ from ..speech.config.language_model_run import LanguageModelRun
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = """Train an LSTM language model of a recognizer's labels, for shallow fusion in beam
-search. The same command resumes an interrupted run.
+DESCRIPTION = """Train an LSTM language model over a speech recognition model's output labels, for
+shallow fusion in beam search. Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer train language-model --run runs/source
   gossamer train language-model --data my/sentences.txt prompts --run runs/external
   gossamer train language-model --run runs/source4 --model runs/source --quantize int4_paper \\
-      --optimizer.steps 200 --optimizer.learning-rate 1e-3   at 4 bits"""
+      --optimizer.steps 200 --optimizer.learning-rate 1e-3   4-bit QAT"""
 
 
 def main(words: list[str]) -> int:

@@ -13,8 +13,9 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..speech.corpora.sentences import Sentences
 
-DESCRIPTION = """Estimate an n-gram language model of words (modified Kneser-Ney) and write it in
-ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer or a transducer.
+DESCRIPTION = """Estimate a word n-gram language model with modified Kneser-Ney smoothing, and write
+it in ARPA format. Use it with a hybrid model or a transducer in `gossamer evaluate` and
+`gossamer transcribe`.
 
 examples:
   gossamer train ngram --order 4 --words-of runs/hybrid --output four.arpa
@@ -30,24 +31,30 @@ class Arguments:
     """Text, vocabulary and output."""
 
     text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
-    """Training text: `prompts` (the bundled transcripts), or UTF-8 files with one sentence per
-    line, plain or gzipped, of which every 20th is first held out, for weights and perplexity."""
+    """Training text: `prompts` (the bundled transcripts), or plain or gzipped UTF-8 files with one
+    sentence per line. Every 20th sentence in the files is initially held out to tune interpolation
+    weights and measure perplexity."""
     order: int = 3
     """N-gram order."""
     words_of: Path | None = None
-    """Run folder of a hybrid whose lexicon is the vocabulary; by default the words of the text."""
+    """Run folder of a hybrid model whose lexicon defines the vocabulary. By default, the vocabulary
+    comes from the training text."""
     labels_of: str | None = None
-    """Count the tokens of this Parakeet model instead of words, in the text as it is written."""
+    """Build n-grams over this Parakeet model's tokens instead of words, without normalizing the
+    text."""
     min_count: int = 1
-    """Minimum count of a vocabulary word; not with `--words-of`."""
+    """Minimum number of occurrences for a word to enter the vocabulary. Not for use with
+    `--words-of`."""
     language: str = "en"
-    """Language of the texts, for their normalization."""
+    """Language code used for text normalization."""
     mix: tuple[Path, ...] = ()
-    """ARPA models to interpolate with, such as a general one with a small in-domain text."""
+    """ARPA models to interpolate with, for example a general model when your in-domain text is
+    small."""
     mix_weight: tuple[float, ...] = ()
-    """Interpolation weights of `--mix`, summing to below 1; by default tuned on held-out text."""
+    """Interpolation weights of the `--mix` models, which must sum to less than 1. By default, they
+    are tuned on held-out text."""
     prune: float = 0.0
-    """Relative-entropy pruning threshold, in nats; 1e-8 to 1e-6 are usual for millions of words."""
+    """Relative-entropy pruning threshold in nats. 1e-8 to 1e-6 is typical for millions of words."""
     output: Path
     """File to write; gzipped if its name ends in .gz."""
 

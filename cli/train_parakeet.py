@@ -6,12 +6,12 @@ from ..speech.config.parakeet import ParakeetRun
 from . import _fine_tuning, train
 from ._parsing import parse
 
-DESCRIPTION = """Fine-tune Parakeet on your recordings, and compare word errors before and after.
-The same command resumes an interrupted run.
+DESCRIPTION = """Fine-tune Parakeet on your recordings, and compare the word error rate (WER) before
+and after. Rerun the same command to resume an interrupted run.
 
 examples:
-  gossamer train parakeet --data calls.tsv --run runs/calls   adapters on a 4-bit base
-  gossamer train parakeet --data calls.tsv --blocks 12        on more of the encoder"""
+  gossamer train parakeet --data calls.tsv --run runs/calls   LoRA on a 4-bit base model
+  gossamer train parakeet --data calls.tsv --blocks 12        adapt more encoder blocks"""
 
 
 def main(words: list[str]) -> int:

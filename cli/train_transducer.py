@@ -14,8 +14,8 @@ from ..speech.config.run import SpeechConfig
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = """Train a transducer, evaluate it on held-out recordings and write a report.
-The same command resumes an interrupted run.
+DESCRIPTION = """Train a transducer (RNN-T), evaluate it on held-out recordings and write a report.
+Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer train transducer demo
@@ -23,7 +23,7 @@ examples:
   gossamer train transducer small --data my/manifest.tsv --learners 8"""
 
 _SHOWN_PRESET = "small"
-_NO_PRESET = f"The defaults above are those of `{_SHOWN_PRESET}`; each preset has its own help."
+_NO_PRESET = f"The defaults above are for `{_SHOWN_PRESET}`. Use `PRESET --help` for other presets."
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Arguments(SpeechConfig):
     """A speech training run and where it goes."""
 
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/PRESET` by default."""
+    """Run folder. Defaults to `runs/PRESET`."""
 
 
 def main(words: list[str]) -> int:

@@ -11,9 +11,9 @@ from ..language.translation.config import TranslationConfig
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = """Train a Transformer for translation and evaluate it on held-out sentences. The
-same command resumes an interrupted run. Without options, four learners on a ring train on generated
-English and German sentences.
+DESCRIPTION = """Train a Transformer translation model and evaluate it on held-out sentences. By
+default, four data-parallel replicas in a gossip ring train on generated English-German sentence
+pairs. Rerun the same command to resume an interrupted run.
 
 examples:
   gossamer train translation --run runs/translation
@@ -31,7 +31,7 @@ class Arguments(TranslationConfig):
     """A training run and where it goes."""
 
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/translation` by default."""
+    """Run folder. Defaults to `runs/translation`."""
 
 
 def main(words: list[str]) -> int:

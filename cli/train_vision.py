@@ -13,8 +13,9 @@ from ..vision.config import NetworkConfig, NetworkName, VisionConfig
 from . import train
 from ._parsing import parse
 
-DESCRIPTION = """Train an image classifier and evaluate it on held-out images. The same command
-resumes an interrupted run. By default four learners on a ring train ResNet-18 on bundled images.
+DESCRIPTION = """Train an image classifier and evaluate it on held-out images. By default, four
+data-parallel replicas in a gossip ring train ResNet-18 on bundled images. Rerun the same command to
+resume an interrupted run.
 
 examples:
   gossamer train vision --data my/images --model timm/resnet18.a1_in1k
@@ -34,11 +35,12 @@ class Arguments(VisionConfig):
     """A training run and where it goes."""
 
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/MODEL` by default."""
+    """Run folder. Defaults to `runs/MODEL`."""
     model: Annotated[str | None, tyro.conf.arg(metavar="MODEL"), _NETWORKS] = None
-    """A ResNet of timm to start from, by its name on the hub (timm/resnet18.a1_in1k) or its folder:
-    best for few images, and other options then have defaults for that. Or a network to train from
-    scratch; the ImageNet forms need images of 224 x 224."""
+    """Pretrained timm ResNet to fine-tune, as a Hugging Face Hub name (timm/resnet18.a1_in1k) or a
+    folder. This works best for small datasets, and switches other options to fine-tuning defaults.
+    Alternatively, an architecture to train from scratch; the ImageNet variants need 224 x 224
+    images."""
 
 
 def main(words: list[str]) -> int:

@@ -6,13 +6,13 @@ from ..speech.config.whisper import RUNS, WhisperRun
 from . import _fine_tuning, train
 from ._parsing import parse
 
-DESCRIPTION = """Fine-tune Whisper on your recordings, and compare word errors before and after.
-The same command resumes an interrupted run.
+DESCRIPTION = """Fine-tune Whisper on your recordings, and compare the word error rate (WER) before
+and after. Rerun the same command to resume an interrupted run.
 
 examples:
-  gossamer train whisper --data calls.tsv --run runs/calls                adapters on a 4-bit base
-  gossamer train whisper --data calls.tsv --model whisper-tiny --rank 0   all weights
-  gossamer train whisper demo                                             four gossiping learners"""
+  gossamer train whisper --data calls.tsv --run runs/calls                LoRA on a 4-bit base
+  gossamer train whisper --data calls.tsv --model whisper-tiny --rank 0   full fine-tuning
+  gossamer train whisper demo                                             gossip, four replicas"""
 
 
 def main(words: list[str]) -> int:

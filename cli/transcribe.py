@@ -15,7 +15,7 @@ from ..speech.pipeline.options import Options
 from ._parsing import parse
 from .search import GraphOptions, ModelOptions, load_options, parse_search
 
-DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles, tables or JSON.
+DESCRIPTION = """Transcribe audio files or folders to text, subtitles, tables or JSON.
 
 examples:
   gossamer transcribe recording.wav
@@ -46,27 +46,28 @@ _EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments(ModelOptions, Options):
-    """The model, and how it runs."""
+    """Model and runtime options."""
 
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
     """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
     search for them, or `-` for standard input."""
     example: bool = False
-    """Transcribe a bundled recording, a telephone prompt."""
+    """Transcribe a bundled example recording (a telephone prompt)."""
     pretrained: Annotated[
         str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
     ] = None
-    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub;
-    your own run folder, file or export; or a bundled model: `english`, `english-transducer`, and
-    the single-speaker `hybrid` and `prompts`. By default `$GOSSAMER_MODEL`, else that of
-    `--set-default`, else `english`, or with `--beam` or `--stream` `english-transducer`."""
+    """Model to use: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
+    of a Parakeet or Whisper model, or your own run folder, model file or export. The bundled models
+    are `english`, `english-transducer`, and the single-speaker `hybrid` and `prompts`. Defaults to
+    `$GOSSAMER_MODEL`, then the model saved by `--set-default`, then `english` (`english-transducer`
+    with `--beam` or `--stream`)."""
     set_default: bool = False
-    """Keep the model that is named as your default, for this command and `gossamer serve`."""
+    """Save `--model` as your default model for this command and `gossamer serve`."""
     run: Annotated[Path | None, spellings.HIDDEN] = None
     """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
-    """Inference runtime: `auto` uses NumPy, which starts fastest, or JAX for `--combine`; `onnx`
-    needs a folder of `gossamer export`."""
+    """Inference runtime. `auto` uses NumPy, which starts fastest, or JAX with `--combine`. `onnx`
+    requires a folder written by `gossamer export`."""
     part_seconds: float = 0.32
     """Seconds of audio per streaming step."""
 

@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from ..physics.spins.crystals import Crystal
     from ..physics.spins.crystals.transition import Scan
 
-DESCRIPTION = """Find the temperature at which a magnet orders, by Monte Carlo simulation.
+DESCRIPTION = """Find a magnet's ordering temperature by Monte Carlo simulation.
 
-FILE holds its couplings: exchange.out of TB2J, a unit cell file of VAMPIRE, a parameter file of
-mcsolver, a .mcin file of ESpinS, or inpsd.dat of UppASD. The order (ferro-, antiferromagnetic or
-spiral) and the kind of the transition are detected.
+FILE contains the exchange couplings: a TB2J exchange.out, a VAMPIRE unit cell file, an mcsolver
+parameter file, an ESpinS .mcin file, or an UppASD inpsd.dat. The magnetic order (ferromagnetic,
+antiferromagnetic or spiral) and the type of transition are detected automatically.
 
-Prints the Hamiltonian that it understood. Writes order parameter, susceptibility, specific heat and
-Binder cumulant against temperature (curves.csv), the magnetization of each sublattice
-(sublattices.csv), magnon bands (magnons.csv), and the page transition.html. The same command
-resumes an interrupted run with bit-identical results.
+Prints the parsed Hamiltonian. Writes the order parameter, susceptibility, specific heat and Binder
+cumulant versus temperature (curves.csv), the sublattice magnetizations (sublattices.csv), the
+magnon bands (magnons.csv), and the report transition.html. Rerun the same command to resume an
+interrupted run with bit-identical results.
 
 examples:
   gossamer transition TB2J_results/exchange.out --axis 0.3
@@ -45,38 +45,41 @@ _COMMON = ("--materials", "--axis", "--sites", "--measurements", "--run")
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to simulate."""
+    """Simulation options."""
 
     file: tyro.conf.Positional[Path]
-    """File of couplings."""
+    """File with the exchange couplings."""
     materials: Path | None = None
-    """Material file of VAMPIRE, with anisotropies."""
+    """VAMPIRE material file with the anisotropies."""
     axis: Energy = 0.0
     """Easy-axis anisotropy along z in meV, added to each site; negative for an easy plane. A
-    monolayer needs one to order."""
+    monolayer needs anisotropy to order."""
     sites: int = 200
-    """Spins in the smaller of two supercells, roughly; the other is twice as long and wide."""
+    """Approximate number of spins in the smaller of the two simulated supercells. The larger one is
+    twice as long and twice as wide."""
     measurements: int = 600
-    """Measurements at each temperature; more for smaller errors."""
+    """Number of measurements at each temperature. Increase it to reduce statistical errors."""
     replicas: int = 4
-    """Independent simulations at each temperature."""
+    """Number of independent simulations at each temperature."""
     seed: Annotated[int, tyro.conf.arg(help_behavior_hint="")] = 0
     """Random seed."""
     biquadratic: Energy = 0.0
-    """B of -B (S . S')^2 in meV, added to the nearest pairs."""
+    """Biquadratic coupling B in meV. Adds -B (S . S')^2 for each nearest-neighbor pair."""
     cubic: Energy = 0.0
-    """C of -C (Sx^4 + Sy^4 + Sz^4) in meV, added to each site; half the usual K1."""
+    """Cubic anisotropy C in meV, half the conventional K1. Adds -C (Sx^4 + Sy^4 + Sz^4) for each
+    site."""
     field: tuple[Field, ...] = ()
-    """Field in T instead of that of the file: one number along z, or x, y and z."""
+    """Magnetic field in T, as a z component or as x, y and z components. Overrides the file's
+    value."""
     dipoles: bool = False
-    """Let the moments interact as dipoles."""
+    """Include dipole-dipole interactions."""
     moment: tuple[float, ...] = ()
-    """Moments in Bohr magnetons instead of those of the file: one for all sites, or one for each.
-    For a field, dipoles and the energies of magnons."""
+    """Magnetic moments in Bohr magnetons: one value for all sites, or one per site. Overrides the
+    file's values. Used for the applied field, dipolar interactions and magnon energies."""
     ising: bool = False
-    """Take Ising spins along z."""
+    """Use Ising spins along z."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Output folder; by default one in `runs` that is named after the file and the settings."""
+    """Output folder. Defaults to a folder in `runs` named after the input file and the settings."""
 
 
 class _StoppedError(Exception):

@@ -10,7 +10,7 @@ import tyro
 from ..core.guards.texts import show
 from ._parsing import parse
 
-DESCRIPTION = """Translate sentences, or the lines of standard input if none are given.
+DESCRIPTION = """Translate the sentences passed as arguments, or else each line of standard input.
 
 examples:
   gossamer train translation --run runs/translation
@@ -23,9 +23,9 @@ class Arguments:
     """What to translate."""
 
     run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="MODEL")]
-    """Run folder of a trained translator, or its packed file."""
+    """Run folder or packed model file from `gossamer train translation`."""
     texts: tyro.conf.Positional[tuple[str, ...]] = ()
-    """Sentences."""
+    """Sentences to translate."""
     beam: int = 4
     """Beam width; 1 is greedy decoding."""
 

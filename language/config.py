@@ -20,20 +20,20 @@ from ..core.learners_config import CompressionConfig, LearnersConfig
 
 @dataclass(frozen=True)
 class EncoderConfig:
-    """Sizes and regularization of an encoder."""
+    """Encoder architecture and regularization."""
 
     layers: int = 2
-    """Transformer layers."""
+    """Number of Transformer layers."""
     size: int = 64
-    """Hidden size, a multiple of `heads`."""
+    """Hidden size. Must be a multiple of `heads`."""
     heads: int = 4
-    """Attention heads."""
+    """Number of attention heads."""
     hidden: int = 128
-    """Size inside the feed-forward network."""
+    """Intermediate size of the feed-forward network."""
     max_length: int = 64
     """Number of position embeddings."""
     dropout: float = 0.1
-    """Dropout after embeddings and in each layer."""
+    """Dropout rate after the embeddings and in each layer."""
 
     def __post_init__(self):
         if self.layers < 1 or self.size % self.heads:
@@ -48,52 +48,55 @@ MINILM = EncoderConfig(layers=6, size=384, heads=12, hidden=1536, max_length=512
 
 @dataclass(frozen=True)
 class Columns:
-    """How a table of labeled texts is read."""
+    """Column names and label parsing for a text classification table."""
 
     text: str | None = None
-    """Column of the texts; by default `text`, `sentence` or another usual name."""
+    """Name of the text column. Defaults to `text`, `sentence` or another common name."""
     pair: str | None = None
-    """Column of the second texts of pairs; by default the usual partner of the first, such as
-    `text_pair` or `hypothesis`; '' for none."""
+    """Name of the column with the second text of each pair, or '' for none. Defaults to the usual
+    counterpart of the text column, such as `text_pair` or `hypothesis`."""
     label: str | None = None
-    """Column of the classes; by default `label`, `class` or another usual name."""
+    """Name of the label column. Defaults to `label`, `class` or another common name."""
     split: str | None = None
-    """Column that says train, dev or test; by default `split`; '' for none."""
+    """Name of the column that assigns examples to train, dev or test, or '' for none. Defaults to
+    `split`."""
     no_label: str | None = None
-    """What marks a text without a label, beside an empty cell; by default -1, unless training
-    texts have it among other numbers."""
+    """Label value that marks an unlabeled example, in addition to an empty cell. Defaults to -1,
+    unless the training set uses -1 alongside other numeric labels."""
     exact_labels: bool = False
-    """Keep apart labels such as `1` and `1.0`, or `A` and `a`, and take -1 for a class."""
+    """Treat labels such as `1` and `1.0`, or `A` and `a`, as distinct, and treat -1 as a class."""
     rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
-    """Edition of the rules for tables; a run keeps the one that it began with."""
+    """Version of the table parsing rules. A run keeps the version that it started with."""
 
 
 @dataclass(frozen=True)
 class LanguageRun:
-    """A classifier of texts and how it is trained."""
+    """Text classifier training options."""
 
     corpus: Annotated[str, spellings.CORPUS] = "sentiment"
-    """`sentiment`, `sentiment-all`, `news`, `questions` or `spam` (downloaded by pip), `phrases`
-    (generated), or the path of a table of texts and labels: CSV, TSV, JSON Lines, Parquet, xlsx."""
+    """Dataset: `sentiment`, `sentiment-all`, `news`, `questions` or `spam` (downloaded with pip),
+    `phrases` (generated), or the path of a table of texts and labels (CSV, TSV, JSON Lines, Parquet
+    or xlsx)."""
     encoder: Annotated[str, spellings.flag("--model", "--encoder", metavar="MODEL")] = "small"
-    """`small`, a Transformer from scratch; or a BERT, DistilBERT, RoBERTa, XLM-R or MiniLM, by its
-    name on the Hugging Face hub or its folder, whose sizes replace `--model.*`. `minilm` is
-    all-MiniLM-L6-v2 with the mean of its states, stored as the small one is."""
+    """Encoder to use. `small` trains a Transformer from scratch. To fine-tune BERT, DistilBERT,
+    RoBERTa, XLM-R or MiniLM, pass a Hugging Face Hub name or a folder; that model's dimensions
+    override `--model.*`. `minilm` is all-MiniLM-L6-v2 with mean pooling, saved in the same format
+    as `small`."""
     model: EncoderConfig = field(default_factory=EncoderConfig)
     vocabulary: int = 8000
-    """Vocabulary size of the small encoder."""
+    """Vocabulary size of the `small` encoder."""
     max_length: int | None = None
-    """Maximum number of tokens of a text; longer texts are truncated. By default 48 to 256, so that
-    19 of 20 training texts fit."""
+    """Maximum sequence length in tokens; longer texts are truncated. By default, a length from 48
+    to 256 is chosen so that 19 in 20 training texts fit."""
     batch_size: int = 32
-    """Texts in a batch, over all learners."""
+    """Global batch size, summed over all replicas."""
     steps: Annotated[int, spellings.flag("--optimizer.steps", "--steps")] = 800
-    """Training steps."""
+    """Number of training steps."""
     peak_learning_rate: Annotated[
         float, spellings.flag("--optimizer.learning-rate", "--peak-learning-rate")
     ] = 2e-3
-    """Peak learning rate of the one-cycle schedule; about 1e-4 for `minilm`. For an encoder of the
-    hub this default stands for 0.03 divided by its hidden size, 4e-5 for BERT."""
+    """Peak learning rate of the one-cycle schedule. Use about 1e-4 for `minilm`. For a Hugging Face
+    Hub encoder, the default is replaced by 0.03 divided by the hidden size (4e-5 for BERT)."""
     weight_decay: Annotated[float, spellings.flag("--optimizer.weight-decay", "--weight-decay")] = (
         0.01
     )
@@ -101,26 +104,28 @@ class LanguageRun:
     masked: float = 0.1
     """Fraction of the tokens that are masked at random in training."""
     variants: int = 4
-    """Variants of the final parameters, over which explanations average."""
+    """Number of variants of the final parameters that explanations are averaged over."""
     variant_spacing: int = 10
-    """Training steps between variants, at a fiftieth of the peak learning rate."""
+    """Number of training steps between parameter variants, run at 1/50 of the peak learning
+    rate."""
     seed: int = 0
-    """Seed of parameters, batches, masks and dropout."""
+    """Random seed for initialization, batches, masking and dropout."""
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 200
-    """Steps between validations."""
+    """Steps between evaluations on the validation set."""
     checkpoint_every: int = 200
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/language-CORPUS` by default."""
+    """Run folder. Defaults to `runs/language-CORPUS`."""
     microbatches: Annotated[int, spellings.flag("--optimizer.microbatches", "--microbatches")] = 1
-    """Gradient accumulation: sequential parts of a learner's batch, to save memory."""
+    """Number of gradient accumulation microbatches per replica's batch. More microbatches use less
+    memory."""
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     columns: Columns = field(default_factory=Columns)
     truncation_side: tyro.conf.Suppress[str | None] = None
-    """The end at which an encoder of the hub truncates texts; a run records its tokenizer's."""
+    """Side on which a Hub encoder truncates texts. A run records its tokenizer's setting."""
 
     def check(self) -> None:
         """Refuses options that are out of range."""

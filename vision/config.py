@@ -43,11 +43,11 @@ class Changes:
     """Data augmentation."""
 
     padding: int = 4
-    """Largest shift of a small image, in pixels."""
+    """Maximum random shift applied to small images, in pixels."""
     flip: bool = True
-    """Mirror half of the images."""
+    """Randomly flip half of the images horizontally."""
     mixup: float = 0.0
-    """Parameter of mixup, for instance 0.2; 0 turns it off."""
+    """Mixup parameter, for example 0.2. 0 disables mixup."""
 
     def check(self) -> None:
         """Refuses values out of range."""
@@ -59,56 +59,57 @@ class Changes:
 
 @dataclass(frozen=True)
 class DataConfig:
-    """Data set and batches."""
+    """Dataset and batching."""
 
     name: Annotated[str, spellings.DATA_SET] = "fashion"
-    """`fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist`, `imagenet2012`, any set that
-    tensorflow-datasets has prepared, or the path of a folder with a folder for each class."""
+    """Dataset: `fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist`, `imagenet2012`, any
+    dataset prepared by tensorflow-datasets, or a folder with one subfolder per class."""
     size: int = 32
-    """Width and height of the network's input; 224 for ImageNet forms."""
+    """Input width and height in pixels. Use 224 for the ImageNet architectures."""
     batch_size: int = 128
-    """Batch size, over all learners."""
+    """Global batch size, summed over all replicas."""
     changes: Changes = field(default_factory=Changes)
     on_error: Literal["raise", "skip"] = "raise"
     """Raise an error for a corrupt image, or skip it with a warning."""
     image_rules: tyro.conf.Suppress[ImageRules] = CURRENT_RULES
-    """Edition of the rules for images; a run and its model keep the one that they began with."""
+    """Version of the image loading rules. A run and its model keep the version they started
+    with."""
     location: tyro.conf.Suppress[str | None] = None
-    """Absolute path of a folder of images; a new run records it, and the next three."""
+    """Absolute path of the image folder. A new run records this field and the next three."""
     held_out: tyro.conf.Suppress[tuple[str, ...] | None] = None
-    """Digests of the images that were drawn for tests; empty if the folder has a test set."""
+    """Hashes of the images sampled for the test set. Empty if the folder has its own test set."""
     copies: tyro.conf.Suppress[tuple[str, ...]] = ()
-    """The held-out files that are copies or near copies of training images."""
+    """Held-out files that are duplicates or near duplicates of training images."""
     groups: tyro.conf.Suppress[tuple[tuple[str, ...], ...] | None] = None
-    """Digests of the held-out images that are copies or near copies of each other, in groups."""
+    """Hashes of held-out images that are duplicates or near duplicates of each other, in groups."""
     whole_images: bool = False
-    """Scale all of each image to the network's square input, instead of cutting out its middle.
-    For classes that may show at the rim, such as defects. Small details shrink, so also raise
-    `--data.size`."""
+    """Resize the entire image to the model's square input instead of center-cropping it. Use this
+    when the relevant features, such as defects, can appear near the edges. Small details shrink, so
+    also increase `--data.size`."""
 
 
 @dataclass(frozen=True)
 class NetworkConfig:
-    """The network."""
+    """Model options."""
 
     name: Annotated[NetworkName, spellings.HIDDEN] = "resnet18"
-    """Network architecture; ImageNet forms need images of 224 x 224."""
+    """Network architecture. The ImageNet variants need 224 x 224 images."""
     width: Annotated[float, spellings.flag("--width", "--network.width")] = 1.0
-    """Width multiplier of all channels."""
+    """Width multiplier for all channel counts."""
     precision: Literal["float32", "bfloat16"] = "float32"
-    """Precision of activations and products; parameters, statistics and logits stay in float32."""
+    """Precision of activations and matmuls. Parameters, statistics and logits stay in float32."""
     quantize: Annotated[PolicyName | None, spellings.flag("--quantize", "--network.quantize")] = (
         None
     )
-    """Quantization-aware training by a named policy, after calibration."""
+    """Quantization policy for quantization-aware training (QAT), which starts after calibration."""
     pretrained: Annotated[str | None, tyro.conf.arg(aliases=["--pretrained"]), spellings.HIDDEN] = (
         None
     )
-    """Start from a ResNet of timm, by its name on the hub or its folder, such as
-    timm/resnet18.a1_in1k. Other options then have defaults for few images."""
+    """Pretrained timm ResNet to fine-tune, as a Hugging Face Hub name (such as
+    timm/resnet18.a1_in1k) or a folder. Switches other options to defaults for small datasets."""
     frozen_stages: int = 0
-    """How many of the four stages of a pretrained network keep their weights; with 4, only the
-    last layer learns."""
+    """Number of the pretrained network's four stages to freeze. With 4, only the last layer is
+    trained."""
 
     @property
     def keeps_statistics(self) -> bool:
@@ -118,41 +119,42 @@ class NetworkConfig:
 
 @dataclass(frozen=True)
 class OptimizerConfig:
-    """The optimizer, and a learning rate schedule with warm-up."""
+    """Optimizer and learning rate schedule."""
 
     steps: int = 1000
-    """Training steps, of one update of each learner."""
+    """Number of training steps. Each replica performs one update per step."""
     learning_rate: float = 0.1
     """Peak learning rate."""
     schedule: Literal["steps", "cosine", "constant", "imagenet"] = "steps"
-    """`steps` divides the rate by 10 at 50% and 75% of the run, and `imagenet` at 30%, 60% and 90%;
-    `cosine` decays it to zero."""
+    """Learning rate schedule. `steps` divides the learning rate by 10 at 50% and 75% of training,
+    `imagenet` divides it by 10 at 30%, 60% and 90%, and `cosine` decays it to zero."""
     warmup: float = 0.05
-    """Fraction of the steps in which the learning rate rises linearly."""
+    """Fraction of the training steps used for linear learning rate warm-up."""
     momentum: float = 0.9
-    """Momentum; of AdamW, the decay of its first moment."""
+    """SGD momentum, or the decay rate of AdamW's first moment (b1)."""
     weight_decay: float = 5e-4
-    """Weight decay of kernels; SGD adds it to the gradient."""
+    """Weight decay, applied to kernels. With SGD, it is added to the gradient."""
     label_smoothing: float = 0.0
     """Label smoothing: probability spread evenly over all classes."""
     average: float = 0.0
     """Decay of an exponential moving average of the weights, used for evaluation; 0 disables it."""
     microbatches: int = 1
-    """Gradient accumulation: sequential parts of a learner's batch, to save memory; each has its
-    own batch norm statistics."""
+    """Number of gradient accumulation microbatches per replica's batch, to save memory. Batch norm
+    statistics are computed per microbatch."""
     clip_rate: Annotated[
         float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
     ] = 0.1
-    """Learning rate of the quantizers' clipping ranges, relative to that of the weights."""
+    """Learning rate of the quantizers' clipping thresholds, relative to the weights' learning
+    rate."""
     name: Literal["sgd", "adamw"] = "sgd"
-    """SGD with momentum, or AdamW."""
+    """Optimizer to use: SGD with momentum, or AdamW."""
     warmup_from: float = 0.0
     """Fraction of the peak learning rate at which the warm-up begins."""
 
 
 @dataclass(frozen=True)
 class VisionConfig:
-    """A complete training run of an image classifier."""
+    """Image classifier training options."""
 
     data: DataConfig = field(default_factory=DataConfig)
     network: NetworkConfig = field(default_factory=NetworkConfig)
@@ -160,10 +162,10 @@ class VisionConfig:
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(engine="auto"))
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     seed: int = 0
-    """Seed of the parameters, the order of images and every random draw."""
+    """Random seed for initialization, data order and all other randomness."""
     statistics_images: int = 5000
-    """Training images from which the batch norm statistics of the averaged model are estimated; 0
-    uses the learners' moving averages."""
+    """Number of training images used to re-estimate the averaged model's batch norm statistics. 0
+    uses the replicas' moving averages instead."""
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 200

@@ -152,41 +152,45 @@ SCALES["paper_imagenet"] = replace(
 
 @dataclass(frozen=True)
 class StudyConfig:
-    """A grid of runs."""
+    """Grid of training runs."""
 
     scale: Scale = "toy"
-    """`toy` uses the bundled images, `small` takes minutes of a CPU for a run on CIFAR-10, `cifar`
-    and `imagenet` need GPUs; `paper_cifar` and `paper_imagenet` are those of arXiv:2112.01433."""
+    """Size preset for the study. `toy` uses the bundled images, `small` takes minutes per CIFAR-10
+    run on a CPU, and `cifar` and `imagenet` need GPUs. `paper_cifar` and `paper_imagenet` use the
+    settings of arXiv:2112.01433."""
     networks: tuple[NetworkName, ...] = ()
-    """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
+    """Architectures to train. Depending on `scale`, defaults to the ten CIFAR networks, the six
+    ImageNet networks, or ResNet-6 (for `small`)."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
-    """Training methods; `clt_k` is ScaleCom without its low-pass filter, `sparse` is also without
-    momentum, numbers are compression rates, and `all` compresses small arrays too. `dpsgd_pairs`
-    is the DPSGD of arXiv:2112.01433."""
+    """Training methods to compare. `clt_k` is ScaleCom without its low-pass filter, and `sparse`
+    also omits momentum. A numeric suffix is the compression ratio, and the suffix `all` compresses
+    small arrays too. `dpsgd_pairs` is DPSGD as in arXiv:2112.01433."""
     batches: tuple[int, ...] = (1, 4, 16)
-    """Factors of the base batch size; learning rates scale linearly, at constant epochs."""
+    """Multipliers of the base batch size. The learning rate scales linearly with the batch size,
+    and the number of epochs stays constant."""
     rates: tuple[float, ...] = (1.0,)
-    """Further factors of the learning rates."""
+    """Additional learning rate multipliers to try."""
     seeds: tuple[int, ...] = (0,)
-    """Seeds of the parameters and of all random draws."""
+    """Random seeds for initialization and all other randomness."""
     epochs: float = 1.0
-    """Factor of the number of steps."""
+    """Multiplier for the number of training steps."""
     warmup: float | None = None
-    """Fraction of the steps with linear warm-up; by default that of the scale."""
+    """Fraction of the training steps used for linear warm-up. The default depends on `scale`."""
     width: float | None = None
-    """Factor of the networks' channels; that of the scale by default."""
+    """Width multiplier for the networks' channel counts. The default depends on `scale`."""
     size: int | None = field(default=None, kw_only=True)
-    """Width and height of the networks' input; that of the scale by default."""
+    """Input width and height in pixels. The default depends on `scale`."""
     learners: int | None = None
-    """Number of learners; that of the scale by default."""
+    """Number of data-parallel replicas. The default depends on `scale`."""
     compression: float = 100.0
-    """Compression rate of the method `scalecom`."""
+    """Compression ratio for the `scalecom` method."""
     diagnose: bool = False
-    """Measure the effective learning rate with every log line, at the cost of two gradients."""
+    """Measure the effective learning rate at every logging step, at the cost of two gradient
+    computations."""
     slices: bool = False
     """Measure the loss along a random direction around each final model."""
     data: str | None = field(default=None, kw_only=True)
-    """Name of a data set, or a folder of images; that of the scale by default."""
+    """Dataset name or image folder. The default depends on `scale`."""
 
     @property
     def data_name(self) -> str:

@@ -48,40 +48,43 @@ PRESETS = {
 
 @dataclass(frozen=True)
 class DataConfig:
-    """Parallel corpus, vocabulary and batches."""
+    """Parallel corpus, vocabulary and batching."""
 
     name: Annotated[str, spellings.DATA_SET] = "sentences"
-    """`sentences` (generated English and German), `wmt14/en-de` (gigabytes, downloaded by
-    tensorflow-datasets), the path of a table with the columns source, target and optionally split,
-    or the path of a text whose translations are in `targets`."""
+    """Dataset: `sentences` (generated English-German pairs), `wmt14/en-de` (gigabytes, downloaded
+    by tensorflow-datasets), a table with `source`, `target` and optional `split` columns, or a
+    source text file whose translations are in `targets`."""
     targets: str | None = None
-    """Path of the translations, aligned line by line."""
+    """Path of the target text file, aligned line by line with the source file."""
     vocabulary: int = 800
     """Size of the joint byte-pair vocabulary; 37000 for WMT14."""
     max_length: int = 64
-    """Maximum number of tokens of a sentence; longer ones are left out of training."""
+    """Maximum sentence length in tokens. Longer sentences are excluded from training."""
     batch_tokens: int = 1024
-    """Tokens of one language per batch, with padding, over all learners; 25000 in the paper."""
+    """Global batch size in tokens per language, including padding and summed over all replicas. The
+    Transformer paper uses 25000."""
     buckets: int = 4
     """Maximum number of batch shapes; each is compiled once."""
     source_column: str | None = None
-    """Column of a table's texts, such as `en` or `translation.en`; by default `source` or `src`."""
+    """Name of the table's source text column, such as `en` or `translation.en`. Defaults to
+    `source` or `src`."""
     target_column: str | None = None
-    """Column of their translations; by default `target`, `tgt` or `trg`."""
+    """Name of the table's target text column. Defaults to `target`, `tgt` or `trg`."""
     table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
-    """Edition of the rules for tables; a run keeps the one that it began with."""
+    """Version of the table parsing rules. A run keeps the version that it started with."""
 
 
 @dataclass(frozen=True)
 class NetworkConfig:
-    """The network."""
+    """Model options."""
 
     name: Annotated[
         Literal["tiny", "small", "base"], spellings.flag("--model", "--network.name")
     ] = "small"
-    """Layers/size/heads/hidden size: tiny 1/32/2/64, small 2/128/4/256, base 6/512/8/2048."""
+    """Model size, as layers/model dimension/heads/feed-forward size: tiny is 1/32/2/64, small is
+    2/128/4/256, and base is 6/512/8/2048."""
     dropout: float = 0.1
-    """Dropout of embeddings and of each layer's output."""
+    """Dropout rate for the embeddings and each layer's output."""
 
     @property
     def sizes(self) -> TransformerConfig:
@@ -94,22 +97,23 @@ class OptimizerConfig:
     """Adam with linear warm-up and inverse square root decay of the learning rate."""
 
     steps: int = 1000
-    """Training steps, of one update of each learner."""
+    """Number of training steps. Each replica performs one update per step."""
     learning_rate: float = 3e-3
-    """Peak learning rate; (size * warmup) ** -0.5 in the paper."""
+    """Peak learning rate. The Transformer paper uses (model dimension * warmup) ** -0.5."""
     warmup: int = 200
-    """Warm-up steps; 4000 in the paper."""
+    """Number of warm-up steps. The Transformer paper uses 4000."""
     label_smoothing: float = 0.1
     """Label smoothing: probability spread evenly over all tokens."""
     average: float = 0.0
     """Decay of an exponential moving average of the weights, used for evaluation; 0 disables it."""
     microbatches: int = 1
-    """Gradient accumulation: sequential parts of a learner's batch, to save memory."""
+    """Number of gradient accumulation microbatches per replica's batch. More microbatches use less
+    memory."""
 
 
 @dataclass(frozen=True)
 class TranslationConfig:
-    """A complete training run of a translator."""
+    """Translation model training options."""
 
     data: DataConfig = field(default_factory=DataConfig)
     network: NetworkConfig = field(default_factory=NetworkConfig)
@@ -117,13 +121,13 @@ class TranslationConfig:
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     beam: int = 4
-    """Beam width of the final evaluation, beside greedy decoding."""
+    """Beam width for the final evaluation, which also reports greedy decoding."""
     seed: int = 0
-    """Seed of the parameters, the order of pairs and dropout."""
+    """Random seed for initialization, data order and dropout."""
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 250
-    """Steps between evaluations on the development pairs."""
+    """Steps between evaluations on the validation set."""
     checkpoint_every: int = 250
     """Steps between checkpoints."""
 

@@ -12,44 +12,48 @@ from .field_checks import check_ranges
 
 @dataclass(frozen=True)
 class FineTuningData:
-    """Recordings and their batches."""
+    """Training data and batching."""
 
     corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
-    """A list of recordings of up to 30 s, or bundled telephone prompts: `prompts`, `italian`."""
+    """Manifest of recordings of up to 30 s each, or a bundled set of telephone prompts (`prompts`
+    or `italian`)."""
     language: str | None = None
-    """Code of the language of rows without a column `language`; by default Whisper detects it."""
+    """Language code for recordings with no `language` column in the manifest. By default, Whisper
+    detects the language."""
     on_error: Literal["raise", "skip"] = "raise"
-    """Raise an error for an unusable line of the list, or skip it with a warning."""
+    """Whether an unusable manifest line raises an error or is skipped with a warning."""
     batch_seconds: float = 36.0
-    """Audio of a batch, over all learners; each learner gets at least one window."""
+    """Global batch size in seconds of audio, summed over all replicas. Each replica gets at least
+    one padded recording."""
     windows: tuple[float, ...] = (3.0, 4.5, 7.0, 14.0, 30.0)
-    """Seconds to which audio is padded; each is compiled once. Recordings longer than the last are
-    not trained on."""
+    """Durations in seconds that audio is padded to. The training step is compiled once per
+    duration. Recordings longer than the last duration are excluded from training."""
     join_probability: float = 0.03
-    """Probability that a recording begins a longer one of several, which keeps Whisper from
-    learning that speech ends soon."""
+    """Probability of concatenating a recording with others into a longer example. This keeps
+    Whisper from learning to stop transcribing early."""
     table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
-    """Edition of the rules by which the list is read; a run keeps the one that it began with."""
+    """Version of the manifest parsing rules. A run keeps the version that it started with."""
     whole_recordings: tyro.conf.Suppress[bool] = True
-    """Whether joined files and MP3 files are read to their end; not in runs up to release 0.6.0."""
+    """Whether concatenated files and MP3 files are read to the end. False for runs from release
+    0.6.0 or earlier."""
 
 
 @dataclass(frozen=True)
 class FineTuningOptimizer:
-    """AdamW under a one-cycle schedule, gradients clipped by their global norm."""
+    """AdamW with a one-cycle schedule and gradient clipping by global norm."""
 
     epochs: float = 2.0
-    """Passes over the training recordings; a run takes at least 50 steps."""
+    """Number of training epochs, extended if necessary to reach 50 steps."""
     steps: int | None = None
-    """Training steps, instead of `epochs`."""
+    """Number of training steps. Overrides `epochs`."""
     peak_learning_rate: Annotated[float | None, spellings.LEARNING_RATE] = None
-    """By default 1e-3 for adapters and 3e-5 for all weights."""
+    """Peak learning rate. Defaults to 1e-3 for LoRA adapters and 3e-5 for full fine-tuning."""
     warmup: float = 0.1
-    """Fraction of the steps in which the learning rate rises to its peak."""
+    """Fraction of the training steps used for learning rate warm-up."""
     weight_decay: float = 0.0
-    """Decoupled weight decay of the matrices."""
+    """Decoupled weight decay, applied to the weight matrices."""
     clip_norm: float = 1.0
-    """Largest gradient norm; larger gradients are scaled down."""
+    """Maximum global gradient norm. Larger gradients are scaled down."""
 
 
 def check_fine_tuning(run: Any) -> None:

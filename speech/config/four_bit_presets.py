@@ -31,8 +31,11 @@ _FINE_TUNED = replace(
 
 ROWS: dict[str, tuple[str, SpeechConfig]] = {
     "2108.12074": (
-        "Switchboard, for a GPU: the float row of its table 2, without i-vectors.",
+        "The float baseline in the paper's Table 2, without i-vectors (Switchboard, one GPU).",
         _FLOAT,
     ),
-    "2108.12074-bac": ("That run in four bits, by bound-aware clipping, for 16 GPUs.", _FINE_TUNED),
+    "2108.12074-bac": (
+        "4-bit QAT of the `2108.12074` run with bound-aware clipping (16 GPUs).",
+        _FINE_TUNED,
+    ),
 }

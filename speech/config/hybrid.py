@@ -26,23 +26,23 @@ _FROM_SCRATCH = ("int4_pact", "int4_bac", "int4_bac_float_first")
 
 @dataclass(frozen=True)
 class AcousticModelConfig:
-    """Sizes and regularization of an acoustic model."""
+    """Acoustic model architecture and regularization."""
 
     layers: int = 6
-    """Bidirectional LSTM layers."""
+    """Number of bidirectional LSTM layers."""
     size: int = 512
-    """Cells per direction of each layer."""
+    """Hidden size of each LSTM layer, per direction."""
     bottleneck: int = 256
     """Size of the linear layer before the output."""
     dropout: float = 0.2
-    """Dropout between layers."""
+    """Dropout rate between layers."""
     dropconnect: float = 0.0
-    """Probability of dropping a recurrent weight, drawn once per batch."""
+    """DropConnect rate for the recurrent weights. The mask is sampled once per batch."""
     frames_per_step: int = 1
     """Consecutive frames processed per LSTM step; 2 halves the compute time."""
     encoder: Encoder = "lstm"
-    """Bidirectional LSTM layers of these sizes, or a Whisper encoder with weights from the Hugging
-    Face hub; of the other fields, Whisper uses only `dropout`."""
+    """Encoder type: a bidirectional LSTM, or a pretrained Whisper encoder from the Hugging Face
+    Hub. A Whisper encoder ignores all other options in this group except `dropout`."""
 
     def __post_init__(self):
         check_ranges(self, positive=("layers", "size", "bottleneck", "frames_per_step"))
@@ -58,7 +58,7 @@ PRESETS = {
 
 @dataclass(frozen=True)
 class HybridRun:
-    """A hybrid recognizer and how it is trained."""
+    """Hybrid model training options."""
 
     data: DataConfig = field(
         default_factory=lambda: DataConfig(speed=(0.9, 1.1), join_probability=0.0)
@@ -71,46 +71,52 @@ class HybridRun:
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     lexicon: str = "cmu"
-    """`cmu` (the CMU dictionary, of the extra `hybrid`), `graphemic` (letters as phones, for any
-    language), or the path of a dictionary with a word and its phones in each line."""
+    """Pronunciation lexicon: `cmu` (the CMU dictionary, installed with the `hybrid` extra),
+    `graphemic` (letters as phones, for any language), or a file with one word and its phones per
+    line."""
     states: int = 2
-    """HMM states of a phone; each lasts at least 20 ms."""
+    """Number of HMM states per phone. Each state lasts at least 20 ms."""
     pdfs: int = 400
-    """Number of tied HMM states; 0 ties none."""
+    """Number of tied HMM states. 0 disables state tying."""
     rounds: int = 10
-    """Flat-start alignment iterations, run with context-independent and then with tied states."""
+    """Number of flat-start alignment iterations, run first with context-independent states and then
+    with tied states."""
     flat_recordings: int = 20_000
-    """Maximum number of recordings for the flat start; all are aligned afterwards."""
+    """Maximum number of recordings used for the flat start. All recordings are aligned
+    afterwards."""
     realignments: int = 0
-    """Realignments by the network, at equal intervals of the training."""
+    """Number of times that the network realigns the data, at equal intervals during training."""
     unroll: int = 0
     """Train on segments of this many frames (21 in arXiv:2110.11199); 0 uses whole recordings."""
     mmi: float = 0.0
-    """Weight of lattice-free MMI in the loss; the rest is cross-entropy. Needs `--model`."""
+    """Weight of lattice-free MMI in the loss; cross-entropy gets the remaining weight. Requires
+    `--model`."""
     mmi_scale: float = 0.5
     """Acoustic scale of lattice-free MMI."""
     order: int = 3
-    """Order of the word n-gram model of the training transcripts."""
+    """Order of the word n-gram model estimated from the training transcripts."""
     start_from: Annotated[Path | None, spellings.START_MODEL] = None
-    """Initialize from a finished float run: its sizes, lexicon, states and alignment (not its sizes
-    if `--model.encoder` names a Whisper encoder that the run lacks). An export, or the bundled
-    `english`, may be quantized, and keeps its vocabulary."""
+    """Finished float run to initialize from. Its layer sizes, lexicon, HMM states and alignment are
+    reused, except that the sizes are ignored if `--model.encoder` selects a Whisper encoder that
+    the run lacks. Also accepts an export or the bundled `english`; these may be quantized, and keep
+    their vocabulary."""
     quantize: PolicyName | None = None
-    """Quantization-aware training by a named policy, after calibration; needs `--model`, except
-    for `int4_pact` and the policies `int4_bac`."""
+    """Quantization policy for quantization-aware training (QAT), which starts after calibration.
+    Requires `--model`, except for `int4_pact` and the `int4_bac` policies."""
     seed: int = 0
-    """Seed of the parameters, the order of the recordings and every random draw."""
+    """Random seed for initialization, data order and all other randomness."""
     log_every: int = 20
     """Steps between log lines."""
     checkpoint_every: int = 150
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/hybrid` by default, and `runs/PRESET` for a row of a paper."""
+    """Run folder. Defaults to `runs/hybrid`, or to `runs/PRESET` for a preset from a paper."""
     frozen_layers: int = 0
-    """Freeze this many of the lowest Whisper encoder layers, and the convolutions; a frozen layer
-    takes a third of the time."""
+    """Freeze this many of the lowest Whisper encoder layers, along with the convolutions. A frozen
+    layer takes a third of the time of a trainable layer."""
     interpolation: float = 1.0
-    """Fraction of the trained change that the result keeps; less forgets less of other voices."""
+    """Interpolation between the original weights (0) and the fine-tuned weights (1) in the final
+    model. Lower values reduce forgetting on other speakers."""
 
     @property
     def speech(self) -> SpeechConfig:

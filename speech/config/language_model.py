@@ -12,16 +12,16 @@ from .field_checks import check_ranges
 
 @dataclass(frozen=True)
 class LanguageModelConfig:
-    """Sizes and regularization of a language model."""
+    """Language model architecture and regularization."""
 
     layers: int = 1
-    """LSTM layers."""
+    """Number of LSTM layers."""
     size: int = 768
-    """Cells of each layer."""
+    """Hidden size of each LSTM layer."""
     embedding_size: int = 256
     """Size of the label embedding."""
     dropout: float = 0.1
-    """Dropout after each layer."""
+    """Dropout rate after each layer."""
 
     def __post_init__(self):
         check_ranges(self, at_least_1=("layers",))

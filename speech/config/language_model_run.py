@@ -12,17 +12,18 @@ from .run import OptimizerConfig, PolicyName
 
 @dataclass(frozen=True)
 class LanguageModelRun:
-    """A language model and how it is trained."""
+    """Language model training options."""
 
     text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
-    """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line.
-    Of a list of recordings, the training transcripts are taken."""
+    """Training text: `prompts` (bundled), or plain or gzipped UTF-8 files with one sentence per
+    line. If a file is a manifest of recordings, its training transcripts are used."""
     labels_of: str = "prompts"
-    """Recognizer whose labels it uses: `parakeet`, a bundled name, a run folder or a file."""
+    """Speech recognition model whose output labels define the vocabulary: `parakeet`, a bundled
+    model, a run folder or a model file."""
     language: str = "en"
-    """Language of the texts, for their normalization."""
+    """Language code used for text normalization."""
     batch_size: int = 32
-    """Sentences in a batch, over all learners."""
+    """Global batch size in sentences, summed over all replicas."""
     model: LanguageModelConfig = field(
         default_factory=lambda: LanguageModelConfig(size=256, embedding_size=64, dropout=0.3)
     )
@@ -31,12 +32,14 @@ class LanguageModelRun:
     )
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     start_from: Annotated[str | None, spellings.START_MODEL] = None
-    """Initialize from a finished float run (folder or packed file) of the same sizes and labels."""
+    """Finished float run (folder or packed model file) to initialize from. It must have the same
+    layer sizes and labels."""
     quantize: PolicyName | None = None
-    """Quantization-aware training by a named policy, after calibration; best with `--model`.
-    `--optimizer.steps 0` only calibrates."""
+    """Quantization policy for quantization-aware training (QAT), which starts after calibration.
+    Works best from a trained `--model`. Pass `--optimizer.steps 0` to calibrate without
+    training."""
     seed: int = 0
-    """Seed of the parameters, the order of the sentences and dropout."""
+    """Random seed for initialization, data order and dropout."""
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 100
@@ -44,7 +47,7 @@ class LanguageModelRun:
     checkpoint_every: int = 200
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/language-model` by default."""
+    """Run folder. Defaults to `runs/language-model`."""
     compression: CompressionConfig = field(default_factory=CompressionConfig)
 
     @property

@@ -147,26 +147,35 @@ _BOTH = _with_length(
 )
 
 ROWS: dict[str, tuple[str, SpeechConfig]] = {
-    "2103.09935": ('Switchboard, for a GPU: the row "No i-vectors" of its table 2.', SWB300),
-    "2108.10803": ("Switchboard, for five GPUs: the baseline of its tables 1 and 2.", _EXPOSURE),
+    "2103.09935": (
+        'The "No i-vectors" row of Table 2 in the paper (Switchboard, one GPU).',
+        SWB300,
+    ),
+    "2108.10803": (
+        "The baseline in the paper's Tables 1 and 2 (Switchboard, five GPUs).",
+        _EXPOSURE,
+    ),
     # Its table 1 has 0.1, at which its own equation changes one transcript in 35,000. We read
     # that as an inverse temperature, which gives the 10 of arXiv:2103.09935.
     "2108.10803-switchout": (
-        "The best row of its table 1: SwitchOut.",
+        "SwitchOut, with the best setting in the paper's Table 1.",
         replace(_EXPOSURE, label_noise=_SWITCHOUT),
     ),
     "2108.10803-sampling": (
-        "The best row of its table 2: scheduled sampling.",
+        "Scheduled sampling, with the best setting in the paper's Table 2.",
         replace(_EXPOSURE, label_noise=_SAMPLING),
     ),
-    "2203.15176": ("Switchboard, for a GPU: its baseline, but without i-vectors.", _SMOOTHING),
+    "2203.15176": ("The paper's baseline, without i-vectors (Switchboard, one GPU).", _SMOOTHING),
     "2203.15176-length": (
-        "The best row of its table 1: length perturbation.",
+        "Length perturbation, with the best setting in the paper's Table 1.",
         _with_length(_SMOOTHING, _LENGTH),
     ),
     "2203.15176-nbest": (
-        "The best row of its table 2: n-best smoothing, from swb/nbest.jsonl.",
+        "N-best smoothing from swb/nbest.jsonl, with the best setting in the paper's Table 2.",
         replace(_SMOOTHING, label_noise=_NBEST),
     ),
-    "2203.15176-both": ("The best row of its table 3: one after the other.", _BOTH),
+    "2203.15176-both": (
+        "N-best smoothing and length perturbation in sequence: the best in the paper's Table 3.",
+        _BOTH,
+    ),
 }

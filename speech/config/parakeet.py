@@ -12,40 +12,45 @@ from .run import AugmentationConfig, CompressionConfig, LabelNoiseConfig, Learne
 
 @dataclass(frozen=True)
 class ParakeetData(FineTuningData):
-    """Recordings and their batches."""
+    """Training data and batching."""
 
     language: str | None = None
-    """Code of the language of rows without a column `language`, for scoring; English by default."""
+    """Language code used to score recordings with no `language` column in the manifest. Defaults to
+    English."""
     batch_seconds: float = 30.0
-    """Audio of a batch, over all learners; each learner gets at least one window."""
+    """Global batch size in seconds of audio, summed over all replicas. Each replica gets at least
+    one padded recording."""
     windows: tuple[float, ...] = (3.0, 4.0, 5.5, 8.0, 15.0, 30.0)
-    """Seconds to which audio is padded; each is compiled once. Recordings longer than the last are
-    not trained on."""
+    """Durations in seconds that audio is padded to. The training step is compiled once per
+    duration. Recordings longer than the last duration are excluded from training."""
     join_probability: float = 0.0
-    """Probability that a recording begins a longer one of several."""
+    """Probability of concatenating a recording with others into a longer example."""
 
 
 @dataclass(frozen=True)
 class ParakeetOptimizer(FineTuningOptimizer):
-    """AdamW under a one-cycle schedule, gradients clipped by their global norm."""
+    """AdamW with a one-cycle schedule and gradient clipping by global norm."""
 
     peak_learning_rate: Annotated[float | None, spellings.LEARNING_RATE] = 1e-3
-    """The largest learning rate."""
+    """Peak learning rate."""
 
 
 @dataclass(frozen=True)
 class ParakeetRun:
-    """How Parakeet is fine-tuned."""
+    """Parakeet fine-tuning options."""
 
     start_from: Annotated[str, spellings.START_MODEL] = "parakeet"
-    """A name on the Hugging Face hub, a folder of transformers, or a finished run."""
+    """Model to fine-tune: a Hugging Face Hub name, a `transformers` model folder, or a finished
+    run."""
     data: ParakeetData = field(default_factory=ParakeetData)
     rank: int = 16
-    """Rank of the low-rank adapters (LoRA) on the frozen 4-bit base."""
+    """Rank of the low-rank adapters (LoRA) on the frozen 4-bit base model."""
     blocks: int = 6
-    """How many of the encoder's upper blocks get adapters; predictor and joiner always do."""
+    """Number of top encoder blocks that get adapters. The predictor and joiner always get
+    adapters."""
     interpolation: float = 1.0
-    """Fraction of the trained change that the result keeps; less forgets less of other voices."""
+    """Interpolation between the original weights (0) and the fine-tuned weights (1) in the final
+    model. Lower values reduce forgetting on other speakers."""
     augmentation: AugmentationConfig = field(
         default_factory=lambda: AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
     )
@@ -54,15 +59,15 @@ class ParakeetRun:
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     seed: int = 0
-    """Seed of the adapters, the order of the recordings and every random draw."""
+    """Random seed for adapter initialization, data order and all other randomness."""
     log_every: int = 10
     """Steps between log lines."""
     validate_every: int = 100
-    """Steps between measurements of the loss on the development recordings; 0 for none."""
+    """Steps between evaluations of the validation loss. 0 disables them."""
     checkpoint_every: int = 100
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/parakeet` by default."""
+    """Run folder. Defaults to `runs/parakeet`."""
 
     @property
     def folder(self) -> Path:

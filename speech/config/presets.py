@@ -99,7 +99,7 @@ _SWB300 = SpeechConfig(
 
 CONFIGS = {
     "demo": NamedConfig(
-        "Four learners on a ring, simulated on the CPU, in less than ten minutes.",
+        "Four replicas in a gossip ring, simulated on the CPU. Takes less than ten minutes.",
         SpeechConfig(
             # A short run has no time to overfit; augmentation and dropout only slow it down.
             data=DataConfig(
@@ -115,15 +115,15 @@ CONFIGS = {
         ),
     ),
     "small": NamedConfig(
-        "Four learners on a ring, with the size of the bundled model: over an hour on two cores.",
+        "Four replicas in a gossip ring, at the bundled model's size. Over an hour on two cores.",
         SpeechConfig(),
     ),
     "single": NamedConfig(
-        "One learner, smaller batches, 25 minutes on two CPU cores.",
+        "One replica with smaller batches. Takes 25 minutes on two CPU cores.",
         _SINGLE,
     ),
     "streaming": NamedConfig(
-        "One learner, a streaming model for `gossamer transcribe --stream`.",
+        "A streaming model for `gossamer transcribe --stream`, trained with one replica.",
         replace(
             _SINGLE,
             data=replace(_SINGLE.data, normalization="running"),
@@ -131,7 +131,7 @@ CONFIGS = {
         ),
     ),
     "speakers": NamedConfig(
-        "One learner, hours of many speakers in speakers.tsv; it takes hours on two cores.",
+        "One replica, on hours of multi-speaker audio in speakers.tsv. Takes hours on two cores.",
         replace(
             _SINGLE,
             data=DataConfig(
@@ -148,11 +148,12 @@ CONFIGS = {
         ),
     ),
     "english": NamedConfig(
-        "A streaming transducer on the frozen encoder of `english`, from speakers.tsv: an hour.",
+        "Trains a streaming transducer on speakers.tsv, using the frozen encoder of the bundled "
+        "`english` model. Takes an hour.",
         _ENGLISH,
     ),
     "english-quantized": NamedConfig(
-        "That transducer in 4 bits: calibration, then 300 steps.",
+        "4-bit QAT of the `english` preset's transducer: calibration, then 300 training steps.",
         replace(
             _ENGLISH,
             optimizer=OptimizerConfig(steps=300, peak_learning_rate=4e-4, band=16),
@@ -161,7 +162,7 @@ CONFIGS = {
         ),
     ),
     "synthetic": NamedConfig(
-        "First stage of the bundled model: synthetic speech, see docs/experiments/speech.md.",
+        "Stage 1 of the bundled model: trains on synthetic speech (docs/experiments/speech.md).",
         replace(
             _SINGLE,
             # Voices and channels vary enough; augmentation and dropout delay convergence.
@@ -177,7 +178,7 @@ CONFIGS = {
         ),
     ),
     "adapted": NamedConfig(
-        "Second stage: adapts `synthetic` to the voice of the telephone prompts, 30 minutes.",
+        "Stage 2: adapts `synthetic` to the telephone prompts' speaker. Takes 30 minutes.",
         replace(
             _SINGLE,
             optimizer=OptimizerConfig(steps=2700, peak_learning_rate=4e-3),
@@ -185,7 +186,7 @@ CONFIGS = {
         ),
     ),
     "refined": NamedConfig(
-        "A last stage without SpecAugment, applied twice for the bundled model: 6 minutes.",
+        "Final stage, without SpecAugment (run twice for the bundled model). Takes 6 minutes.",
         replace(
             _SINGLE,
             augmentation=_NO_MASKS,
@@ -195,7 +196,8 @@ CONFIGS = {
         ),
     ),
     "quantized": NamedConfig(
-        "The bundled model at 4 bits: calibration, then 200 steps; other widths by --quantize.",
+        "4-bit QAT of the bundled model: calibration, then 200 training steps. Use --quantize for "
+        "other bit widths.",
         replace(
             _SINGLE,
             augmentation=_NO_MASKS,
@@ -206,7 +208,7 @@ CONFIGS = {
         ),
     ),
     "paper": NamedConfig(
-        "The network of arXiv:2103.09935 with a recipe of ours, for a GPU and a larger corpus.",
+        "The arXiv:2103.09935 architecture with our own recipe, for a GPU and a larger corpus.",
         SpeechConfig(
             model=PRESETS["paper"],
             optimizer=OptimizerConfig(steps=50_000, peak_learning_rate=5e-4, warmup=0.3),
@@ -214,7 +216,8 @@ CONFIGS = {
         ),
     ),
     "paper_swb300": NamedConfig(
-        "Switchboard, 300 hours, for a GPU: that network, briefly, with a mixture of regularizers.",
+        "A short GPU run of the `paper` architecture on 300-hour Switchboard, with several "
+        "regularizers combined.",
         _SWB300,
     ),
     **{name: NamedConfig(*row) for name, row in paper_presets.ROWS.items()},

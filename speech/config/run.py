@@ -27,44 +27,51 @@ Ramp = Literal["constant", "linear", "exponential", "inverse_sigmoid"]  # `label
 
 @dataclass(frozen=True)
 class DataConfig:
-    """Corpus, audio and batches."""
+    """Training data, audio processing and batching."""
 
     corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
-    """`prompts` (bundled telephone prompts) or the path of a list of recordings."""
+    """Training data: `prompts` (bundled telephone prompts) or the path of a manifest of
+    recordings."""
     language: str = "en"
-    """`en` spells digits and keeps a-z; any other code keeps all letters (manifests only)."""
+    """Language code for normalizing a manifest's transcripts. `en` spells out digits and keeps the
+    letters a-z; any other code keeps all letters."""
     on_error: Literal["raise", "skip"] = "raise"
-    """Raise an error for an unusable line of the list, or skip it with a warning."""
+    """Whether an unusable manifest line raises an error or is skipped with a warning."""
     sample_rate: int = 8000
-    """Samples per second; other recordings are resampled."""
+    """Sample rate in Hz. Audio at other sample rates is resampled."""
     buckets: tuple[tuple[float, int], ...] = ((2.0, 32), (4.0, 16), (6.0, 12), (9.0, 8))
-    """Longest recording in seconds and recordings per batch (over all learners), per bucket. Longer
-    recordings get buckets of their own; with `on-error skip` they are left out."""
+    """Length buckets, as pairs of maximum duration in seconds and global batch size (summed over
+    all replicas). Extra buckets are added for longer recordings, unless `on-error skip` is set,
+    which drops them."""
     normalization: Literal["recording", "running", "side"] = "recording"
-    """Normalize features by statistics of the whole recording, by running ones (streaming), or for
-    transducers by those of its `side`: of all that the list cuts from the same file and channel."""
+    """Statistics used for feature normalization: per `recording`, `running` (for streaming), or per
+    conversation `side` (transducers only). A side consists of all manifest segments from the same
+    file and channel."""
     speed: tuple[float, float] = (0.85, 1.15)
-    """Range of the speed perturbation; (1, 1) turns it off."""
+    """Range of speed perturbation factors. (1, 1) disables speed perturbation."""
     tempo: tuple[float, float] = (1.0, 1.0)
-    """Range of the tempo perturbation, which keeps the pitch, for instance 0.9 1.1."""
+    """Range of tempo perturbation factors, for example 0.9 1.1. Tempo changes preserve the
+    pitch."""
     join_probability: float = 0.2
-    """Probability of joining a recording with others to a longer one."""
+    """Probability of concatenating a recording with others into a longer example."""
     spliced: float = 1.0
-    """Sentences spliced from aligned words, per recording; needs a corpus with word times."""
+    """Number of extra sentences spliced together from aligned words, per recording. Requires a
+    corpus with word timestamps."""
     split_by: Literal["speakers", "texts"] | None = None
-    """Unit that is never split if the list has no column `split`: a speaker (a recording if no
-    speakers are named), or identical texts. The default is `speakers` for new runs."""
+    """How to group recordings when the manifest has no `split` column; a group always stays in one
+    split. `speakers` groups by speaker (by recording if no speakers are listed), and `texts` groups
+    identical transcripts. New runs default to `speakers`."""
     letters: str | None = None
-    """Output characters; by default those of the initial model, or else of the corpus."""
+    """Output character set. Defaults to the initial model's characters, or else the corpus's."""
     table_rules: tyro.conf.Suppress[TableRules | None] = None
-    """Edition of the rules by which the list is read, set when a run begins. Runs and recognizers
-    up to release 0.3.0 have None, which stands for the rules of that release."""
+    """Version of the manifest parsing rules, set when a run starts. Runs and models from release
+    0.3.0 or earlier have None, which selects the rules of 0.3.0."""
     whole_recordings: tyro.conf.Suppress[bool | None] = field(default=None, compare=False)
-    """Whether joined files and MP3 files are read to their end, set when a run begins. Runs and
-    recognizers up to release 0.6.0 have None, and keep the samples that they began with."""
+    """Whether concatenated files and MP3 files are read to the end, set when a run starts. Runs and
+    models from release 0.6.0 or earlier have None, and keep reading the same samples."""
     replicas: bool = False
-    """In place of drawing speed and tempo, have each recording in an epoch once as it is, and once
-    at each end of the two ranges."""
+    """Use fixed speed and tempo factors instead of random ones: each epoch includes every recording
+    once unchanged, and once at each end of the speed and tempo ranges."""
     shortest_first: bool = False
     """Sort each epoch from the shortest recordings to the longest (a curriculum)."""
 
@@ -76,30 +83,31 @@ class DataConfig:
 
 @dataclass(frozen=True)
 class LengthPerturbationConfig:
-    """Stacked frames (of 20 ms) dropped and inserted, see `length_perturbation`.
+    """Length perturbation: drops and inserts stacked 20 ms frames (see `length_perturbation`).
 
     The defaults delete 52% of a perturbed recording; with `as_published` 34%, as the paper's do.
     """
 
     probability: float = 0.0
-    """Fraction of the recordings to perturb; 0 turns it off."""
+    """Fraction of the recordings to perturb. 0 disables length perturbation."""
     drop_fraction: float = 0.1
-    """Frames that start a deletion, per frame."""
+    """Fraction of the frames at which a deletion starts."""
     drop_run: int = 7
-    """Frames of a deletion."""
+    """Number of consecutive frames dropped per deletion."""
     insert_fraction: float = 0.1
-    """Frames followed by an insertion, per frame left."""
+    """Fraction of the remaining frames that are followed by an insertion."""
     insert_run: int = 3
-    """Frames of an insertion, all zero."""
+    """Number of all-zero frames per insertion."""
     drawn_runs: bool = False
-    """Draw the length of each deletion and insertion, from 1 to `drop_run` or `insert_run`."""
+    """Sample each deletion and insertion length at random, from 1 to `drop_run` or `insert_run`."""
     stop_step: int | None = None
-    """Step from which on no length is perturbed, so that the last epochs see whole recordings."""
+    """Step at which length perturbation stops, so that the final epochs see complete recordings."""
     start_step: int = 0
-    """First step at which lengths are perturbed."""
+    """Step at which length perturbation starts."""
     as_published: bool = False
-    """As in arXiv:2203.15176: deleting and inserting each happen with `probability`, and runs are
-    drawn. A transducer's log-mel frames (of 10 ms) are then perturbed before noise and masks."""
+    """Follow arXiv:2203.15176: deletion and insertion are each applied with `probability`, with
+    random lengths. For a transducer, the 10 ms log-mel frames are then perturbed before noise and
+    masking."""
 
 
 @dataclass(frozen=True)
@@ -107,9 +115,10 @@ class SequenceNoiseConfig:
     """Sequence noise injection: adds the scaled mel energies of another recording of the batch."""
 
     probability: float = 0.0
-    """Fraction of the recordings to add noise to; 0 turns it off."""
+    """Fraction of the recordings to add noise to. 0 disables sequence noise."""
     weight: float = 0.4
-    """Factor of the other recording's energies; the default is that of arXiv:2103.09935."""
+    """Scale factor for the mel energies of the added recording. The default follows
+    arXiv:2103.09935."""
 
 
 @dataclass(frozen=True)
@@ -117,15 +126,15 @@ class AugmentationConfig:
     """SpecAugment, additive noise and length perturbation."""
 
     num_time_masks: int = 4
-    """Masks along time per recording."""
+    """Number of time masks per recording."""
     max_time_width: int = 20
-    """Longest time mask in frames of 10 ms."""
+    """Maximum width of a time mask, in 10 ms frames."""
     max_time_fraction: float = 0.1
-    """Longest time mask as a fraction of the recording."""
+    """Maximum width of a time mask, as a fraction of the recording."""
     num_frequency_masks: int = 2
-    """Masks along frequency per recording."""
+    """Number of frequency masks per recording."""
     max_frequency_width: int = 10
-    """Widest frequency mask in mel filters, or in channels of a frozen encoder."""
+    """Maximum width of a frequency mask, in mel bins (or in channels, with a frozen encoder)."""
     length_perturb: LengthPerturbationConfig = field(default_factory=LengthPerturbationConfig)
     sequence_noise: SequenceNoiseConfig = field(default_factory=SequenceNoiseConfig)
 
@@ -152,36 +161,40 @@ class AugmentationConfig:
 
 @dataclass(frozen=True)
 class LabelNoiseConfig:
-    """Label noise in the predictor's input and in the targets, see `label_noise`."""
+    """Label noise for the predictor's inputs and the targets (see `label_noise`)."""
 
     switchout: float = 0.0
-    """Temperature of SwitchOut on the predictor's inputs, for instance 0.5; 0 turns it off."""
+    """SwitchOut temperature for the predictor's inputs, for example 0.5. 0 disables SwitchOut."""
     switchout_exact: bool = False
-    """Weight each distance by its exact number of sequences, which replaces many more labels."""
+    """In SwitchOut, weight each Hamming distance by the exact number of sequences at that distance.
+    This replaces many more labels."""
     scheduled_sampling: float = 0.0
-    """Scheduled sampling: final fraction of predictor inputs sampled from a language model, which
-    is first trained on the training transcripts; for instance 0.2; 0 turns it off."""
+    """Final fraction of predictor inputs that are sampled from a language model, for example 0.2.
+    The language model is first trained on the training transcripts. 0 disables scheduled
+    sampling."""
     ramp: Ramp = "linear"
-    """Schedule of that fraction over the run."""
+    """How the scheduled sampling fraction changes during training."""
     language_model: LanguageModelConfig = field(
         default_factory=lambda: LanguageModelConfig(size=128, embedding_size=32)
     )
     language_model_steps: int = 300
-    """Training steps of that language model."""
+    """Number of training steps for the language model used in scheduled sampling."""
     nbest: float = 0.0
-    """N-best label smoothing: fraction of the targets replaced by a hypothesis from `alternatives`;
-    0 turns it off."""
+    """Fraction of the targets replaced by a hypothesis from `alternatives`. 0 disables n-best label
+    smoothing."""
     alternatives: str | None = None
-    """JSON Lines file of n-best lists, see `gossamer alternatives`."""
+    """JSON Lines file of n-best lists, written by `gossamer alternatives`."""
     stop_step: int | None = None
-    """Step from which on labels get no noise of any kind, so that the last epochs are clean."""
+    """Step at which all label noise stops, so that the final epochs use clean labels."""
     start_step: int = 0
-    """First step at which labels get noise."""
+    """Step at which label noise starts."""
     switchout_bernoulli: bool = False
-    """As in arXiv:2108.10803: replace each of U labels with probability n / U, not exactly n."""
+    """In SwitchOut, replace each of the U labels with probability n / U instead of replacing
+    exactly n labels, as in arXiv:2108.10803."""
     top_k: int = 0
-    """As in arXiv:2108.10803, with `ramp constant`: sample among this many likeliest labels after
-    the perturbed prefix, for instance 3. With 0, from all labels after the true prefix."""
+    """In scheduled sampling, sample from the k most likely labels given the perturbed prefix, for
+    example 3. With `ramp constant`, this follows arXiv:2108.10803. 0 samples from all labels given
+    the true prefix."""
 
     def check(self) -> None:
         """Raises `ValueError` for values out of range or missing alternatives."""
@@ -206,40 +219,44 @@ class LabelNoiseConfig:
 
 @dataclass(frozen=True)
 class OptimizerConfig:
-    """By default AdamW under a one-cycle schedule, with gradients clipped by their global norm."""
+    """Optimizer (default: AdamW with a one-cycle schedule and global-norm gradient clipping)."""
 
     steps: int = 2600
-    """Training steps; each is one update per learner."""
+    """Number of training steps. Each replica performs one update per step."""
     peak_learning_rate: Annotated[float, spellings.LEARNING_RATE] = 5e-3
-    """Peak learning rate, reached after the fraction `warmup` of the steps."""
+    """Peak learning rate, reached at the end of warm-up."""
     warmup: float = 0.15
-    """Fraction of the steps in which the learning rate rises to its peak."""
+    """Fraction of the training steps used for learning rate warm-up."""
     weight_decay: float = 1e-2
-    """Decoupled weight decay of the matrices."""
+    """Decoupled weight decay, applied to the weight matrices."""
     clip_norm: float = 5.0
-    """Largest gradient norm; larger gradients are scaled down."""
+    """Maximum global gradient norm. Larger gradients are scaled down."""
     ctc_weight: float = 0.3
     """Weight of the auxiliary CTC loss of the encoder."""
     ctc_steps: int = 0
-    """CTC-only steps at the start, which initialize the encoder."""
+    """Number of initial steps that use only the CTC loss, to initialize the encoder."""
     microbatches: int = 1
-    """Gradient accumulation steps per learner's batch, to save memory; must divide its size."""
+    """Number of gradient accumulation microbatches, to save memory. Must divide the per-replica
+    batch size."""
     clip_rate: Annotated[
         float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
     ] = 1.0
-    """Learning rate of the quantizers' clipping ranges, relative to that of the weights."""
+    """Learning rate of the quantizers' clipping thresholds, relative to the weights' learning
+    rate."""
     band: int = 0
     """Prune the transducer lattice to this many labels per frame around the CTC alignment, for
-    instance 16: faster on long recordings, best after `ctc-steps`. 0 prunes nothing."""
+    example 16. This is faster on long recordings, and works best after CTC-only steps
+    (`ctc-steps`). 0 disables pruning."""
     method: Literal["adamw", "sgd"] = "adamw"
-    """The optimizer; `sgd` has no weight decay."""
+    """Optimizer to use. `sgd` applies no weight decay."""
     momentum: float = 0.9
-    """Momentum of SGD, or the decay of AdamW's mean of gradients."""
+    """SGD momentum, or the decay rate of AdamW's first moment (b1)."""
     b2: float = 0.98
-    """Decay of AdamW's mean of squared gradients."""
+    """Decay rate of AdamW's second moment."""
     schedule: schedules.Knots = ()
-    """In place of the one-cycle schedule and `warmup`: pairs of a fraction of the steps and a
-    factor of the peak rate, joined by straight lines. 0 0.1 0.3 1 1 0 is a triangle."""
+    """Piecewise linear learning rate schedule that replaces the one-cycle schedule and `warmup`.
+    Pass pairs of training progress (0 to 1) and multiplier of the peak learning rate. For example,
+    0 0.1 0.3 1 1 0 is a triangular schedule."""
 
     def __post_init__(self):
         schedules.check(self.schedule)
@@ -280,7 +297,7 @@ class OptimizerConfig:
 
 @dataclass(frozen=True)
 class SpeechConfig:
-    """A complete speech training run."""
+    """Transducer training options."""
 
     data: DataConfig = field(default_factory=DataConfig)
     model: TransducerConfig = field(default_factory=lambda: PRESETS["small"])
@@ -290,19 +307,20 @@ class SpeechConfig:
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     start_from: Annotated[str | None, spellings.START_MODEL] = None
-    """Start from a trained recognizer, with its characters and sizes: `prompts` (bundled), a
-    finished run's folder or a packed recognizer; by default initialization is random."""
+    """Trained model to initialize from, including its character set and layer sizes: `prompts`
+    (bundled), a finished run folder or a packed model file. Defaults to random initialization."""
     precision: Literal["float32", "bfloat16"] = "float32"
     """Precision of weight matmuls in training; accumulation, gates, softmax, the loss recursions
     and inference always use float32."""
     quantize: PolicyName | None = None
-    """Train under fake quantization by a named policy, after calibration; best with `--model`."""
+    """Quantization policy for quantization-aware training (QAT), which starts after calibration.
+    Works best from a trained `--model`."""
     seed: int = 0
-    """Seed of the parameters, the data order and every random draw."""
+    """Random seed for initialization, data order and all other randomness."""
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 500
-    """Steps between evaluations on the validation recordings."""
+    """Steps between evaluations on the validation set."""
     checkpoint_every: int = 250
     """Steps between checkpoints."""
 

@@ -11,35 +11,35 @@ from typing import Literal
 
 @dataclass(frozen=True)
 class TransducerConfig:
-    """Sizes and regularization of a transducer."""
+    """Transducer architecture and regularization."""
 
     encoder_layers: int = 6
-    """LSTM layers of the encoder."""
+    """Number of LSTM layers in the encoder."""
     encoder_size: int = 640
-    """Cells per direction of each encoder layer."""
+    """Hidden size of each encoder layer, per direction."""
     bidirectional: bool = True
     """Whether the encoder is bidirectional."""
     lookahead: int = 0
-    """Future frames that each encoder layer sees; only without `bidirectional`."""
+    """Number of future frames that each encoder layer sees. Only for unidirectional encoders."""
     reduce_after: tuple[int, ...] = ()
     """Encoder layers after which frame pairs are concatenated (time reduction); 0 is the input."""
     embedding_size: int = 10
     """Size of the label embedding."""
     predictor_size: int = 768
-    """Cells of the predictor's single LSTM layer."""
+    """Hidden size of the predictor's single LSTM layer."""
     joiner_size: int = 256
-    """Size of the joint space."""
+    """Hidden size of the joint network."""
     joiner: Literal["multiplicative", "additive"] = "multiplicative"
     """Combine encoder and predictor vectors by multiplication or addition."""
     dropout: float = 0.25
-    """Dropout between encoder layers and on the predictor's output."""
+    """Dropout rate between encoder layers and on the predictor's output."""
     embedding_dropout: float = 0.05
     """Probability of dropping a whole label embedding."""
     dropconnect: float = 0.25
-    """Probability of dropping a recurrent weight, drawn once per batch."""
+    """DropConnect rate for the recurrent weights. The mask is sampled once per batch."""
     trunk: str | None = None
-    """Frozen encoder that computes the features: a Whisper-based hybrid, `english` or a run folder;
-    by default the features are log-mel energies."""
+    """Whisper-based hybrid model (`english` or a run folder) whose frozen encoder computes the
+    input features. By default, the features are log-mel energies."""
 
     def __post_init__(self):
         """Refuses a time reduction, look-ahead or joiner that the network cannot have."""

@@ -20,18 +20,21 @@ WhisperOptimizer = FineTuningOptimizer
 
 @dataclass(frozen=True)
 class WhisperRun:
-    """How Whisper is fine-tuned."""
+    """Whisper fine-tuning options."""
 
     start_from: Annotated[str, spellings.START_MODEL] = "openai/whisper-base"
-    """A name on the Hugging Face hub, a folder of transformers, or a finished run."""
+    """Model to fine-tune: a Hugging Face Hub name, a `transformers` model folder, or a finished
+    run."""
     data: WhisperData = field(default_factory=WhisperData)
     rank: int = 16
-    """Rank of the low-rank adapters (LoRA) on a frozen 4-bit base; 0 trains all weights."""
+    """Rank of the low-rank adapters (LoRA) on a frozen 4-bit base model. 0 trains all weights."""
     interpolation: float = 0.6
-    """Fraction of the trained change that the result keeps; less forgets less of other voices."""
+    """Interpolation between the original weights (0) and the fine-tuned weights (1) in the final
+    model. Lower values reduce forgetting on other speakers."""
     quantize: Literal["int4", "int4_paper", "int4_max"] | None = None
-    """Train with weights and activations in 4 bits: with a step for each 32 activations, by the
-    papers' quantizers, or with clips at the maxima. With `--rank 0` the codes are trained."""
+    """Train with 4-bit weights and activations. `int4` uses one scale per 32 activations,
+    `int4_paper` uses the papers' quantizers, and `int4_max` sets clipping thresholds to the maximum
+    values. With `--rank 0`, the quantized weights themselves are trained."""
     augmentation: AugmentationConfig = field(
         default_factory=lambda: AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
     )
@@ -40,15 +43,15 @@ class WhisperRun:
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     seed: int = 0
-    """Seed of the adapters, the order of the recordings and every random draw."""
+    """Random seed for adapter initialization, data order and all other randomness."""
     log_every: int = 10
     """Steps between log lines."""
     validate_every: int = 100
-    """Steps between measurements of the loss on the development recordings; 0 for none."""
+    """Steps between evaluations of the validation loss. 0 disables them."""
     checkpoint_every: int = 100
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/whisper` by default."""
+    """Run folder. Defaults to `runs/whisper`."""
 
     @property
     def folder(self) -> Path:

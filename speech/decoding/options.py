@@ -13,26 +13,27 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class SearchOptions:
-    """Decoding options of transducers, Parakeet among them."""
+    """Decoding options for transducers, including Parakeet."""
 
     beam: int = 1
-    """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower. For
-    `english-transducer` this and the next five options have defaults of its own."""
+    """Beam width. 1 is greedy decoding, and 4 to 16 is typical. Wider beams are slower.
+    `english-transducer` has different defaults for this option and the next five."""
     language_model: Path | None = None
-    """Language model for shallow fusion: a run folder of `gossamer train language-model`, its
-    packed file, or n-grams of words (.arpa, .arpa.gz)."""
+    """Language model for shallow fusion: a run folder or packed model file from
+    `gossamer train language-model`, or a word n-gram model (.arpa, .arpa.gz)."""
     language_weight: float = 0.3
     """Weight of the language model's log probability."""
     source_model: Path | None = None
-    """Language model of the recognizer's training transcripts, whose score is subtracted (density
-    ratio); needs `--language-model`."""
+    """Source language model for density ratio fusion. It is trained on the speech model's training
+    transcripts, and its score is subtracted. Requires `--language-model`."""
     source_weight: float = 0.2
-    """Weight of the source model's log probability."""
+    """Weight of the source language model's log probability."""
     length_reward: float = 0.0
-    """Score added per character, since language models prefer short texts."""
+    """Score bonus per character, to offset the language model's preference for short
+    transcripts."""
     combine: tuple[str, ...] = ()
-    """Ensemble with these recognizers, by the mean of log probabilities: run folders, packed files
-    or names, with the same characters."""
+    """Additional models to ensemble by averaging log probabilities: run folders, packed model files
+    or model names. All must use the same character set."""
 
     @property
     def is_transducer(self) -> bool:
@@ -129,18 +130,19 @@ def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class GraphOptions:
-    """Decoding options of hybrid recognizers."""
+    """Decoding options for hybrid models."""
 
     arpa: Path | None = None
-    """N-gram language model, see `gossamer train ngram`; by default that of the training
-    transcripts."""
+    """N-gram language model (see `gossamer train ngram`). Defaults to the model estimated from the
+    training transcripts."""
     acoustic_scale: float | None = None
-    """Weight of the acoustic log-likelihoods; by default 0.2, or the value set at export."""
+    """Weight of the acoustic log-likelihoods. Defaults to 0.2, or to the value set at export."""
     beam: float | None = None
-    """Pruning threshold: largest score difference to the best path, in nats; 14 by default. It is
-    `graph_beam` in `speech.load`."""
+    """Pruning threshold: the maximum score difference from the best path, in nats. Defaults to 14.
+    In `speech.load`, this option is named `graph_beam`."""
     rescore: Path | None = None
-    """N-gram language model, too large for a graph, that rescores the 20 best hypotheses."""
+    """N-gram language model for rescoring the 20 best hypotheses. Use this for a model that is too
+    large for the decoding graph."""
 
     def open_run(self, folder: Path, model: "AcousticModel | None" = None) -> "WordSearch":
         """The search of a finished run.
@@ -164,30 +166,33 @@ class GraphOptions:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class BiasOptions:
-    """Hotwords and a domain, for a recognizer of any family; all other words stay possible."""
+    """Hotword and domain biasing for any model (other words can still be recognized)."""
 
     BEAM: ClassVar[int] = 4  # the default with hotwords, for a model that would search greedily
 
     words: Path | None = None
-    """File of hotwords (names, products and terms to prefer), a word or phrase on each line."""
+    """File of hotwords (names, products and terms to prefer), with one word or phrase per line."""
     domain: Path | None = None
-    """Text of your domain, a sentence on each line, or its n-grams (.arpa, .arpa.gz)."""
+    """In-domain text with one sentence per line, or an n-gram model of such text (.arpa,
+    .arpa.gz)."""
     boost: float = 1.0
-    """Strength of the hotwords and the domain; more finds more of them, and invents more."""
+    """Strength of hotword and domain biasing. Higher values recognize more of the favored words,
+    but also cause more false positives."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class WhisperOptions:
-    """Options of Whisper, and the bits of Parakeet."""
+    """Whisper options (the weight bit width also applies to Parakeet)."""
 
     bits: Literal[4, 8, 32] = 4
-    """Bits of the weights of Whisper or Parakeet; it is quantized at its first use, and cached."""
+    """Weight bit width for Whisper or Parakeet. The model is quantized on first use and cached."""
     language: str | None = None
-    """The spoken language, such as `de`; by default the one that the model names, else detected."""
+    """Spoken language, such as `de`. Defaults to the language that the model specifies, and is
+    otherwise detected."""
     translate: bool = False
-    """Let Whisper translate into English."""
+    """Translate the speech into English with Whisper."""
     full_windows: bool = False
-    """Pad all audio to 30 s, as Whisper was trained; several times slower on short recordings."""
+    """Pad all audio to 30 s, as in Whisper's training. Several times slower on short recordings."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -9,43 +9,47 @@ Format = Literal["txt", "srt", "vtt", "tsv", "jsonl", "ctm"]
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Options:
-    """Recordings and results."""
+    """Input and output options."""
 
     format: Format = "txt"
-    """Format of the results: plain text, subtitles (`srt`, `vtt`), a table of segments (`tsv`), an
-    object with segments and words for each recording (`jsonl`), or words for sclite (`ctm`)."""
+    """Output format: plain text (`txt`), subtitles (`srt`, `vtt`), a table of segments (`tsv`), one
+    JSON object per recording with segments and words (`jsonl`), or words for sclite (`ctm`)."""
     output: Path | None = None
-    """Folder for a file of results for each recording; by default all go to standard output. After
-    Ctrl-C, the same command resumes with what is left."""
+    """Output folder, with one file per recording. After Ctrl-C, rerun the same command to process
+    the remaining recordings. By default, results go to standard output."""
     channel: int | None = None
-    """Channel to transcribe, counted from 1; by default each one that is no copy of another, or
-    with `--stream` their mix."""
+    """Channel to transcribe, starting at 1. By default, every channel that does not duplicate
+    another is transcribed; with `--stream`, the channels are mixed."""
     audio_stream: int | None = None
-    """Audio stream of a video, counted from 1; by default the one that players take."""
+    """Audio stream of a video file, starting at 1. Defaults to the stream that media players
+    select."""
     times: bool = False
-    """Print JSON Lines with the second at which each word begins."""
+    """Print JSON Lines with each word's start time in seconds."""
     nbest: int = 1
-    """Hypotheses printed per file, best first, with log probabilities; at most `--beam`."""
+    """Number of hypotheses to print per file, best first, with log probabilities. At most
+    `--beam`."""
     stream: bool = False
-    """Live recognition: each utterance is written at the pause after it. Until then a terminal
-    shows the provisional text of standard input on standard error."""
+    """Streaming recognition: write each utterance as soon as the speaker pauses. When reading
+    standard input, partial results appear on standard error if it is a terminal."""
     raw: bool = False
-    """Standard input holds raw 16-bit samples at the model's sample rate."""
+    """Read standard input as raw 16-bit samples at the model's sample rate."""
     vad: bool = True
-    """Skip silence, and keep of sound that a voice activity detector rejects only what is sure."""
+    """Use voice activity detection: skip silence, and keep only high-confidence words from audio
+    that is classified as non-speech."""
     prompt: str | None = None
-    """For Whisper: a text whose names, spelling and style the transcript is to follow."""
+    """Whisper prompt: text whose names, spelling and style the transcript should follow."""
     line_length: int = 42
-    """Most characters in a line of subtitles."""
+    """Maximum number of characters per subtitle line."""
     lines: int = 2
-    """Most lines of a subtitle."""
+    """Maximum number of lines per subtitle."""
     wrap: bool = True
-    """Fit subtitles to `--lines` and `--line-length`; else each is a segment of up to 80
-    characters, on one line."""
+    """Wrap subtitles to fit `--lines` and `--line-length`. Otherwise, each subtitle is a
+    single-line segment of up to 80 characters."""
     one_line: bool = False
-    """With `--stream` in `txt`: write all utterances of a recording on one line."""
+    """With `--stream` and `txt` output, write all utterances of a recording on one line."""
     provisional: bool = False
-    """With `--stream`: show provisional text also of a file, and in a log."""
+    """With `--stream`, show partial results even if the input is a file or standard error is not a
+    terminal."""
 
     @property
     def is_listed(self) -> bool:

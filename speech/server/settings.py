@@ -12,20 +12,22 @@ _DEFAULT_PORT = re.compile(r"^(http://.*):80$|^(https://.*):443$")
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Limits:
-    """What a server takes."""
+    """Server limits."""
 
     max_bytes: int = limits.UPLOAD_BYTES
-    """Size of the largest request."""
+    """Maximum request size in bytes."""
     max_seconds: float = limits.UPLOAD_SECONDS
-    """Most seconds of sound in a request, summed over its channels."""
+    """Maximum audio duration per request in seconds, summed over all channels."""
     max_requests: int = limits.REQUESTS
-    """Most requests at a time, from their first byte to their answer."""
+    """Maximum number of concurrent requests, each counted from its first byte until its
+    response."""
     max_temporary_bytes: int | None = None
-    """Size of the temporary files of all requests; by default what two of the largest need."""
+    """Maximum total size of all requests' temporary files, in bytes. Defaults to enough for two
+    maximum-size requests."""
     upload_timeout: float = 900.0  # the largest request takes 800 s at 1 Mbit/s
-    """Seconds in which a request must have arrived."""
+    """Time limit for uploading a request, in seconds."""
     shutdown_timeout: float = 60.0  # below the 90 s after which systemd kills a service
-    """Seconds after SIGTERM or Ctrl-C in which the requests that were begun may finish."""
+    """Seconds that requests in progress have to finish after SIGTERM or Ctrl-C."""
 
     def check_limits(self) -> None:
         """Raises `ValueError` for a limit that is no positive number."""
