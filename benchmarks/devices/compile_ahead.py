@@ -1,4 +1,4 @@
-"""Compiles every kind of program for GPUs and lowers it for TPUs, on a machine with neither.
+"""Compiles each gossamer workload for GPUs and lowers it for TPUs, without an accelerator.
 
     make accelerators
     make accelerators ARGS='ring scalecom --learners 256 --save programs'

@@ -1,4 +1,4 @@
-"""Every kind of program on your GPU or TPU: its agreement with the CPU, and its speed.
+"""Compares each gossamer workload's results on your GPU or TPU with the CPU's, and times it.
 
     gossamer bench devices
     gossamer bench devices ring scalecom resnet18

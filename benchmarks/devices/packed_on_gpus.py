@@ -1,4 +1,4 @@
-"""A packed layer beside one of 16-bit floats on three GPUs: counted from its kernels, not timed.
+"""Estimates 4-bit vs. 16-bit matmul time on three GPUs from compiled kernels (not timed).
 
     make .venv/.cuda
     PYTHONPATH=.venv/cuda python benchmarks/devices/packed_on_gpus.py

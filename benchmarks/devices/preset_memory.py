@@ -1,4 +1,4 @@
-"""The memory of a device in a step of the papers' presets on eight H100s; no GPU is needed.
+"""Estimates per-device training memory of the paper presets on eight H100s (no GPU needed).
 
     make .venv/.cuda
     PYTHONPATH=.venv/cuda python benchmarks/devices/preset_memory.py

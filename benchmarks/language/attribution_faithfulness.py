@@ -1,4 +1,4 @@
-"""Methods of sample-based explanation on the same small models: agreement, faithfulness, cost.
+"""Compares training data attribution methods on agreement, faithfulness and cost.
 
     python benchmarks/language/attribution_faithfulness.py --corpus sentiment --seeds 5
     python benchmarks/language/attribution_faithfulness.py --corpus questions --seeds 5

@@ -1,4 +1,4 @@
-"""Influence scores of a Transformer's training texts: gossamer against Captum and dattri.
+"""Compares the speed of gradient-based influence scores with Captum and dattri.
 
     pip install torch captum==0.9.0 dattri==0.3.0
     taskset -c 0 python benchmarks/language/attribution_speed.py

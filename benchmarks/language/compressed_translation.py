@@ -1,4 +1,4 @@
-"""Compressed against dense training of a Transformer that translates, by rate and method.
+"""Compares gradient compression methods and ratios with dense training on a translation task.
 
     python benchmarks/language/compressed_translation.py --folder runs/compressed_translation
     python benchmarks/language/compressed_translation.py --corpus multi30k.tsv --steps 6000

@@ -1,4 +1,4 @@
-"""How many wrong labels of 20 Newsgroups, which people confirmed, `suspects` and cleanlab find.
+"""Compares `suspects` with cleanlab at finding human-confirmed label errors in 20 Newsgroups.
 
     pip install cleanlab==2.9.0
     git clone https://github.com/cleanlab/label-errors

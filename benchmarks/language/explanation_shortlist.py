@@ -1,4 +1,4 @@
-"""Explanations of many texts by a shortlist of training texts, against scores of all of them.
+"""Compares the speed and recall of `explain --shortlist` with scoring all training examples.
 
     gossamer train classifier --data trec.tsv --run runs/trec
     python benchmarks/language/explanation_shortlist.py runs/trec --texts 100

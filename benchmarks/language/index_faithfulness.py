@@ -1,4 +1,4 @@
-"""How well the index of `Explainer` and kronfluence predict retraining: linear datamodeling scores.
+"""Compares how well `Explainer` and kronfluence predict retraining (linear datamodeling score).
 
     pip install 'torch>=2.13' transformers kronfluence==1.0.1
     python benchmarks/language/index_faithfulness.py trec.tsv

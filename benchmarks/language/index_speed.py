@@ -1,4 +1,4 @@
-"""Time and memory of `Explainer`, beside a pass of training and beside kronfluence.
+"""Compares the time and memory of `Explainer` with kronfluence and with one training epoch.
 
     pip install 'torch>=2.13' transformers kronfluence==1.0.1
     python benchmarks/language/index_speed.py sst2.tsv

@@ -1,4 +1,4 @@
-"""Influence functions by conjugate gradients: gossamer against pyDVL and dattri.
+"""Compares the speed of conjugate-gradient influence functions with pyDVL and dattri.
 
     pip install torch pydvl==0.10.0 dattri==0.3.0
     taskset -c 0 python benchmarks/language/influence_speed.py --train 100

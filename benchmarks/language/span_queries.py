@@ -1,4 +1,4 @@
-"""Which training texts come first for a span, by what is asked of it: classes and words.
+"""Compares span attribution queries by the classes and words of the examples they retrieve.
 
     gossamer train classifier --optimizer.steps 600 --run runs/sentiment600
     python benchmarks/language/span_queries.py runs/sentiment600 --texts 20

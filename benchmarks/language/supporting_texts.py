@@ -1,4 +1,4 @@
-"""How many of the supporting texts of `Explainer` have the predicted class, on Banking77.
+"""Measures how often `Explainer`'s supporting examples have the predicted class on Banking77.
 
     python benchmarks/language/supporting_texts.py banking_data --classes 10
     python benchmarks/language/supporting_texts.py banking_data --classes 77 --rows 25

@@ -1,4 +1,4 @@
-"""A text classifier and its texts, for gossamer and for PyTorch alike, and how both are timed.
+"""Shared JAX and PyTorch classifier for the influence benchmarks (compares nothing itself).
 
 For the scripts beside this file that time scores of influence.
 """

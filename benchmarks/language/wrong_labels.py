@@ -1,4 +1,4 @@
-"""Which method finds wrong labels: a tenth of a corpus gets them, at random.
+"""Compares label error detection methods on a dataset with 10% randomly corrupted labels.
 
     pip install cleanlab==2.9.0
     python benchmarks/language/wrong_labels.py trec.tsv

@@ -1,4 +1,4 @@
-"""Where compressed gradients pay, by the model of `benchmarks.analysis.cluster`.
+"""Compares compressed and dense gradient exchange in an analytical cluster model (not measured).
 
     python benchmarks/learners/cluster_model.py --figure cluster_model.png
 

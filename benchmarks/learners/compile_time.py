@@ -1,4 +1,4 @@
-"""Seconds that compiling a step of Adam takes for a model of many small arrays, with each exchange.
+"""Compares an Adam step's compile time across communication methods, with many small arrays.
 
     taskset -c 1 python benchmarks/learners/compile_time.py
 

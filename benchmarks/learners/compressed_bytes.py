@@ -1,4 +1,4 @@
-"""Bytes that a learner sends in a step of compressed gradients, for 2 to 64 learners.
+"""Compares gradient compression methods by bytes sent per replica and step (2 to 64 replicas).
 
     python benchmarks/learners/compressed_bytes.py
 

@@ -1,4 +1,4 @@
-"""What compression adds to a step of the speech transducer, and how long it takes at paper size.
+"""Measures the compute overhead of ScaleCom and PowerSGD for small and paper-size RNN-T models.
 
     python benchmarks/learners/compression_step.py
 

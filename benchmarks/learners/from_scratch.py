@@ -1,4 +1,4 @@
-"""A Transformer of 2.1 million weights, on 2.5 million tokens and four nodes, by four methods.
+"""Compares four methods for training a 2.1M-parameter Transformer on 2.5M tokens and four nodes.
 
     python benchmarks/learners/from_scratch.py books.txt
     sudo "$(command -v python)" benchmarks/learners/from_scratch.py books.txt --figure links.png

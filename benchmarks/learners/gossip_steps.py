@@ -1,4 +1,4 @@
-"""Simulated decentralized training: learner-steps per second, and what mixing adds to a step.
+"""Compares simulated training throughput with gossip, synchronous SGD and no communication.
 
     python benchmarks/learners/gossip_steps.py
 

@@ -1,4 +1,4 @@
-"""How close `diloco` on four nodes comes to tuned dense Muon, in 1.15 times its steps.
+"""Compares the loss of four-node `diloco`, given 1.15x as many steps, with tuned dense Muon.
 
     python benchmarks/learners/muloco_recipes.py tiny books.txt
 

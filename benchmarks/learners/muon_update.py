@@ -1,4 +1,4 @@
-"""The update of `diloco` on one device, beside that of ``optax.contrib.muon``.
+"""Compares the update time of `diloco` with ``optax.contrib.muon`` on one device.
 
     python benchmarks/learners/muon_update.py
 

@@ -1,4 +1,4 @@
-"""What of a training step is scheduled while weights or gradients travel, on a TPU of eight chips.
+"""Reports compute/communication overlap in a training step compiled for an eight-chip TPU.
 
     pip install libtpu            # into an environment of its own: JAX will look for a TPU
     JAX_PLATFORMS=cpu python benchmarks/learners/overlap.py

@@ -1,4 +1,4 @@
-"""What XLA schedules on H100s while the messages of `muloco` travel; no GPU is needed.
+"""Reports compute/communication overlap in XLA's H100 schedule for `muloco` (no GPU needed).
 
     make .venv/.cuda
     PYTHONPATH=.venv/cuda python benchmarks/learners/overlap_on_h100.py

@@ -1,4 +1,4 @@
-"""Peers of `gossamer.join` under kills, partitions and lost packets: do they hang, die or grow?
+"""Tests `gossamer.join` for hangs, crashes and leaks under kills, partitions and packet loss.
 
     pip install '.[ray]'
     sudo "$(command -v python)" benchmarks/learners/peer_endurance.py books.txt --minutes 60

@@ -1,4 +1,4 @@
-"""Time to select one element of 128 from a gradient: chunk-wise against sorts.
+"""Compares the speed of chunk-wise and sort-based top-k gradient selection (1 element in 128).
 
     python benchmarks/learners/selection.py
     python benchmarks/learners/selection.py --torch       (with torch installed)

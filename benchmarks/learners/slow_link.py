@@ -1,4 +1,4 @@
-"""Scores of compressed training, and wall time to dense training's on slow links, beside PyTorch.
+"""Compares compressed training with PyTorch on low-bandwidth links: quality and time to target.
 
     pip install 'torch>=2.13' transformers
     python benchmarks/learners/slow_link.py sst2.tsv --table scores --methods dense sparse

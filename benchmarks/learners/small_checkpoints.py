@@ -1,4 +1,4 @@
-"""Size of `diloco`'s full and shared-only checkpoints, and the loss after resuming from the latter.
+"""Compares `diloco`'s full and shared-only checkpoints by size and by loss after resuming.
 
     python benchmarks/learners/small_checkpoints.py books.txt
 

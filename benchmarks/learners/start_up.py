@@ -1,4 +1,4 @@
-"""Seconds of the processor until a training on two nodes has taken its first two steps.
+"""Compares training methods by startup CPU time, through the first two steps on two nodes.
 
     python benchmarks/learners/start_up.py
 

@@ -1,4 +1,4 @@
-"""The memory of a device in a step on two nodes, and on H100s its time: counted, not run.
+"""Estimates per-device memory and H100 step time for two-node training (compiled, not run).
 
     python benchmarks/learners/step_costs.py
     make .venv/.cuda

@@ -1,4 +1,4 @@
-"""Recovery of multi-host training from killed, frozen and returning hosts, beside torchft.
+"""Compares multi-host fault recovery with torchft when hosts are killed, freeze or rejoin.
 
     pip install '.[ray]' pandas 'torch>=2.13' torchft 'opentelemetry-sdk<1.40'
     sudo "$(command -v python)" benchmarks/learners/unattended.py books.txt

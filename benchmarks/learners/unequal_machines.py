@@ -1,4 +1,4 @@
-"""Wall time to a target loss on eight machines that are unequal, or come and go.
+"""Measures wall time to a target loss on eight machines that differ in speed, or join and leave.
 
     pip install '.[ray]' 'torch>=2.13' torchft 'opentelemetry-sdk<1.40'
     sudo "$(command -v python)" benchmarks/learners/unequal_machines.py books.txt

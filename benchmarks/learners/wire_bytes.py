@@ -1,4 +1,4 @@
-"""What a step of gossip sends and how fast it mixes, for each topology, beside an all-reduce.
+"""Compares gossip topologies with all-reduce by bytes sent per step and mixing speed.
 
     python benchmarks/learners/wire_bytes.py
     python benchmarks/learners/wire_bytes.py --learners 16 --figure topologies.png

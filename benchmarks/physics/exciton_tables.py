@@ -1,4 +1,4 @@
-"""Tables of the exciton solver: series, polarizabilities, dressed states, convergence.
+"""Tabulates exciton solver results: energy series, polarizabilities, dressed states, convergence.
 
     OPENBLAS_NUM_THREADS=1 python benchmarks/physics/exciton_tables.py
 

@@ -1,4 +1,4 @@
-"""Excitons: accuracy, time at 100 fields, a fit, and throughput, against grid solvers.
+"""Compares the exciton solver's accuracy and speed with grid solvers (SciPy and qmsolve).
 
     pip install qmsolve progressbar2 h5py
     OPENBLAS_NUM_THREADS=1 python benchmarks/physics/excitons.py

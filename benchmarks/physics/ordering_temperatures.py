@@ -1,4 +1,4 @@
-"""Ordering temperatures of measured couplings against those that the compilers published.
+"""Compares ordering temperatures simulated from measured couplings with published values.
 
     git clone https://github.com/malaei/Magnetic_data
     python benchmarks/physics/ordering_temperatures.py Magnetic_data --materials CrI3 RbMnF3

@@ -1,4 +1,4 @@
-"""Whether the errors of `fit_photocurrent` hold, in repetitions on simulated maps with noise.
+"""Checks the coverage of `fit_photocurrent`'s error bars on simulated noisy maps.
 
     OPENBLAS_NUM_THREADS=1 python benchmarks/physics/photocurrent_errors.py [NUMBER [NOISE ...]]
 

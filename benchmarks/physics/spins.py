@@ -1,4 +1,4 @@
-"""Spin updates per nanosecond, against mcising, peapods, spirit, and loops compiled by numba.
+"""Compares Monte Carlo spin update throughput with mcising, peapods, spirit and numba loops.
 
     pip install numba mcising peapods spirit h5py
     taskset -c 1 python benchmarks/physics/spins.py

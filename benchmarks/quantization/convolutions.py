@@ -1,4 +1,4 @@
-"""ResNets of the hub after `quantize_pretrained`, against float32 and ONNX Runtime, on one core.
+"""Compares quantized ResNets with float32 and ONNX Runtime int8: single-core latency and error.
 
     taskset -c 0 python benchmarks/quantization/convolutions.py resnet18 resnet50
     taskset -c 0 python benchmarks/quantization/convolutions.py --layers

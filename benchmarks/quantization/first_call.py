@@ -1,4 +1,4 @@
-"""Time and memory of a recognizer's first call, which quantizes the model, and of its second call.
+"""Compares time and memory of the first transcription, which quantizes the model, and the second.
 
     gossamer bench first_call parakeet whisper-small whisper-large-v3-turbo
 

@@ -1,4 +1,4 @@
-"""The baseline of `examples/lora_qat_to_gguf.py`: the same LoRA training in float.
+"""Runs the LoRA training of `examples/lora_qat_to_gguf.py` in floating point, as its baseline.
 
     python benchmarks/quantization/float_lora.py book.txt baseline.gguf
 

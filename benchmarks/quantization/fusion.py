@@ -1,4 +1,4 @@
-"""Files of `gossamer quantize` with and without fused kernels, beside ONNX Runtime's int8.
+"""Compares quantized models' speed, with and without fused kernels, against ONNX Runtime int8.
 
     pip install '.[torch]' sympy
     taskset -c 0 python benchmarks/quantization/fusion.py MODEL FILE SAMPLES

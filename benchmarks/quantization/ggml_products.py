@@ -1,4 +1,4 @@
-"""Products of few rows with a 4-bit weight in ggml, the library of llama.cpp, on one core.
+"""Times small-batch 4-bit matmuls in ggml (llama.cpp) on one core, to compare to `onnx_products`.
 
     git clone https://github.com/ggml-org/llama.cpp
     cmake -S llama.cpp -B build -DBUILD_SHARED_LIBS=ON  # for the processor that is here

@@ -1,4 +1,4 @@
-"""Ten models of the hub after `gossamer quantize`, against the quantizers of ONNX Runtime.
+"""Compares `gossamer quantize` with ONNX Runtime's quantizers on ten Hugging Face Hub models.
 
     pip install '.[torch]' sympy psutil
     python benchmarks/quantization/hub_models.py INPUTS FOLDER

@@ -1,4 +1,4 @@
-"""ResNet-18, fine-tuned in few bits by several recipes, beside float and qwix.
+"""Compares low-bit QAT recipes for fine-tuning ResNet-18 with float training and qwix.
 
     pip install qwix
     python benchmarks/quantization/low_bit_fine_tuning.py cifar10

@@ -1,4 +1,4 @@
-"""A Transformer that is trained from scratch in few bits, beside float and qwix.
+"""Compares low-bit QAT of a Transformer from scratch with float training and qwix.
 
     pip install qwix
     python benchmarks/quantization/low_bit_pretraining.py english-books.txt.xz

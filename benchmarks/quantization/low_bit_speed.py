@@ -1,4 +1,4 @@
-"""The time of activations in four bits against eight, and of a step that trains codes.
+"""Compares the speed of 4-bit vs. 8-bit activations, and of a QAT step vs. a float step.
 
     taskset -c 0 python benchmarks/quantization/low_bit_speed.py
     python benchmarks/quantization/low_bit_speed.py --step sst2.tsv

@@ -1,4 +1,4 @@
-"""A pretrained network with weights and activations in few bits: rounded, then trained.
+"""Compares PTQ with QAT on a pretrained network with low-bit weights and activations.
 
     python benchmarks/quantization/low_bit_training.py sst2.tsv     # MiniLM
     python benchmarks/quantization/low_bit_training.py cifar10      # ResNet-18

@@ -1,4 +1,4 @@
-"""PP-OCRv4's recognizer through ``gossamer quantize``, against its float file in ONNX Runtime.
+"""Compares quantized PP-OCRv4 with the float model in ONNX Runtime on accuracy and latency.
 
     taskset -c 0 python benchmarks/quantization/mobile_network.py ch_PP-OCRv4_rec_infer.onnx
 

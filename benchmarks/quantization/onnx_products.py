@@ -1,4 +1,4 @@
-"""Products with few rows, and a step of an LSTM, in ONNX Runtime and in our code, on one core.
+"""Compares the speed of small-batch matmuls and an LSTM step with ONNX Runtime on one core.
 
     taskset -c 0 python benchmarks/quantization/onnx_products.py
 

@@ -1,4 +1,4 @@
-"""What training under `q4_0` wins back of the loss that ONNX Runtime's four bits add to Pythia-14M.
+"""Measures how much of ONNX Runtime's 4-bit loss increase `q4_0` QAT recovers on Pythia-14M.
 
     pip install '.[export]' onnx-ir
     python benchmarks/quantization/other_runtime.py english-books.txt.xz

@@ -1,4 +1,4 @@
-"""MiniLM in four bits against ONNX Runtime, from 16 to 256 tokens, on one core.
+"""Compares the speed of 4-bit MiniLM with ONNX Runtime int8 at 16 to 256 tokens on one core.
 
     taskset -c 0 python benchmarks/quantization/pretrained_encoder.py sst2.tsv
 

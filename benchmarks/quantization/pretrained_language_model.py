@@ -1,4 +1,4 @@
-"""SmolLM2-135M in four bits, beside float32 and llama.cpp: perplexity, size and speed.
+"""Compares 4-bit SmolLM2-135M with float32 and llama.cpp on perplexity, size and speed.
 
     git clone https://github.com/ggml-org/llama.cpp    # conda-forge's is built without AVX2
     cmake -S llama.cpp -B build && cmake --build build

@@ -1,4 +1,4 @@
-"""A training step through two bidirectional LSTM layers, 4 bits against float; then qwix.
+"""Compares a 4-bit QAT step of a two-layer bidirectional LSTM with float training and qwix.
 
     pip install qwix    # optional; without it the peer is left out
     python benchmarks/quantization/quantized_lstm.py

@@ -1,4 +1,4 @@
-"""Memory and traffic of quantization-aware training on eight H100s: compiled, not run.
+"""Compares memory and communication of QAT and float training on eight H100s (compiled, not run).
 
     pip install qwix
     make .venv/.cuda

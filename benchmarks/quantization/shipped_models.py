@@ -1,4 +1,4 @@
-"""Silero's voice detector, magika and wav2vec 2.0 after `gossamer quantize`, on their own tasks.
+"""Compares quantized Silero VAD, magika and wav2vec 2.0 with their float models on task accuracy.
 
     pip install '.[torch]' silero-vad magika
     python benchmarks/quantization/shipped_models.py MANIFEST FOLDER

@@ -1,4 +1,4 @@
-"""What quantization adds to a training step on an H100: counted from its kernels, not timed.
+"""Estimates the overhead of QAT per training step on an H100 from compiled kernels (not timed).
 
     pip install qwix
     make .venv/.cuda

@@ -1,4 +1,4 @@
-"""The products of a Transformer's layer on one core: ours, XLA's float32 and ONNX Runtime's.
+"""Compares quantized Transformer matmul speed with XLA float32 and ONNX Runtime on one core.
 
     taskset -c 0 python benchmarks/quantization/transformer_products.py
 

@@ -1,4 +1,4 @@
-"""A training step of the hybrid's acoustic model, in float and in 4 bits, against PyTorch.
+"""Compares the hybrid acoustic model's float and 4-bit training step times with PyTorch.
 
     pip install torch    # optional; without it PyTorch is left out
     python benchmarks/speech/acoustic_model.py [--preset paper --pdfs 32000 --batch 128 --frames 21]

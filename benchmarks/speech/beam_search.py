@@ -1,4 +1,4 @@
-"""Batched beam search against the same search in Python, and against greedy decoding.
+"""Compares the speed of batched beam search with a Python implementation and greedy decoding.
 
     python benchmarks/speech/beam_search.py --rounds 3
 

@@ -1,4 +1,4 @@
-"""Batched beam search against torchaudio's RNNTBeamSearch, with the same weights.
+"""Compares batched beam search with torchaudio's RNNTBeamSearch, using the same weights.
 
     pip install torch torchaudio
     taskset -c 0 python benchmarks/speech/beam_search_torchaudio.py

@@ -1,4 +1,4 @@
-"""Log-mel features against kaldi-native-fbank and against our own steps with a Fourier transform.
+"""Compares log-mel feature extraction with kaldi-native-fbank and an FFT-based variant of ours.
 
     pip install 'kaldi-native-fbank>=1.22.4'
     python benchmarks/speech/features.py

@@ -1,4 +1,4 @@
-"""Batched greedy decoding against the loop over utterances, frames and symbols in Python.
+"""Compares the speed of batched greedy RNN-T decoding with a plain Python loop.
 
     python benchmarks/speech/greedy_decoding.py
 

@@ -1,4 +1,4 @@
-"""Word times of held-out prompts by a hybrid recognizer, against pocketsphinx's forced alignment.
+"""Compares a hybrid model's word timestamps with pocketsphinx's on held-out telephone prompts.
 
     gossamer train hybrid --run runs/hybrid
     python benchmarks/speech/hybrid_alignment.py runs/hybrid [runs/hybrid4 ...]

@@ -1,4 +1,4 @@
-"""Differences of word error rates between hybrids, on the test rows of a list of recordings.
+"""Compares the WER of hybrid models on a manifest's test set, with paired bootstrap intervals.
 
     python benchmarks/speech/hybrid_paired.py speakers.tsv runs/float english
 

@@ -1,4 +1,4 @@
-"""How late live text comes: a recording is piped into the command at its own pace.
+"""Measures streaming transcription latency on a recording piped in at real-time speed.
 
     gossamer bench live_text call.flac --model parakeet
 

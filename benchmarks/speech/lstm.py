@@ -1,4 +1,4 @@
-"""The bidirectional LSTM layer, forward and gradient, against Flax and PyTorch.
+"""Compares bidirectional LSTM forward and backward speed with Flax and PyTorch.
 
     pip install torch    # optional; without it PyTorch is left out
     python benchmarks/speech/lstm.py

@@ -1,4 +1,4 @@
-"""What clips at the maxima, and activations in 4 bits, cost the Transformer of `english`.
+"""Measures the WER cost of max-value clipping and 4-bit activations for the `english` model.
 
     python benchmarks/speech/naive_quantization.py speakers.tsv --every 4
 

@@ -1,4 +1,4 @@
-"""What `--words` and `--domain` gain: errors on rare words and on all others.
+"""Measures how `--words` and `--domain` change the error rates on rare words and other words.
 
     gossamer bench own_words openai/whisper-base speech.tsv --beam 4
 

@@ -1,4 +1,4 @@
-"""Parakeet in four bits beside its peers and our other recognizers: word errors and speed.
+"""Compares 4-bit Parakeet's WER and speed with other runtimes and our other speech models.
 
     gossamer bench parakeet everyday.tsv hard.tsv --systems 32 4 transformers whisper-base
     taskset -c 0 gossamer bench parakeet everyday.tsv --systems 4 onnx --onnx exported

@@ -1,4 +1,4 @@
-"""Whether the four regularizers of transducers help Parakeet where fine-tuning overfits.
+"""Compares Parakeet's WER with and without four RNN-T regularizers when fine-tuning overfits.
 
     gossamer bench parakeet_regularizers accented.tsv
 

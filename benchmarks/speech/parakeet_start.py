@@ -1,4 +1,4 @@
-"""From the start of a process to its last word: Parakeet in gossamer and in ONNX Runtime.
+"""Compares Parakeet's end-to-end transcription time, including startup, with ONNX Runtime.
 
     pip install torch transformers librosa onnx onnxruntime onnx-asr
     gossamer bench parakeet_start speech.tsv --onnx exported

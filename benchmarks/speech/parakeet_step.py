@@ -1,4 +1,4 @@
-"""Steps of fine-tuning Parakeet beside transformers with PEFT, on the same recordings, by turns.
+"""Compares Parakeet's LoRA fine-tuning step time with `transformers` and PEFT.
 
     pip install torch transformers peft librosa
     gossamer bench parakeet_step accented.tsv

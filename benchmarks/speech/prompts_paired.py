@@ -1,4 +1,4 @@
-"""Differences of word error rates between runs, on the same held-out prompts.
+"""Compares the WER of runs on the same held-out prompts, with paired bootstrap intervals.
 
     python benchmarks/speech/prompts_paired.py runs/all runs/no-masks runs/no-speed
     python benchmarks/speech/prompts_paired.py runs/a runs/b runs/a+runs/b

@@ -1,4 +1,4 @@
-"""What each part of the recipe gives on the telephone prompts, against the plain recipe.
+"""Compares each part of the training recipe with a plain baseline, by WER on telephone prompts.
 
     python benchmarks/speech/prompts_recipe.py --folder runs/recipe --seeds 0 1 2
     python benchmarks/speech/prompts_recipe.py --changes "speed" "all" --steps 200

@@ -1,4 +1,4 @@
-"""Errors, speed and memory of recognizers on a list of recordings: ours, Whisper and others.
+"""Compares the WER, speed and memory of our speech models, Whisper and others on a manifest.
 
     pip install torch transformers faster-whisper pocketsphinx
     taskset -c 1 gossamer bench recognizers gossamer hybrid speech.tsv

@@ -1,4 +1,4 @@
-"""Whether perturbing lengths or labels helps a transducer of many speakers; and synthetic speech.
+"""Tests whether length perturbation, label noise and synthetic speech help a multi-speaker RNN-T.
 
     gossamer bench regularization librispeech.tsv
     gossamer bench regularization librispeech.tsv --changes plain together --steps 5000

@@ -1,4 +1,4 @@
-"""The server beside faster-whisper behind the same routes; and its memory over many requests.
+"""Compares the speech-to-text server with faster-whisper, and tracks memory over many requests.
 
     pip install faster-whisper psutil
     gossamer bench server everyday.tsv --model whisper-base --ct2 base

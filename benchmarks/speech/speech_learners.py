@@ -1,4 +1,4 @@
-"""Gossip and compression against synchronous SGD on speech, at growing batches.
+"""Compares gossip and compression with synchronous SGD on speech, at increasing batch sizes.
 
     python benchmarks/speech/speech_learners.py speech.tsv
     python benchmarks/speech/speech_learners.py speech.tsv --batches 1 8 --methods ssgd scalecom_65

@@ -1,4 +1,4 @@
-"""Errors, speed and latency of a streaming transducer.
+"""Measures the WER, speed and latency of a streaming transducer.
 
     taskset -c 1 python benchmarks/speech/streams.py english-transducer librispeech.tsv
 

@@ -1,4 +1,4 @@
-"""The transducer loss on the CPU: against torchaudio and warprnnt-numba, and tiled against dense.
+"""Compares the RNN-T loss on CPU with torchaudio and warprnnt-numba, and tiled with dense logits.
 
 Part one times loss and gradient with respect to the logits on the same inputs.  Peers run in worker
 processes under interpreters of their own, which stay up, so that all take turns; values and

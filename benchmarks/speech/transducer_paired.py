@@ -1,4 +1,4 @@
-"""Differences of word error rates between transducers, on the test rows of a list of recordings.
+"""Compares the WER of transducers on a manifest's test set, with paired bootstrap intervals.
 
     python benchmarks/speech/transducer_paired.py speakers.tsv runs/float english-transducer
     python benchmarks/speech/transducer_paired.py speakers.tsv runs/float runs/naive --greedy

@@ -1,4 +1,4 @@
-"""What fine-tuned Whisper gains on its own recordings, and what it forgets of other voices.
+"""Measures fine-tuned Whisper's in-domain WER gain and its forgetting on other speakers.
 
     gossamer bench whisper_adaptation runs/base --lists accented.tsv librispeech.tsv
     gossamer bench whisper_adaptation runs/a runs/b --lists accented.tsv --split dev --scales 1 0.5

@@ -1,4 +1,4 @@
-"""Whisper in four bits beside faster-whisper and whisper.cpp: word errors and speed, by turns.
+"""Compares 4-bit Whisper's WER and speed with faster-whisper and whisper.cpp.
 
     pip install faster-whisper pywhispercpp
     taskset -c 0 gossamer bench whisper_peers base everyday.tsv --ct2 base --ggml base.bin

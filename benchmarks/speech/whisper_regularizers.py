@@ -1,4 +1,4 @@
-"""Whether the four regularizers of transducers help Whisper where fine-tuning overfits.
+"""Compares Whisper's WER with and without four RNN-T regularizers when fine-tuning overfits.
 
     gossamer bench whisper_regularizers accented.tsv
 

@@ -1,4 +1,4 @@
-"""From the start of a process to its last word: `gossamer transcribe` beside faster-whisper.
+"""Compares the end-to-end time of `gossamer transcribe`, including startup, with faster-whisper.
 
     pip install faster-whisper
     gossamer bench whisper_start everyday.tsv --ct2 base

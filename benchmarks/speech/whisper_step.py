@@ -1,4 +1,4 @@
-"""Steps of fine-tuning Whisper beside transformers with PyTorch, on the same recordings, by turns.
+"""Compares Whisper's fine-tuning step time with `transformers` on PyTorch.
 
     pip install torch transformers
     gossamer bench whisper_step accented.tsv

@@ -1,4 +1,4 @@
-"""Statistics of batch norm: those of training against those estimated anew, for the same weights.
+"""Compares batch norm moving averages with re-estimated statistics, for the same weights.
 
     gossamer bench batch_statistics --networks mobilenet vgg19 --batches 1 16 --methods ssgd
 

@@ -1,4 +1,4 @@
-"""Photographs a second that one core decodes and augments, by turns with torchvision's loader.
+"""Compares single-core image decoding and augmentation throughput with torchvision.
 
     pip install torchvision
     taskset -c 0 python benchmarks/vision/image_loading.py

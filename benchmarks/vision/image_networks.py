@@ -1,4 +1,4 @@
-"""Images per second in training: gossamer's networks against the same ones in PyTorch.
+"""Compares image classifier training throughput with the same architectures in PyTorch.
 
     python benchmarks/vision/image_networks.py --torch-python /usr/bin/python3
 
