@@ -20,7 +20,8 @@ pytestmark = pytest.mark.slow
 
 # All frames are equal, so only dropout can make their logits differ.
 ENCODED, PREDICTED = np.ones((1, 6, 32), np.float32), np.ones((1, 3, 32), np.float32)
-LABELS = np.array([[1, 2]])
+# JAX remembers how it narrowed an int64 array, also for a later test in float64.
+LABELS = np.array([[1, 2]], np.int32)
 TARGETS = np.zeros((1, 6)), LABELS, np.zeros((1, 2))
 
 
