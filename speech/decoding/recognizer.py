@@ -16,6 +16,7 @@ import cattrs
 import jax
 import numpy as np
 
+from ...core.guards import user_warnings
 from ...core.quantization.files import packing
 from ..audio import pauses, waveform_batches
 from ..config import private_paths, stored_paths
@@ -35,6 +36,7 @@ from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
+from ..transcriber.beam import LIMIT_REACHED
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
 from . import ensemble
@@ -216,10 +218,13 @@ def decode(
         paddings: ``[batch, samples]``, 1 at padded samples.
 
     Returns:
-        The label sequences, the best first.
+        The label sequences, the best first. Beam search emits at most as many labels as the
+        encoder has frames.
     """
     batch = {"waveform": waveform, "waveform_paddings": paddings}
-    return _decode_together(((model, data),), beam, nbest, (params,), language_models, (batch,))
+    parts = ((model, data),)
+    sequences, _ = _decode_together(parts, beam, nbest, (params,), language_models, (batch,))
+    return sequences
 
 
 @partial(jax.jit, static_argnums=(0, 1, 2))
@@ -230,21 +235,28 @@ def _decode_together(
     params: tuple[Any, ...],
     language_models: FusedModels | None,
     batches: tuple[dict[str, Any], ...],
-) -> NBest:
-    """Searches with one transducer or an ensemble, each given the batch in its own input form."""
+) -> tuple[NBest, jax.Array]:
+    """Searches with one transducer or an ensemble, each given the batch in its own input form.
+
+    Returns:
+        The sequences, and the number of encoder frames of each recording.
+    """
     networks = [
         _encode(model, data, variables, batch)
         for (model, data), variables, batch in zip(parts, params, batches, strict=True)
     ]
     network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
+    num_frames = (network.encoded_paddings == 0).sum(axis=1)
     if beam > 1:
         fusion = None if language_models is None else language_models.fusion()
         # With this limit, stored models keep their transcripts.
-        return beam_search(
+        sequences = beam_search(
             **network._asdict(), beam=beam, nbest=nbest, fusion=fusion, limit_to_frames=True
         )
+        return sequences, num_frames
     hypotheses = greedy_decode(**network._asdict())
-    return NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
+    sequences = NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
+    return sequences, num_frames
 
 
 def _encode(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
@@ -330,7 +342,13 @@ def _read(
     for batch in batches:
         if moments is not None and "waveform" in batch:  # repeated for the rows that only fill it
             batch["moments"] = np.resize(moments, (len(batch["waveform"]), *moments.shape[1:]))
-    return jax.device_get(_decode_together(parts, beam, nbest, params, language_models, batches))
+    decoded = _decode_together(parts, beam, nbest, params, language_models, batches)
+    sequences, num_frames = jax.device_get(decoded)
+    num_labels = (sequences.label_paddings[:, 0] == 0).sum(axis=1)
+    is_at_limit = (num_labels == num_frames) & (num_frames > 0)
+    if beam > 1 and is_at_limit[: len(waveforms)].any():  # further rows only fill the batch
+        user_warnings.warn(LIMIT_REACHED)
+    return sequences
 
 
 def _stack(config: SpeechConfig, waveforms: list[np.ndarray], cached: bool) -> dict[str, Any]:

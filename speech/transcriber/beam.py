@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ...core.guards import user_warnings
 from . import durations as timing
 from .durations import Emission
 from .greedy import Hypothesis
@@ -25,6 +26,10 @@ from .scorers import Fused as Fused
 from .scorers import InternalRatio, TextBias, weigh
 
 ROWS = 8  # of the tables, for each hypothesis
+LIMIT_REACHED = (
+    "beam search reached this model's limit of one label per encoder frame, so the transcript may "
+    "be incomplete. Decode this recording with a beam of 1, which has no such limit."
+)
 
 
 class _Text(NamedTuple):
@@ -79,6 +84,7 @@ class BeamSearch:
         ratio: a language model that replaces the transducer's own.
         bias: hotwords.
         limit_to_frames: whether a sequence has at most as many labels as the recording has frames.
+            The search warns if its best sequence reaches this limit.
     """
 
     def __init__(
@@ -143,6 +149,9 @@ class BeamSearch:
             if length is None and needed + 1 >= end:
                 break  # that frame may be the last, or is not there yet
             self._advance(length)
+        best_length = self._complete[0].text.prefix.length if self._complete else 0
+        if self._limit_to_frames and length and best_length == length:
+            user_warnings.warn(LIMIT_REACHED)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """Returns the best sequences; before the end, those that the beam holds."""

@@ -19,7 +19,9 @@ from gossamer.speech.deployment import export, stablehlo
 from gossamer.speech.networks.calibration import first_clips
 from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
+from gossamer.speech.runtime import packed_transducer
 from gossamer.speech.text import Vocabulary
+from gossamer.speech.transcriber.transcriber import Search
 
 CONFIG = SpeechConfig(
     data=DataConfig(buckets=((1.0, 2), (2.5, 1))),
@@ -266,3 +268,21 @@ def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
     chex.assert_trees_all_equal(read.params, model.params)
     assert read.model == model.model
     assert recognizer.transcribe(read, waveforms[:1]) == recognizer.transcribe(model, waveforms[:1])
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error:beam search reached")
+@pytest.mark.parametrize("in_jax", [False, True])
+def test_a_transcript_at_the_limit_of_labels_warns(make_recognizer, waveforms, tmp_path, in_jax):
+    def transcribe(blank_bias, beam):
+        model = make_recognizer(blank_bias=blank_bias)
+        if in_jax:
+            return recognizer.transcribe(model, waveforms[:1], beam=beam)[0].text
+        recognizer.save(tmp_path / "model.safetensors", model)
+        on_host = packed_transducer.read(tmp_path / "model.safetensors")
+        return on_host.transcribe(waveforms[0], Search(beam))[0].text
+
+    with pytest.warns(UserWarning, match="may be incomplete"):
+        limited = transcribe(blank_bias=-30.0, beam=2)
+    assert len(transcribe(blank_bias=-30.0, beam=1)) > len(limited)  # the warning's remedy
+    assert transcribe(blank_bias=30.0, beam=2) == ""
