@@ -31,7 +31,7 @@ examples:
 
 ELSEWHERE = "the others are in the repository's benchmarks folder: run this from a checkout"
 WIDTH = 26  # characters of the column of names
-STUDY = "training methods at several batch sizes, on images"
+STUDY = "Compares distributed training methods across batch sizes, on image classification"
 # Benchmarks that tested a paper's claims; their names run `gossamer paper`.
 PAPERS = {
     "compressed_training": "2104.11125",
@@ -41,6 +41,8 @@ PAPERS = {
     "prompts_fusion": "2206.07882",
     "stragglers": "2110.11199",
 }
+# Benchmarks whose names run their successors.
+RENAMED = {"text_latency": "fusion", "tuned_alike": "from_scratch"}
 # Other benchmarks of earlier releases: the last release that had each, and the nearest of today's
 # commands. That takes other options and may run for hours, so it is named and not started.
 REMOVED = {
@@ -73,6 +75,9 @@ def main(words: list[str]) -> int:
         show(USAGE.format(names=_list(scripts)))
         return 0
     name, *options = words
+    if name in RENAMED:
+        show(f"{name} is now `gossamer bench {RENAMED[name]}`.", file=sys.stderr)
+        name = RENAMED[name]
     if name in PAPERS:
         return _run_paper(name, options)
     if name == "devices" and name not in scripts:

@@ -137,3 +137,11 @@ def test_a_removed_benchmark_names_a_successor_that_exists(monkeypatch):
         command, target = successor.split()
         assert name not in found
         assert target in found if command == "bench" else catalog.find(target)
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_an_old_name_runs_its_successor(monkeypatch):
+    monkeypatch.setattr(bench, "_run", lambda script, options: (script.name, options))
+    assert bench.main(["text_latency", "--turns", "6"]) == ("fusion", ["--turns", "6"])
+    assert bench.main(["tuned_alike"]) == ("from_scratch", [])
