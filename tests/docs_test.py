@@ -276,3 +276,12 @@ def test_docstrings_become_markup(api):
 def test_the_prose_of_an_example_is_not_shown_as_code(api, example, markup):
     found = api.pages.to_rst(f"Example:\n    Call it{example}")
     assert found == f".. rubric:: Example\n\nCall it:\n\n.. code-block:: {markup}\n"
+
+
+@pytest.mark.slow
+def test_the_top_page_groups_its_names(api):
+    _, *sections = api.pages.page("gossamer", api.offered).split(".. rubric:: ")
+    groups = {"diloco": "Recommended", "local_steps": "Building blocks", "muloco": "Compatibility"}
+    for name, group in groups.items():
+        (section,) = [x for x in sections if f"* - :py:obj:`{name} <" in x]
+        assert section.startswith(group)

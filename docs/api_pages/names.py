@@ -12,6 +12,7 @@ from pathlib import Path
 from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
 PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "testing", "cli")
+HEADING = "# Section: "  # in a stub, it starts a table of the reference
 KEPT = "# Kept for programs of earlier releases, outside the reference."
 
 
@@ -66,6 +67,20 @@ def offered_by(module: Module) -> dict[str, Object]:
     }
     shown = {name: x for name, x in members.items() if has_example(x) and not x.is_module}
     return shown or {name: member for name, member in members.items() if name.isupper()}
+
+
+def group_names(module: Module) -> dict[str, list[str]]:
+    """The offered names by the heading above them in the stub; by "" where there is none."""
+    headings, heading = {}, ""
+    for line in read_source(module.filepath).splitlines():
+        if line.startswith(HEADING):
+            heading = line.removeprefix(HEADING)
+        elif line.startswith("from "):
+            headings[line.split()[-1]] = heading
+    groups: dict[str, list[str]] = {}
+    for name in offered_by(module):
+        groups.setdefault(headings.get(name, ""), []).append(name)
+    return groups
 
 
 def shortest_names(modules: dict[Path, Module]) -> dict[str, Object]:

@@ -12,17 +12,18 @@ from pathlib import Path
 from griffe import Attribute, Class, Function, Module, Object
 
 from .docstrings import attributes, escape, to_rst
-from .names import has_stub, offered_by, read_source
+from .names import group_names, has_stub, offered_by, read_source
 
 RECORDS = ("NamedTuple", "dataclass", "nn.Module")  # their fields are their arguments
 HIDDEN_BASES = ("NamedTuple", "abc.ABC", "object")
 LONGEST_VALUE = 70  # characters of a constant or default that are shown
 INDEX = """\
-Reference
-=========
+API reference
+=============
 
-These pages show every name that gossamer offers, under the shortest way to write it. Other names of
-earlier releases keep working. Shapes of arrays are written ``[batch, time]``.
+Start with :doc:`gossamer`, which lists the recommended call for each task. Each public name is
+documented once, under its shortest import path. Names from earlier releases that are not listed
+keep working. Array shapes are written ``[batch, time]``.
 
 {table}
 
@@ -80,7 +81,9 @@ def page(name: str, offered: dict[str, Object], underline: str = "=") -> str:
     module = offered[name]
     members = offered_by(module)
     parts = [_title(name, underline), f".. py:module:: {name}", to_rst(_doc(module))]
-    parts.append(_table(members, offered))
+    for heading, names in group_names(module).items():
+        parts.append(heading and f".. rubric:: {escape(heading)}")
+        parts.append(_table({name: members[name] for name in names}, offered))
     sections = []
     for short_name, member in members.items():
         if f"{name}.{short_name}" not in offered or has_stub(member):
