@@ -37,12 +37,17 @@ Scheme = Literal[
     "low_rank_adamw",
     "diloco",
     "muloco",
+    "sparse_power_sgd",
+    "plain_power_sgd",
 ]
+# The released names of these two schemes are easily confused with the functions `low_rank` and
+# `power_sgd`, which mean the reverse. Run folders store the released names.
+_SCHEME_ALIASES = {"sparse_power_sgd": "low_rank", "plain_power_sgd": "power_sgd"}
 
 
 @dataclass(frozen=True)
 class LearnersConfig:
-    """Data-parallel learners: their number, algorithm and engine.
+    """Data-parallel replicas: their number, algorithm and engine.
 
     Example:
         >>> from gossamer.core.learners_config import LearnersConfig
@@ -51,43 +56,44 @@ class LearnersConfig:
     """
 
     number: Annotated[int, spellings.flag("--learners", "--learners.number")] = 4
-    """Data-parallel replicas, here called learners; each sees its own part of every batch."""
+    """Number of data-parallel replicas (learners); each gets its own shard of every batch."""
     algorithm: Literal["dpsgd", "ssgd", "delay_by_one"] = "dpsgd"
-    """`dpsgd` averages weights with the neighbors in the topology, `ssgd` averages gradients,
-    `delay_by_one` averages the weights of all learners while gradients are computed."""
+    """`dpsgd` averages weights with the neighbors in the topology; `ssgd` (synchronous SGD)
+    averages gradients; `delay_by_one` averages all replicas' weights while gradients are
+    computed."""
     topology: TopologyName = "ring"
     """Communication topology of `dpsgd` (`core.gossip.topology`); random ones use seed 0."""
     order: Literal["awc", "atc"] = "awc"
     """`awc`: adapt while communicating (D-PSGD of Lian et al.); `atc`: adapt, then combine."""
     weight_noise: float = 0.0
-    """Standard deviation of noise on the weights at which gradients are taken (SSGD*)."""
+    """Standard deviation of the noise added to the weights when computing gradients (SSGD*)."""
     diagnose_every: int = 0
-    """Steps between measurements of the effective learning rate (two more gradients each) or, with
-    compression, of the similarity of the learners' gradients; 0 for none. Set `log_every` to the
+    """Steps between measurements of the effective learning rate (two extra gradients each) or, with
+    compression, of gradient similarity across replicas; 0 disables them. Set `log_every` to the
     same number."""
     engine: Annotated[
         Literal["auto", "vmap", "shard_map", "pmap", "threads", "ray"],
         spellings.flag("--engine", "--learners.engine"),
     ] = "vmap"
-    """`vmap` simulates the learners on one device, `shard_map` and `pmap` run each on its own one,
-    `auto` divides them evenly among the devices. `threads` and `ray` train asynchronously by
-    AD-PSGD, in threads or in Ray actors; a step is then `number` updates of any learners. On the
-    cluster at RAY_ADDRESS, as many of them train as there is room for at the time. Both also run
-    `delay_by_one`, which needs all learners in every step."""
+    """`vmap` simulates all replicas on one device; `shard_map` and `pmap` use one device per
+    replica; `auto` spreads the replicas evenly over the devices. `threads` and `ray` train
+    asynchronously with AD-PSGD, in threads or Ray actors; a step then means `number` updates by any
+    workers. On the cluster at RAY_ADDRESS, as many workers run as currently fit. Both engines also
+    support `delay_by_one`, which needs all workers in every step."""
     local_steps: int = 1
-    """Steps from one exchange to the next (DiLoCo), which is by gossip for `dpsgd`, and dense or
-    compressed for `ssgd`."""
+    """Local steps between synchronizations (DiLoCo). `dpsgd` synchronizes by gossip, and `ssgd` by
+    a dense or compressed all-reduce."""
     outer_learning_rate: float = 0.7
-    """Of the outer step after local steps; 1 without momentum averages the weights."""
+    """Learning rate of the outer optimizer; 1 with no momentum simply averages the weights."""
     outer_momentum: float = 0.9
     """Nesterov momentum of the outer step."""
     elastic: bool = False
-    """Resume a run that had another number of learners, from their mean."""
+    """Allow resuming with a different number of replicas, from the mean of the saved replicas."""
     patience: float = 1800.0
-    """Seconds without a finished step after which a process of a cluster gives up."""
+    """Timeout of multi-host training: seconds without a completed step before a process exits."""
     readers: Annotated[int | None, spellings.flag("--readers", "--learners.readers")] = None
-    """Most threads or processes that read images or recordings for a training from scratch; by
-    default one for each core. The batches are the same for any number."""
+    """Maximum number of data loader threads or processes when training from scratch; by default one
+    per core. This does not change the batches."""
 
     @property
     def asynchronous(self) -> bool:
@@ -140,7 +146,7 @@ class LearnersConfig:
 
 @dataclass(frozen=True)
 class CompressionConfig:
-    """What synchronous learners send of gradients or weights (`core.gradient_compression`).
+    """Compression of the gradients or weights that replicas exchange (`core.gradient_compression`).
 
     Example:
         >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
@@ -150,31 +156,34 @@ class CompressionConfig:
 
     scheme: Scheme = "none"
     """Use `diloco` (local Muon steps, 4-bit exchange) to train from scratch, and `sparse` (top-k
-    sparsification) to fine-tune. They replace the optimizer, and need no option but `rate`; so do
-    `muloco`, `low_rank_adamw`, and `low_rank`, which is `sparse` by PowerSGD. The others are
-    as their papers have them: `scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element
-    of `rate`, `power_sgd` sends matrices of low rank, `one_bit` signs. All need
-    `--learners.algorithm ssgd`."""
+    sparsification) to fine-tune. These replace the optimizer and need only `rate`, as do `muloco`,
+    `low_rank_adamw` and `sparse_power_sgd` (`sparse` with a PowerSGD compressor; also named
+    `low_rank`). The other schemes follow their papers: `scalecom`, `local_top_k`, `gtop_k` and
+    `random_k` send one element in `rate`, `plain_power_sgd` (also named `power_sgd`) sends low-rank
+    factors, and `one_bit` sends signs. All need `--learners.algorithm ssgd`."""
     rate: float = 100.0
-    """Compression rate: gradient elements for each element sent; bytes for each byte with `diloco`,
-    `muloco` and `low_rank_adamw`."""
+    """Compression ratio, in gradient elements; in bytes for `diloco`, `muloco` and
+    `low_rank_adamw`."""
     beta: float = 1.0
     """Low-pass filter of the residual (error feedback), in (0, 1]; 0.1 for learning rates scaled up
     to large batches."""
     dense_steps: float = 0.1
-    """Fraction of the steps, at the start, without compression; schemes that replace the
-    optimizer have none."""
+    """Fraction of the steps used for an uncompressed warmup; schemes that replace the optimizer
+    have no such warmup."""
     of: Annotated[
         Literal["gradients", "updates"],
         tyro.conf.arg(name="target", aliases=["--compression.of"]),
     ] = "gradients"
-    """Compress `gradients` before the optimizer, or the `updates` of each learner's own."""
+    """Compress the `gradients` before the optimizer, or the `updates` of each local optimizer."""
     every_array: bool = False
     """Compress arrays of fewer than 1,000 elements too, such as biases and norms: fewer bytes, but
     it may cost accuracy."""
     gossip_bits: Literal[4, 8, 32] = 32
-    """Bits for each weight in the messages of `dpsgd`; below 32 it sends changes of the weights
-    after the update (CHOCO-SGD), whatever `learners.order` says."""
+    """Bits per weight in the messages of `dpsgd`. Below 32, replicas send quantized weight
+    differences after the update (CHOCO-SGD), and `learners.order` is ignored."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "scheme", _SCHEME_ALIASES.get(self.scheme, self.scheme))
 
     @property
     def adapts_optimizer(self) -> bool:

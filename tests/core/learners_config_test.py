@@ -64,3 +64,8 @@ def test_a_missing_engine_is_named(monkeypatch):
 def test_a_rate_below_one_is_refused_before_a_run_begins():
     with pytest.raises(ValueError, match=r"`compression.rate` must be at least 1, got 0\.5"):
         CompressionConfig("sparse", rate=0.5).check(LearnersConfig(algorithm="ssgd"))
+
+
+def test_an_alias_of_a_scheme_is_stored_under_the_released_name():
+    assert CompressionConfig("sparse_power_sgd") == CompressionConfig("low_rank")
+    assert CompressionConfig("plain_power_sgd").scheme == "power_sgd"
