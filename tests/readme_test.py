@@ -135,7 +135,7 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, opti
     program = PLAIN_PROGRAM
     if optimizer:
         program = program.replace("jax.make_mesh", "gossamer.make_mesh")
-        lines += re.findall(r"^(.*)  # [23]", text.replace(DILOCO, optimizer), re.M)
+        lines += re.findall(r"^\+((?:tx|step) = .*)", text.replace(DILOCO, optimizer), re.M)
     for line in lines:
         program = re.sub(rf"^{line.split()[0]} = .*", line, program, flags=re.M)
     assert ("gossamer.quantize(" in program) == quantizes
@@ -146,13 +146,15 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, opti
 
 
 @pytest.mark.slow
-def test_the_front_page_prints_what_it_says(capsys):
+def test_the_front_page_prints_what_it_says_and_its_test_passes(capsys, simulated_mesh):
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     [(code, said)] = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
     names = {"__name__": "example"}
     exec(compile(code, "README.md", "exec"), names)
     assert capsys.readouterr().out == said
-    assert names["params"].diagonal().min() > 0.1  # on its way from zero to the identity
+    _, test = re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)
+    exec(compile(test, "README.md", "exec"), names)
+    names["test_two_nodes_compute_the_dense_step"](simulated_mesh)
 
 
 @pytest.mark.slow
