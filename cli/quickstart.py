@@ -17,9 +17,9 @@ from ._quickstart import own_files
 if TYPE_CHECKING:
     from ._quickstart.training import Method, Result
 
-DESCRIPTION = """Train one network on four simulated nodes: dense, by ScaleCom, by gossip, and by
-MuLoCo in four bits. Compare accuracy, bytes between nodes and the size of the file, and then
-transcribe a recording in four bits. It downloads nothing, and takes about a minute on two cores.
+DESCRIPTION = """Train an image classifier on four simulated nodes with dense all-reduce, ScaleCom,
+gossip, and DiLoCo with 4-bit quantization-aware training (QAT). Compare accuracy, traffic and model
+size, then transcribe a recording. It downloads nothing, and takes about a minute on two cores.
 
 examples:
   gossamer quickstart
@@ -30,14 +30,14 @@ _RECORDING = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 _LOG_LINES = 3  # of each training
 _WHAT_NEXT = """
 What to try next:
-  gossamer demo     quantize Whisper, and adapt it to a voice by gossip (a download, and minutes)
+  gossamer demo     quantize Whisper and fine-tune it with gossip (downloads it; takes minutes)
   gossamer paper    test the claims of the ten papers"""
 
 
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/quickstart")
-    """Folder for the page and the trained weights. Only this command's own files are replaced."""
+    """Folder for the report and the weights. Only files that this command wrote are replaced."""
 
 
 def main(words: list[str]) -> int:
@@ -45,7 +45,7 @@ def main(words: list[str]) -> int:
     folder = parse(_Arguments, words, "quickstart", DESCRIPTION).run
     own_files.check(folder, [_PAGE])  # at once; the other names need the seconds of an import
     with locks.sole_writer(folder), tempfile.TemporaryDirectory() as drafts:
-        show("1. One network learns to classify clothes, on simulated nodes:\n")
+        show("1. Training an image classifier (Fashion-MNIST) on simulated nodes:\n")
         from ._quickstart import report, training
 
         methods = training.list_methods()
@@ -53,14 +53,14 @@ def main(words: list[str]) -> int:
         results = [_train(method, Path(drafts)) for method in methods]
         show(f"\n{report.for_terminal(results)}")
 
-        show("\n2. The bundled four-bit transducer transcribes a recording:\n")
+        show("\n2. Transcribing a recording with the bundled 4-bit RNN-T:\n")
         transcript = _transcribe()
         show(transcript)
 
         page = report.render(results, transcript, shlex.join(["gossamer", "quickstart", *words]))
         weights = {result.file.name: result.file.read_bytes() for result in results}
         own_files.write(folder, weights | {_PAGE: page.encode(errors="backslashreplace")})
-    show(f"\nThe curves:          {folder / _PAGE}\nThe program to copy: {training.__file__}")
+    show(f"\nReport:          {folder / _PAGE}\nTraining script: {training.__file__}")
     show(_WHAT_NEXT)
     return 0
 
@@ -73,7 +73,7 @@ def _train(method: "Method", folder: Path) -> "Result":
     with Amount(training.STEPS, "steps", lines=_LOG_LINES) as amount:
 
         def on_score(score: training.Score) -> None:
-            amount.report(score.step, f"{score.accuracy:.1%} of the development images right")
+            amount.report(score.step, f"validation accuracy {score.accuracy:.1%}")
 
         return training.run(method, folder, on_score)
 

@@ -14,7 +14,7 @@ from ...vision.data import ATTRIBUTION
 from . import training
 from .training import Result
 
-_HEADER = "method", "held-out accuracy", "bytes sent in a step", "of dense", "bytes of the file"
+_HEADER = "method", "test accuracy", "bytes sent per step", "of dense", "model size in bytes"
 _COLORS = "#14212b", "#2a9bc4", "#7a9a2e", "#c2561a"  # dense training comes first
 _TERMINAL_COLUMNS = 96
 
@@ -42,23 +42,23 @@ def render(results: Sequence[Result], transcript: str, command: str) -> str:
             page.bullets(_list_notes(results)),
         ),
         page.section(
-            "Curves",
-            page.lead("On the development images, with the mean of the nodes' weights."),
-            page.image(curves, "Loss and accuracy by step, and accuracy by the bytes sent"),
+            "Validation curves",
+            page.lead("Evaluated on the validation set, with the average of the nodes' weights."),
+            page.image(curves, "Validation loss and accuracy against steps and bytes sent"),
         ),
         page.section(
-            "A recording to text",
-            page.lead("What the bundled four-bit transducer hears in a telephone prompt:"),
+            "Speech-to-text",
+            page.lead("The bundled 4-bit RNN-T's transcript of a telephone prompt:"),
             page.markup("<p>“{}”</p>", transcript),
         ),
-        page.section("The program", page.markup("<pre>{}</pre>", program)),
+        page.section("Training script", page.markup("<pre>{}</pre>", program)),
         title="Quickstart",
         topic="quickstart",
-        heading=f"One network on {training.NODES} nodes",
+        heading=f"An image classifier on {training.NODES} nodes",
         verdict=page.markup(
-            "{} sends <strong>{:.0f} times fewer bytes</strong> than dense training, and its file "
-            "is <strong>{:.1f} times smaller</strong>. It gets {:.1%} of the held-out images "
-            "right, and dense training {:.1%}.",
+            "{} sends <strong>{:.0f} times fewer bytes</strong> than dense training, and its model "
+            "is <strong>{:.1f} times smaller</strong>. Its test accuracy is {:.1%}, against "
+            "{:.1%} for dense training.",
             small.name,
             dense.sent_bytes / small.sent_bytes,
             dense.file_bytes / small.file_bytes,
@@ -67,9 +67,9 @@ def render(results: Sequence[Result], transcript: str, command: str) -> str:
         ),
         overview=page.facts(
             {
-                "Network": f"a perceptron with {training.HIDDEN_UNITS} hidden units",
-                "Images": f"{train:,} to train, {development:,} to develop, {held_out:,} held out",
-                "Training": f"{training.STEPS} steps of {training.BATCH} images",
+                "Model": f"an MLP with {training.HIDDEN_UNITS} hidden units",
+                "Images": f"{train:,} training, {development:,} validation, {held_out:,} test",
+                "Training": f"{training.STEPS} steps, batch size {training.BATCH}",
             }
         ),
         footer=[page.command_line(command), page.markup("<p>Images: {}.</p>", ATTRIBUTION)],
@@ -96,15 +96,16 @@ def _list_notes(results: Sequence[Result]) -> list[str]:
     margin = 1.96 * math.sqrt(accuracy * (1 - accuracy) / num_images)  # of a binomial share
     ring_rounds = 2 * (training.NODES - 1)  # of an all-reduce around a ring
     return [
-        f"Accuracy is that of the written file, from one seed. With {num_images:,} images it is "
-        f"uncertain by {100 * margin:.1f} points (95%). No setting was chosen on these images.",
-        "Bytes are those that one node sends, counted in the compiled step. The nodes are "
-        "simulated on this machine, so no time on a real link is measured.",
-        "Gossip saves few bytes: a node sends all its weights, to one neighbor. It saves waiting, "
-        f"with one round of messages where an all-reduce around a ring has {ring_rounds}. Each "
-        "mean of the nodes' weights, as in every 100th step, costs a dense step more.",
-        "MuLoCo is gossamer.diloco with its defaults: local steps of Muon, where the others have "
-        "AdamW, and a 4-bit exchange. Its 4-bit weights shrink the file, not the messages.",
+        f"Accuracy is measured on the saved model, for one seed. With {num_images:,} test images, "
+        f"its 95% margin of error is {100 * margin:.1f} points. Nothing was tuned on the test set.",
+        "Bytes sent are per node, counted in the compiled training step. The nodes are simulated "
+        "on this machine, so time on a real network is not measured.",
+        "Gossip saves little bandwidth, since each node sends all its weights to one neighbor. It "
+        f"saves latency: one round of messages, where a ring all-reduce needs {ring_rounds}. "
+        "Averaging all nodes' weights, every 100 steps, costs one more all-reduce each time.",
+        "The last row combines two methods. gossamer.diloco reduces the traffic: it takes local "
+        "Muon steps (the other rows use AdamW) and sends 4-bit updates. gossamer.quantize shrinks "
+        "the model, by quantization-aware training (QAT) with 4-bit weights and 8-bit activations.",
     ]
 
 
@@ -119,9 +120,9 @@ def _draw_curves(results: Sequence[Result]) -> Figure:
         accuracy_by_step.plot(steps, accuracies, color=color)
         accuracy_by_bytes.plot(steps * result.sent_bytes / 1e6, accuracies, color=color)
 
-    loss_by_step.set(xlabel="step", ylabel="cross-entropy")
-    accuracy_by_step.set(xlabel="step", ylabel="accuracy")
-    accuracy_by_bytes.set(xlabel="megabytes that a node has sent", ylabel="accuracy", xscale="log")
+    loss_by_step.set(xlabel="step", ylabel="validation loss")
+    accuracy_by_step.set(xlabel="step", ylabel="validation accuracy")
+    accuracy_by_bytes.set(xlabel="MB sent per node", ylabel="validation accuracy", xscale="log")
     for panel in (accuracy_by_step, accuracy_by_bytes):
         panel.yaxis.set_major_locator(MaxNLocator(steps=[1, 2, 5]))  # at whole percents
         panel.yaxis.set_major_formatter(PercentFormatter(1.0, decimals=0))

@@ -1,9 +1,9 @@
-"""Trains a network on four simulated nodes: dense, by ScaleCom, by gossip, by MuLoCo in four bits.
+"""Trains an image classifier on four simulated nodes: dense, ScaleCom, gossip, and DiLoCo with QAT.
 
     python training.py
 
-Copy this file: it needs only an installed gossamer, whose bundled images it learns to classify.
-The numbered lines are all that differs from a plain program of flax and optax.
+You can copy this file: it needs only an installed gossamer, which includes the images.
+Only the numbered lines differ from an ordinary flax and optax training script.
 """
 
 import dataclasses
@@ -22,16 +22,16 @@ from flax import serialization
 import gossamer
 
 NODES = 4
-STEPS, BATCH = 400, 128  # the nodes share the images of a batch
+STEPS, BATCH = 400, 128  # the global batch size
 HIDDEN_UNITS = 128
-LEARNING_RATE = 3e-3  # the best of 0.001, 0.003 and 0.01 for dense training, on development images
-RATE = 100  # ScaleCom sends one in so many elements of a gradient
-DEVELOPMENT_IMAGES = 1000  # are set aside from the training images, for curves and settings
+LEARNING_RATE = 3e-3  # the best of 0.001, 0.003 and 0.01 for dense training, on the validation set
+RATE = 100  # ScaleCom's compression ratio
+DEVELOPMENT_IMAGES = 1000  # the validation set, split off from the training images
 SCORE_EVERY = 20  # steps
 
 
 class Perceptron(nn.Module):
-    """From pixels [images, 784] to the logits of ten kinds of clothing [images, 10]."""
+    """An MLP from pixels [batch, 784] to class logits [batch, 10]."""
 
     @nn.compact
     def __call__(self, x: jax.Array) -> jax.Array:
@@ -58,7 +58,7 @@ class Method:
 
 @dataclasses.dataclass(frozen=True)
 class Score:
-    """How the network does on the development images after some steps."""
+    """Validation loss and accuracy at a step."""
 
     step: int
     loss: float
@@ -67,32 +67,32 @@ class Score:
 
 @dataclasses.dataclass(frozen=True)
 class Result:
-    """What a method has achieved, and at what cost."""
+    """A method's accuracy, traffic and model size."""
 
     name: str
     curve: list[Score]
-    sent_bytes: float  # by one node in one step
+    sent_bytes: float  # per node and step
     file: Path
     file_bytes: int
-    accuracy: float  # of the weights in that file, on the held-out images
+    accuracy: float  # test accuracy of the saved model
 
 
 def list_methods() -> list[Method]:
-    """Returns the methods, which all have the learning rate of dense training."""
+    """Returns the methods, which all use the learning rate that was tuned for dense training."""
     schedule = optax.cosine_decay_schedule(LEARNING_RATE, STEPS)
-    diloco = gossamer.diloco(schedule)  # 1: for optax.adamw(schedule)
+    diloco = gossamer.diloco(schedule)  # 1: replaces optax.adamw(schedule)
     one_neighbor = gossamer.topology.one_peer_exponential(NODES)
     return [
-        Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # which is optax.adamw
+        Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # equals optax.adamw
         Method("ScaleCom", gossamer.sparse_adamw(schedule, rate=RATE)),
         Method("gossip", gossamer.dpsgd(optax.adamw(schedule), one_neighbor)),
-        Method("MuLoCo in 4 bits", diloco, in_four_bits=True),
+        Method("DiLoCo + 4-bit QAT", diloco, in_four_bits=True),
     ]
 
 
 @functools.cache
 def read_splits() -> tuple[Split, Split, Split]:
-    """Returns the training, development and held-out images of the bundled Fashion-MNIST."""
+    """Returns the training, validation and test sets of the bundled Fashion-MNIST."""
     data = gossamer.vision.open_data("fashion")
 
     def read(images: Any, rows: np.ndarray) -> Split:
@@ -109,12 +109,12 @@ def read_splits() -> tuple[Split, Split, Split]:
 
 @jax.jit
 def draw_weights(key: jax.Array) -> Any:
-    """Returns initial weights, which are floats for training in four bits too."""
+    """Returns initial weights, which are floats in quantization-aware training too."""
     return Perceptron().init(key, np.zeros((1, 784), np.float32))
 
 
 def evaluate(apply: Callable[..., Any], params: Any, split: Split) -> tuple[jax.Array, jax.Array]:
-    """Returns the mean cross-entropy, and the share of images that are classified rightly."""
+    """Returns the mean cross-entropy and the accuracy."""
     logits = apply(params, split.pixels)
     losses = optax.softmax_cross_entropy_with_integer_labels(logits, split.labels)
     return losses.mean(), (logits.argmax(-1) == split.labels).mean()
@@ -126,7 +126,7 @@ score = jax.jit(evaluate, static_argnames="apply")
 def train(
     model: nn.Module, method: Method, on_score: Callable[[Score], None]
 ) -> tuple[Any, list[Score], float]:
-    """Returns the trained weights, their curve, and the bytes that a node sends in a step."""
+    """Returns the trained weights, the validation curve, and the bytes sent per node and step."""
     mesh = gossamer.make_mesh((NODES,), ("data",))  # 2: simulated, unless there are four devices
     optimizer = gossamer.across_nodes(method.optimizer, mesh, compact_state=True)  # 3
     training, development, _ = read_splits()
@@ -162,12 +162,13 @@ def train(
 
 def name_file(method: Method) -> str:
     """Returns the name of the file with a method's weights."""
-    stem = method.name.lower().replace(" ", "-")
-    return f"{stem}.safetensors" if method.in_four_bits else f"{stem}.msgpack"
+    if method.in_four_bits:
+        return "muloco-in-4-bits.safetensors"  # MuLoCo is DiLoCo with Muon
+    return f"{method.name.lower().replace(' ', '-')}.msgpack"
 
 
 def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print) -> Result:
-    """Trains by a method, writes the weights into a folder, and scores what the file holds."""
+    """Trains with one method, saves the model in a folder, and evaluates the saved model."""
     model = Perceptron()
     if method.in_four_bits:
         model = gossamer.quantize(model, activation_bits=8)  # 6
@@ -187,13 +188,13 @@ def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print)
 
 
 def main() -> None:
-    """Trains by each method, into a new folder."""
+    """Trains with each method, and saves the models in a new folder."""
     folder = Path(tempfile.mkdtemp(prefix="models-", dir="."))
     for method in list_methods():
         result = run(method, folder)
         print(  # noqa: T201
-            f"{result.name}: {result.accuracy:.1%} right, {result.sent_bytes:,.0f} bytes sent in "
-            f"a step, {result.file_bytes:,} bytes in {result.file}"
+            f"{result.name}: {result.accuracy:.1%} accuracy, {result.sent_bytes:,.0f} bytes sent "
+            f"per step, {result.file_bytes:,} bytes in {result.file}"
         )
 
 

@@ -43,7 +43,7 @@ def test_a_copy_runs_and_prints_the_true_figures(tmp_path, monkeypatch, capsys):
     program = runpy.run_path(shutil.copy(training.__file__, "copy.py"))["main"]
     program.__globals__.update(HIDDEN_UNITS=32, STEPS=60)
     program()
-    pattern = r"(?m)^.*: ([\d.]+)% right, ([\d,]+) bytes sent in a step, ([\d,]+) bytes in (.*)$"
+    pattern = r"(?m)^.*: ([\d.]+)% accuracy, ([\d,]+) bytes sent per step, ([\d,]+) bytes in (.*)$"
     rows = re.findall(pattern, capsys.readouterr().out)
     accuracies, sent, sizes = np.array(
         [[x.replace(",", "") for x in row[:3]] for row in rows], float
