@@ -69,7 +69,8 @@ def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
             return bits
     raise ValueError(
         f"`{path}` must have codes that fit 8 bits, got {tensor.max_abs_code} as the largest "
-        "magnitude; quantize it in fewer bits or symmetrically."
+        "magnitude. The codes (quantized integer values) are stored as signed integers of at most "
+        "8 bits, so use a lower bit width or symmetric quantization."
     )
 
 

@@ -74,8 +74,9 @@ def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str,
             leaves[name] = attach_clips(leaf, clips.get(leaf.site, {}))
         elif is_stored(leaf) and not leaf.site and clips:
             raise ValueError(
-                f"{os.fspath(path)}: does not say how the inputs of {name} are quantized; read it "
-                "by `core.quantization.load`, and run it by `quantize` with its policy."
+                f"{os.fspath(path)}: the file does not record how the input activations of {name} "
+                "are quantized. Load it with `gossamer.core.quantization.load`, and run it through "
+                "`gossamer.quantize` with the original quantization policy."
             )
     return leaves, notes
 
@@ -90,8 +91,9 @@ def read(path: str | os.PathLike[str], like: Any) -> tuple[Any, dict[str, Any]]:
         return place_leaves(leaves, like, path), notes
     if notes.get("tree") is None:
         raise ValueError(
-            f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
-            "their shapes by jax.eval_shape."
+            f"{os.fspath(path)}: the file cannot restore pytree containers other than dicts, lists "
+            "and tuples, and the model's parameters are a tree of classes; give them as `like` to "
+            "provide the structure. Their shapes from `jax.eval_shape` are sufficient."
         )
     return _rebuild(notes["tree"], leaves), notes
 
@@ -121,7 +123,7 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 
 
 def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
-    remedy = "write it by `save` of a quantized network"
+    remedy = "write it by `save`, which saves a quantized model, or check the path"
     if packing.read_format(path) != _FIRST:
         return weight_file.read(path, remedy)
     leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
@@ -151,9 +153,10 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
     if stored_shapes != wanted_shapes:
         differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
         raise ValueError(
-            f"{os.fspath(path)}: of another network than `like`, which differs in "
-            f"{', '.join(differing)[:200]}; give the module or parameters that were packed, with "
-            "the same sizes."
+            f"{os.fspath(path)}: the file was saved from another network than `like`, the template "
+            "to load it into. These parameters differ in name or shape: "
+            f"{', '.join(differing)[:200]}. Pass the module or parameters that the file was saved "
+            "from, with the same layer sizes."
         )
 
     def place(key: Any, leaf: Any) -> Any:

@@ -50,7 +50,10 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
     With `nbits`, all products are MatMulNBits; else only those of float inputs.
     """
     if path.resolve() == source.resolve():
-        raise ValueError(f"{path}: is the original itself; give another path.")
+        raise ValueError(
+            f"{path}: saving the quantized ONNX model here would overwrite the original itself. "
+            "Choose a different output path."
+        )
     onnx, graph = importlib.import_module("onnx"), read_checked(source)
     _check_params(params, graph, source)
     # Training also changes the parameters that stay in float.
@@ -75,7 +78,8 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
     model.metadata_props.extend(original.metadata_props)
     if sum(len(x.raw_data) for x in arrays) > _LARGEST_FILE:
         raise ValueError(
-            f"{path}: would exceed the 2 GB of an ONNX file; write a .safetensors file."
+            f"{path}: the quantized model would exceed the 2 GB size limit of an ONNX file. Save "
+            "it as a .safetensors file instead."
         )
     whole_file.write_bytes(path, model.SerializeToString())
 
@@ -86,12 +90,16 @@ def _check_params(params: Any, graph: Graph, source: Path) -> None:
     if not isinstance(params, Mapping) or any(
         name not in shapes or shapes[name] != x.shape for name, x in params.items()
     ):
-        raise ValueError(f"{source}: has other weights; give the file that `from_onnx` read.")
+        raise ValueError(
+            f"{source}: the weights in this ONNX file do not match the names and shapes of the "
+            "quantized parameters. Pass the file that you loaded with `from_onnx`."
+        )
     for name, x in params.items():
         if is_stored(x) and (x.smoothing is None or input_clips(x)):
             raise ValueError(
-                f"{name} is quantized by a policy of its own, which ONNX Runtime has no operator "
-                "for; take `low_bits` or `quantize_pretrained`."
+                f"cannot export the weight {name} to ONNX, because ONNX Runtime has no operator "
+                "for its custom quantization policy. Use the `low_bits` policy or "
+                "`quantize_pretrained`."
             )
 
 

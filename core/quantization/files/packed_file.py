@@ -34,16 +34,18 @@ def read_tensors(
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
     except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
         raise ValueError(
-            f"{os.fspath(path)}: not a packed {kind} ({whole_file.reason(error):.200})."
+            f"{os.fspath(path)}: not a packed {kind} file, because it cannot be read in "
+            f"safetensors format ({whole_file.reason(error):.200})."
         ) from error
     if header.get("format") not in formats:
         raise ValueError(
-            f"{os.fspath(path)}: format {header.get('format')!r:.80}, expected {formats[-1]!r}; "
-            f"{remedy}."
+            f"{os.fspath(path)}: the file has format {header.get('format')!r:.80}, expected "
+            f"{formats[-1]!r}; {remedy}."
         )
     if "sha256" in header and header["sha256"] != checksum(header, tensors):
         raise ValueError(
-            f"{os.fspath(path)}: a damaged {kind} (its checksum differs); copy it again."
+            f"{os.fspath(path)}: a damaged {kind} file (its checksum differs from the one saved in "
+            "its header); download or copy it again."
         )
     return header, tensors
 
@@ -71,7 +73,8 @@ def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
     except Exception as error:
         reason = f"{error} is missing" if isinstance(error, KeyError) else str(error).rstrip(".")
         raise ValueError(
-            f"{os.fspath(path)}: a damaged {kind} ({' '.join(reason.split()):.200}); copy it again."
+            f"{os.fspath(path)}: a damaged {kind} file ({' '.join(reason.split()):.200}); "
+            "download or copy it again."
         ) from error
 
 
@@ -117,7 +120,10 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
         scale = tensors[f"{name}.scale"]
         pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
         if scale.ndim > codes.ndim or any(not scales or size % scales for size, scales in pairs):
-            raise ValueError(f"{name} has the shape {codes.shape}, and its scale {scale.shape}")
+            raise ValueError(
+                f"{name} has shape {codes.shape}, which is incompatible with the shape "
+                f"{scale.shape} of its quantization scale"
+            )
         decoded[name] = Coded(codes, scale, fields["width"])
     return decoded
 
@@ -135,7 +141,8 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     rows = -(-inputs // group) * group * bits // 8
     if packed.dtype != np.uint8 or packed.shape != (*leading, rows, outputs):
         raise ValueError(
-            f"`packed` must hold {shape} codes of {bits} bits, got {packed.dtype} {packed.shape}."
+            f"`packed` must be a uint8 array of shape {(*leading, rows, outputs)} to hold "
+            f"{bits}-bit values of shape {shape}, got {packed.dtype} {packed.shape}."
         )
     if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
         tops = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
@@ -174,6 +181,6 @@ def check_shapes(
     left = dict(found)
     for name, shape in expected:
         if (actual := left.pop(name)) != shape:
-            raise ValueError(f"{name} has the shape {actual}, by the header {shape}")
+            raise ValueError(f"{name} has shape {actual}, but the file header implies {shape}")
     if left:
-        raise ValueError(f"the header has no place for {min(left)}")
+        raise ValueError(f"the model has no place for {min(left)}, an unexpected array in the file")

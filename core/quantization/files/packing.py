@@ -107,4 +107,6 @@ def check_like(tree: Any, like: Any) -> None:
 def check_layers(tree: Any, layers: int) -> None:
     """Refuses a layer count that the tree cannot hold, before such a network is traced."""
     if layers > len(leaves_by_name(tree)):
-        raise ValueError(f"its header has {layers} layers, more than it has arrays")
+        raise ValueError(
+            f"the file header declares {layers} layers, but the file has fewer arrays than that"
+        )

@@ -129,7 +129,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
     codes = Quantized(cast(jax.Array, values), array("scale"), bits, max_abs_code)
     layout = [*map(tuple, fields["layout"] or ())]
     if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
-        raise ValueError(f"convolutions have no method {method!r}")
+        raise ValueError(f"the file header names an unknown convolution method {method!r}")
     return Stored(
         pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(values)),
         tuple(fields["shape"]),

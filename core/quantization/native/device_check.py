@@ -38,10 +38,11 @@ class DeviceCheck:
         self._has_failed = True
         (_, rows, inputs), outputs = shapes.x.shape, shapes.scale.shape[-1]
         user_warnings.warn(
-            f"gossamer's kernel for packed weights failed its check on {self._device.device_kind} "
-            f"with jax {jax.__version__}, for [{rows}, {inputs}] x [{inputs}, {outputs}] in "
-            f"{format.bits} bits: {flaw}. XLA multiplies them instead, which is right but slower. "
-            "Please report this; GOSSAMER_PALLAS=0 skips the kernel and its check."
+            "gossamer's quantized matmul kernel failed its self-test on "
+            f"{self._device.device_kind} with jax {jax.__version__}, for shapes [{rows}, {inputs}] "
+            f"x [{inputs}, {outputs}] in {format.bits} bits: {flaw}. Falling back to XLA, which is "
+            "correct but slower. Please report this. Set GOSSAMER_PALLAS=0 to skip the kernel and "
+            "its self-test."
         )
         return False
 

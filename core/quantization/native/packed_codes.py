@@ -166,7 +166,10 @@ class PackedCodes:
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
-            raise ValueError(f"`x` must have the {inputs} inputs of the weight, got {x.shape}.")
+            raise ValueError(
+                f"`x` must have the {inputs} inputs (features) of the weight matrix on its last "
+                f"axis, got shape {x.shape}."
+            )
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
         suits = groups == 1 or inputs % (4 * groups) == 0
         is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))

@@ -68,4 +68,7 @@ def _open(path: Path) -> Iterator[zipfile.ZipFile]:
         with zipfile.ZipFile(path) as archive:
             yield archive
     except (EOFError, TypeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
-        raise ValueError(f"{path}: is no file of arrays; write it by `numpy.savez`.") from error
+        raise ValueError(
+            f"{path}: cannot be read as an .npz archive, so there is no file of arrays to "
+            "calibrate on. Save the calibration samples with `numpy.savez`."
+        ) from error

@@ -48,8 +48,10 @@ def read(path: Path, inputs: Sequence[Input], run: Callable[[Batch], Any] | None
     if len(numbers) != 1 or 0 in numbers:
         found = ", ".join(f"{name} {list(x.shape)}" for name, x in headers.items())
         raise ValueError(
-            f"{path}: must have {', '.join(map(str, inputs))}, with the same number of samples on "
-            f"their batch axes, or of whole calls on one more first axis, got {found or 'nothing'}."
+            f"{path}: the calibration file must contain an array for each model input "
+            f"({', '.join(map(str, inputs))}). The arrays must hold the same number of samples on "
+            "their batch axes, or stack the inputs of the same number of whole calls on one more "
+            f"first axis, got {found or 'no arrays'}."
         )
     (given,) = numbers
 
@@ -80,7 +82,10 @@ def _read_arrays(path: Path, members: Mapping[str, str], axes: Axes, rows: Seque
         elif is_numeric:
             arrays[name] = _array_file.read_whole(path, member)
         if not is_numeric or not np.isfinite(arrays[name]).all():
-            raise ValueError(f"{path}: {name} must be finite numbers; leave out the other samples.")
+            raise ValueError(
+                f"{path}: all values in the array {name} must be finite numbers. Remove the "
+                "calibration samples that contain NaN, infinity or non-numeric data."
+            )
     return arrays
 
 
@@ -116,8 +121,10 @@ def _choose_batch_axes(
     if are_mixed:
         text_file.tell(
             path,
-            "is shuffled along an axis whose rows influence each other. If they are steps in time, "
-            "calibration and divergence are wrong; give whole calls on one more first axis.",
+            "the calibration samples are shuffled along an axis whose rows influence each other in "
+            "the model, so it may not be a batch axis. If it is a time axis, the calibration and "
+            "the reported divergence are wrong. In that case, stack the complete inputs of several "
+            "model calls along a new leading axis.",
         )
     return candidates[0]
 

@@ -41,20 +41,23 @@ def find_warnings(figures: Figures, *, weight_bits: int, activation_bits: int) -
     """Says, with a remedy, whether the result is far from float or slower."""
     warnings = []
     if not figures.divergence <= (_FAR_NATS if figures.in_nats else _FAR_SHARE):  # true of NaN too
-        remedy = "leave sensitive weights in float by `--keep`, or keep the float model"
+        remedy = "exclude sensitive weights from quantization with `--keep`, or use the float model"
         if weight_bits < 8:
-            remedy = "try `--bits 8`, or more samples"
+            remedy = "try `--bits 8`, or more calibration samples"
         elif activation_bits < 32:
             remedy = "try `--activation-bits 32`"
-        warnings.append(f"the result is far from float, and may answer differently; {remedy}.")
+        warnings.append(
+            "the quantized model's outputs are far from the float model's, so its predictions may "
+            f"differ; {remedy}."
+        )
     if (ratio := figures.seconds / figures.float_seconds) > _SLOWER:
-        remedy = "keep the float file, unless size counts more than speed"
+        remedy = "keep the float model, unless file size matters more than speed"
         if figures.runtime == ONNX_RUNTIME:
             remedy = f"try an `--output` that ends in .safetensors, or {remedy}"
         elif activation_bits == 32:
             remedy = f"try `--activation-bits 8`, or {remedy}"
         warnings.append(
-            f"the result takes {ratio:.1f} times as long as the float model in "
+            f"the quantized model takes {ratio:.1f} times as long as the float model in "
             f"{figures.float_runtime}; {remedy}."
         )
     return warnings
@@ -81,7 +84,9 @@ def in_onnx_runtime(path: Path, source: Source) -> Run:
             return function(*arguments)
         except Exception as error:  # Its classes have no common base.
             reason = str(error).partition("\n")[0]
-            raise ValueError(f"{path}: ONNX Runtime cannot run it ({reason:.200}).") from error
+            raise ValueError(
+                f"{path}: ONNX Runtime cannot run this model ({reason:.200})."
+            ) from error
 
     session = attempt(runtime.InferenceSession, path, settings, ["CPUExecutionProvider"])
 
@@ -123,5 +128,6 @@ def import_onnx_runtime() -> Any:
         return importlib.import_module("onnxruntime")
     except ImportError as error:
         raise ValueError(
-            "an ONNX file needs onnxruntime: pip install '.[export]' in a checkout of gossamer."
+            "writing an ONNX file requires onnxruntime, which cannot be imported. Run pip install "
+            "'.[export]' in a checkout of gossamer."
         ) from error

@@ -45,7 +45,9 @@ def read_pooling(files: ModelFiles, *, is_image: bool) -> dict[str, Any]:
             unknown.add("a pooling without the prompt")
     if unknown:
         raise ValueError(
-            f"{files.name}: its embeddings need {', '.join(sorted(unknown))}, which gossamer does "
-            "not have; export the whole model to ONNX, and give that file with prepared arrays."
+            f"{files.name}: this model is not supported, because its embeddings need "
+            f"{', '.join(sorted(unknown))}, which gossamer does not implement. Export the full "
+            "model to ONNX, and pass that file with an .npz file of preprocessed inputs as "
+            "`--samples`."
         )
     return recipe | {"normalizes": "Normalize" in folders}

@@ -65,7 +65,10 @@ def of_timm(name: str, config: Mapping[str, Any]) -> ImageReader:
     """Returns the reader of a ``pretrained_cfg``."""
     channels, height, width = config["input_size"]
     if channels != 3 or height != width or config.get("crop_mode", "center") == "border":
-        raise ValueError(f"its images, {config['input_size']}, are not square crops in color")
+        raise ValueError(
+            "only square RGB crops without border padding are supported, but this model has input "
+            f"size {config['input_size']} and crop mode {config.get('crop_mode', 'center')!r}"
+        )
     side = int(height / config.get("crop_pct", 0.875))
     size = (side, side) if config.get("crop_mode") == "squash" else (side,)
     mean, deviation = ([255 * x for x in config[key]] for key in ("mean", "std"))
@@ -78,7 +81,7 @@ def of_transformers(name: str, config: Mapping[str, Any], model_type: str) -> Im
     kind = config.get("image_processor_type") or config.get("feature_extractor_type") or model_type
     family = kind.lower().partition("imageprocessor")[0].partition("featureextractor")[0]
     if family not in _DEFAULTS or not config.get("do_resize", True):
-        raise ValueError(f"gossamer does not know how its {kind} prepares images")
+        raise ValueError(f"gossamer does not support this model's image preprocessing ({kind})")
     config = _DEFAULTS[family] | {key: x for key, x in config.items() if x is not None}
     size = _sides(config["size"], is_square=family not in _KEEP_PROPORTIONS)
     crop = _sides(config["crop_size"], is_square=True) if config.get("do_center_crop") else size
@@ -86,7 +89,10 @@ def of_transformers(name: str, config: Mapping[str, Any], model_type: str) -> Im
         crop = size[0], size[0]
         size = crop if size[0] >= _CONVNEXT_WARPS else (int(size[0] / config["crop_pct"]),)
     if len(crop) != 2:
-        raise ValueError("its images keep their proportions, so that they have no common size")
+        raise ValueError(
+            "this model's preprocessing preserves each image's aspect ratio, but gossamer needs a "
+            "fixed image size"
+        )
     # Mean and deviation are given for rescaled pixels; the reader wants them for 0 to 255.
     unit = 1 / config.get("rescale_factor", 1 / 255) if config.get("do_rescale", True) else 1
     mean, deviation = config.get("image_mean", _HALVES), config.get("image_std", _HALVES)

@@ -20,14 +20,16 @@ _SOUND_SUFFIXES = ".wav", ".flac", ".ogg", ".opus", ".mp3"
 _KINDS = {
     TextReader: "a file with a text on each line, a table of texts",
     ImageReader: "a folder of images",
-    SoundReader: "a folder of recordings",
+    SoundReader: "a folder of audio files",
 }
 
 
 def read_samples(path: Path, source: Source) -> Samples:
     """Reads batches in a fixed random order, so that the last ones, held out, are typical."""
     if not path.exists():
-        raise ValueError(f"{path}: there is no such file or folder of samples.")
+        raise ValueError(
+            f"{path}: there is no such file or folder. Check the path passed as `--samples`."
+        )
     inputs, reader = source.network.apply.inputs, source.reader
     if path.suffix.lower() == ".npz":
         apply, params = source.network
@@ -43,16 +45,21 @@ def read_samples(path: Path, source: Source) -> Samples:
         fixed_rows = _batching.find_fixed_rows(inputs, dict.fromkeys(reader.names, 0))
         samples = _read_sounds(path, reader, fixed_rows)
     else:
-        raise ValueError(f"{path}: the samples of this model must be {_describe(source)}.")
+        raise ValueError(
+            f"{path}: the calibration samples for this model must be {_describe(source)}."
+        )
     if len(samples.batches) < 2:
-        raise ValueError(f"{path}: has too few samples; give at least some dozens.")
+        raise ValueError(f"{path}: too few calibration samples. Provide at least a few dozen.")
     return samples._replace(batches=_batching.choose(samples.batches, len(samples.batches)))
 
 
 def _describe(source: Source) -> str:
     arrays = f"an .npz file with the arrays {', '.join(map(str, source.network.apply.inputs))}"
     if source.reader is None:
-        return f"{arrays}; for texts or images, give the model's name or folder"
+        return (
+            f"{arrays}; for texts or images, give the model's name or folder instead of an ONNX "
+            "file"
+        )
     return f"{_KINDS[type(source.reader)]}, or {arrays}"
 
 
@@ -60,9 +67,12 @@ def _list_files(path: Path, suffixes: tuple[str, ...], kind: str) -> list[Path]:
     visible = [file for file in folder_walk.list_files(path) if not file.name.startswith(".")]
     files = [file for file in visible if file.suffix.lower() in suffixes]
     if not files:
-        raise ValueError(f"{path}: has no {kind}, whose names end in {', '.join(suffixes)}.")
+        raise ValueError(
+            f"{path}: the folder contains no {kind} with a supported file extension "
+            f"({', '.join(suffixes)})."
+        )
     if others := folder_walk.count_by_suffix(sorted({*visible} - {*files})):
-        text_file.tell(path, f"files that are left out for their names: {others}.")
+        text_file.tell(path, f"skipping files with unsupported extensions: {others}.")
     return files
 
 

@@ -36,16 +36,18 @@ class SoundReader:
             sound = self._read(sound, first_seconds)
         if not isinstance(sound, np.ndarray) or sound.ndim != 1 or sound.dtype.kind != "f":
             raise TypeError(
-                f"this model takes paths, or arrays of floats [samples] at {self.sample_rate} Hz, "
-                f"got {sound!r:.60}."
+                "each input must be the path of an audio file or a 1-D NumPy float array sampled "
+                f"at {self.sample_rate} Hz, got {sound!r:.60}."
             )
         if not 0 < len(sound) <= _MAX_SECONDS * self.sample_rate:
             raise ValueError(
-                f"a recording must have sound, and at most {_MAX_SECONDS} s of it; cut a longer "
-                "one at its pauses."
+                f"each audio input must be non-empty and at most {_MAX_SECONDS} s long. Split "
+                "longer recordings at pauses."
             )
         if not np.isfinite(sound).all():
-            raise ValueError("a recording must be finite numbers; look for NaN.")
+            raise ValueError(
+                "audio samples must be finite, but this waveform contains NaN or infinity."
+            )
         sound = sound.astype(np.float32)
         if not self.standardizes:
             return sound
@@ -82,15 +84,19 @@ class SoundReader:
                 unread_bytes = _count_unread(content, file.format) if has_ended else 0
         except soundfile.SoundFileError as error:
             raise ValueError(
-                f"{os.fspath(path)}: is no readable recording; convert it to WAV or FLAC."
+                f"{os.fspath(path)}: there is no readable recording in this file. If it is an "
+                "audio file, convert it to WAV or FLAC."
             ) from error
         if not len(channels):
-            raise ValueError(f"{os.fspath(path)}: has no sound; leave it out.")
+            raise ValueError(
+                f"{os.fspath(path)}: the file contains no audio samples. Remove it from the inputs."
+            )
         if unread_bytes > _MAX_UNREAD_BYTES:
             user_warnings.warn(
-                f"{os.fspath(path)}: is read up to {len(channels) / rate:.1f} s, and its last "
-                f"{unread_bytes:,} bytes are left out; if they are sound, convert the file or its "
-                "parts to WAV."
+                f"{os.fspath(path)}: the audio file is read up to {len(channels) / rate:.1f} s, "
+                f"and its last {unread_bytes:,} bytes are ignored by the decoder. If those bytes "
+                "contain audio, convert the file (or each file that was concatenated into it) to "
+                "WAV."
             )
         waveform = channels.mean(1)
         return (
@@ -115,5 +121,5 @@ def of_transformers(config: Mapping[str, Any]) -> SoundReader:
     """Makes the reader of a ``preprocessor_config.json``."""
     kind = config.get("feature_extractor_type", "Wav2Vec2FeatureExtractor")
     if kind != "Wav2Vec2FeatureExtractor" or config.get("feature_size", 1) != 1:
-        raise ValueError(f"gossamer does not know how its {kind} prepares sound")
+        raise ValueError(f"gossamer does not support this model's audio preprocessing ({kind})")
     return SoundReader(config["sampling_rate"], config.get("do_normalize", True), [WAVEFORM])

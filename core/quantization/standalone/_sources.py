@@ -30,8 +30,8 @@ _AUTO_CLASSES = {  # of transformers, by the end of an architecture's name
 _BART_CLASSIFIER = "BartForSequenceClassification"  # Its decoder runs once, without a cache.
 _STATES = "last_hidden_state", "token_embeddings"  # as exporters name an encoder's output
 _NO_DECODERS = (
-    "decoders that generate with a cache are not supported. Quantize the encoder's ONNX file, or "
-    "a decoder that is written in JAX by `gossamer.quantize_pretrained`."
+    "decoders that generate with a cache are not supported. Pass an ONNX file of the encoder only, "
+    "or use `gossamer.quantize_pretrained` on a JAX implementation of the decoder."
 )
 _USUAL_MAX_LENGTH = 512
 
@@ -52,7 +52,10 @@ def open_source(name: str) -> Source:
         return Source(Path(name), from_onnx(name))
     files = model_files.open_model(name)
     if files.is_adapter:
-        raise ValueError(f"{name}: is an adapter; merge it by PEFT's `merge_and_unload`, and save.")
+        raise ValueError(
+            f"{name}: this is an adapter, not a full model. Merge it into its base model with "
+            "PEFT's `merge_and_unload`, save the merged model, and quantize that."
+        )
     config = files.read_json("config.json")
     auto_class = _choose_class(files, config)
     reader = _find_signal_reader(files, config, auto_class)
@@ -103,8 +106,10 @@ def _open_own_graph(
     if not files.has_float_weights():
         wanted = _STATES[0] if auto_class == "AutoModel" else "logits of its task"
         raise ValueError(
-            f"{files.name}: its graph gives {', '.join(outputs)}, not the {wanted}; put the "
-            "checkpoint beside it, or give the ONNX file itself with prepared arrays."
+            f"{files.name}: the model's ONNX file was exported for a different task: its graph "
+            f"gives {', '.join(outputs)}, not the {wanted}. Add the float checkpoint to the model "
+            "folder so that it can be exported again, or pass the ONNX file directly with an .npz "
+            "file of preprocessed inputs as `--samples`."
         )
     return None
 
@@ -121,12 +126,15 @@ def _choose_class(files: ModelFiles, config: Mapping[str, Any]) -> str:
     architecture = _name_architecture(config)
     has_decoder = config.get("is_encoder_decoder") and architecture != _BART_CLASSIFIER
     if has_decoder or any(x in architecture for x in ("LMHead", "CausalLM", "Generation")):
-        raise ValueError(f"{files.name}: is a {architecture}, not an encoder, and {_NO_DECODERS}")
+        raise ValueError(
+            f"{files.name}: this model is a {architecture}, not an encoder, and {_NO_DECODERS}"
+        )
     ending = next((x for x in _AUTO_CLASSES if architecture.endswith(x)), None)
     if ending is None:
         raise ValueError(
-            f"{files.name}: is a {architecture}, not an encoder, a classifier, or a model for CTC "
-            "or question answering; export the part that you need to ONNX, and give that file."
+            f"{files.name}: the architecture {architecture} is not supported. It must be an "
+            "encoder, a classifier, a CTC model or a question-answering model. Export the part "
+            "that you need to ONNX, and pass that file."
         )
     return _AUTO_CLASSES[ending]
 
@@ -145,12 +153,16 @@ def _find_signal_reader(
         if "vocab_size" in config:
             return None
         if not (processor := files.read_json("preprocessor_config.json")):
-            raise ValueError("it has neither a vocabulary nor a preprocessor_config.json")
+            raise ValueError(
+                "the model's input type is unknown, because it has neither `vocab_size` in "
+                "config.json nor a preprocessor_config.json"
+            )
         return _images.of_transformers("pixel_values", processor, config.get("model_type", ""))
     except (KeyError, ValueError) as error:
-        reason = f"its settings lack {error}" if isinstance(error, KeyError) else error
+        reason = f"the preprocessing config lacks {error}" if isinstance(error, KeyError) else error
         raise ValueError(
-            f"{files.name}: {reason}; export it to ONNX, and give that file with prepared arrays."
+            f"{files.name}: {reason}. Export the model to ONNX, and pass that file with an .npz "
+            "file of preprocessed inputs as `--samples`."
         ) from error
 
 
@@ -158,8 +170,9 @@ def _check_inputs(files: ModelFiles, names: Sequence[str], known: Sequence[str])
     """Refuses a graph that lacks the first of the `known` inputs, or takes others."""
     if known[0] not in names or set(names) - set(known):
         raise ValueError(
-            f"{files.name}: its graph takes {', '.join(names)}, which no tokenizer or feature "
-            "extractor gives; give its ONNX file with prepared arrays."
+            f"{files.name}: the model's ONNX graph has the inputs {', '.join(names)}, which do not "
+            "match the outputs of a tokenizer or feature extractor. Pass the ONNX file directly "
+            "with an .npz file of preprocessed inputs as `--samples`."
         )
 
 

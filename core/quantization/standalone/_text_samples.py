@@ -76,8 +76,11 @@ def read_texts(path: Path, *, has_pairs: bool) -> list[Text]:
         if has_pairs and not _has_header(text):  # the usual form of a list of pairs
             return texts
         fault = str(error).removeprefix(str(path)).partition(";")[0].strip(":,. ")
-        unit = "a pair, parted at its first tab" if has_pairs else "a text"
-        text_file.tell(path, f"is no table of texts ({fault}); each whole line is taken as {unit}.")
+        unit = "a text pair, split at its first tab" if has_pairs else "a text"
+        text_file.tell(
+            path,
+            f"cannot be read as a table of texts ({fault}), so each whole line is taken as {unit}.",
+        )
         return texts
 
 
@@ -87,15 +90,17 @@ def _read_table(path: Path, has_pairs: bool) -> list[Text]:
     first, second = ([names.index(x) for x in known if x in names] for known in (_FIRST, _SECOND))
     if not first:
         raise ValueError(
-            f"{path}: has no column `text`, only {table.header!s:.80}; give the texts that name."
+            f"{path}: the table has no column `text`, only {table.header!s:.80}; rename the column "
+            "that holds the calibration texts to `text`."
         )
     if has_pairs and not second:
         raise ValueError(
-            f"{path}: has no second column for this model's pairs; name it `text_pair`."
+            f"{path}: this model expects text pairs, but the table has no column for the second "
+            "text; name that column `text_pair`."
         )
     rows = [cells for _, cells in table.rows if cells[first[0]]]
     if not rows:
-        raise ValueError(f"{path}: has no texts below its header.")
+        raise ValueError(f"{path}: the table has no texts below its header row.")
     return [(x[first[0]], x[second[0]]) if second else x[first[0]] for x in rows]
 
 
@@ -109,7 +114,7 @@ def _has_header(text: str) -> bool:
 def _split_lines(path: Path, text: str, has_pairs: bool) -> list[Text]:
     lines = [line.partition("\t") for line in text.splitlines() if line.strip()]
     if not lines:
-        raise ValueError(f"{path}: has no texts; write one on each line.")
+        raise ValueError(f"{path}: the file is empty; write one calibration text per line.")
     return [(x, rest) if has_pairs and tab else x + tab + rest for x, tab, rest in lines]
 
 

@@ -41,7 +41,9 @@ class TextReader:
         for text in texts:
             is_pair = isinstance(text, tuple | list) and len(text) == 2
             if not all(isinstance(x, str) for x in (text if is_pair else [text])):
-                raise TypeError(f"this model takes texts or pairs of texts, got {text!r:.60}.")
+                raise TypeError(
+                    f"each input must be a string or a pair of strings, got {text!r:.60}."
+                )
         return self._tokenizer.encode_batch([self._prepare(text) for text in texts])
 
     def stack(self, encodings: Sequence["tokenizers.Encoding"], rows: int, length: int) -> Batch:
@@ -59,7 +61,10 @@ class TextReader:
         encodings = self.encode(texts)
         lengths = [self._padded_length(len(encoding)) for encoding in encodings]
         if 0 in lengths:  # without a mask, and without a token that begins every text
-            raise ValueError(f"the text at index {lengths.index(0)} has no tokens; leave it out.")
+            raise ValueError(
+                f"the text at index {lengths.index(0)} has no tokens after tokenization. Remove it "
+                "from the inputs."
+            )
         order = sorted(range(len(texts)), key=lambda i: -lengths[i])
         start = 0
         while start < len(order):

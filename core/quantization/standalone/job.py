@@ -70,8 +70,9 @@ def quantize_model(
         raise ValueError(f"{samples}: {error}") from error
     if head is not None and not head.fits(answers.shape):
         raise ValueError(
-            f"{source.path}: gives {list(answers.shape)}, which are not the logits of the model's "
-            f"{len(head.labels)} labels; remove that file, so that the model is exported anew."
+            f"{source.path}: this ONNX file returns outputs of shape {list(answers.shape)}, which "
+            f"are not the logits of the model's {len(head.labels)} labels. Remove the file, so "
+            "that the model is exported again from its checkpoint."
         )
     bits = {"weight_bits": weight_bits, "activation_bits": activation_bits}
     small = quantize_pretrained(answer, params, chosen.batches, logits=logits, **bits, **options)
@@ -110,7 +111,10 @@ def _check_output(name: str, output: Path) -> None:
     model = Path(name).resolve()
     own = [model, *(model / x for x in (*OWN_GRAPHS, "model.safetensors"))]
     if output.resolve() in [path.resolve() for path in own]:
-        raise ValueError(f"{output}: is a file of the model itself; give another `--output`.")
+        raise ValueError(
+            f"{output}: the output path is a file of the model itself, so writing to it would "
+            "overwrite the original model. Pass a different `--output`."
+        )
     if output.suffix.lower() == ".onnx":
         _comparison.import_onnx_runtime()
 

@@ -88,7 +88,9 @@ class StandaloneModel(PretrainedNetwork):
         if self.reader is None or (len(inputs) == 1 and isinstance(inputs[0], Mapping)):
             return self._run_graph(*inputs)
         if len(inputs) != 1 or isinstance(inputs[0], str | os.PathLike) or not len(inputs[0]):
-            raise TypeError("this model takes one list with at least one input, as in model([x]).")
+            raise TypeError(
+                "call this model with a single non-empty list of inputs, as in model([x])."
+            )
         assert self.head is not None
         items = list(inputs[0])
         answers: list[Any] = [None] * len(items)
@@ -98,7 +100,7 @@ class StandaloneModel(PretrainedNetwork):
                 if np.isnan(answers[position]).any():  # whose `argmax` would be the first label
                     raise ValueError(
                         f"the model gives NaN for the input at index {position}, "
-                        f"{items[position]!r:.60}; leave it out."
+                        f"{items[position]!r:.60}. Remove that input from the list."
                     )
         return answers if self.head.kind in ("tokens", "ctc", "span") else np.stack(answers)
 
@@ -109,7 +111,10 @@ class StandaloneModel(PretrainedNetwork):
         a list of pairs: each word of the text, and the label of its first token.
         """
         if self.head is None or self.head.kind not in ("class", "classes", "tokens"):
-            raise ValueError("this model has no labels; call it for its embeddings or scores.")
+            raise ValueError(
+                "`classify` requires a classifier, but this model has no labels to classify with. "
+                "Call `model(inputs)` to get its embeddings or scores."
+            )
         labels, logits = self.head.labels, self(inputs)
         if self.head.kind == "class":
             return [labels[number] for number in logits.argmax(-1)]
@@ -124,22 +129,27 @@ class StandaloneModel(PretrainedNetwork):
     def transcribe(self, sounds: Sequence[Any]) -> list[str]:
         """Decodes each recording, a path or a waveform, by the best path of CTC."""
         if self.head is None or self.head.kind != "ctc":
-            raise ValueError("this model has no head for CTC, and so transcribes nothing.")
+            raise ValueError(
+                "`transcribe` requires a speech recognition model, but this model has no CTC head."
+            )
         return [_answers.decode_ctc(logits, self.head.labels) for logits in self(sounds)]
 
     def answer(self, pairs: Sequence[tuple[str, str]]) -> list[str]:
         """Finds, for each pair of a question and a passage, the part of it that answers best."""
         if self.head is None or self.head.kind != "span":
-            raise ValueError("this model has no head for question answering.")
+            raise ValueError(
+                "`answer` requires a question-answering head, which this model does not have."
+            )
         if isinstance(pairs, str) or any(isinstance(pair, str) for pair in pairs):
-            raise TypeError("this model takes a list of pairs, as in [(question, passage)].")
+            raise TypeError("`pairs` must be a list of string pairs, as in [(question, passage)].")
         assert isinstance(self.reader, TextReader)
         most = self.reader.max_length
         # One more, to see whether any is cut.
         encodings = self.reader.cut_at(most + 1).encode(pairs)
         if any(len(encoding) > most for encoding in encodings):  # The answer may be in the rest.
             raise ValueError(
-                f"a question and its passage must have at most {most} tokens; split the passage."
+                f"a question and its passage together must have at most {most} tokens; split the "
+                "passage into shorter parts."
             )
         rows = zip(pairs, encodings, self(pairs), strict=True)
         return [_answers.find_span(pair[1], encoding, logits) for pair, encoding, logits in rows]
@@ -258,8 +268,8 @@ def load_pretrained(
     loaded = network.load_pretrained(path, _no_function)
     if not isinstance(loaded.params, dict) or _DESCRIPTION not in loaded.params:
         raise ValueError(
-            f"{os.fspath(path)}: holds weights alone; give their function as `apply`, or their "
-            "module, as in load_pretrained(path, Net())."
+            f"{os.fspath(path)}: the file contains only weights, without a computation graph. Pass "
+            "the original float function or module as `apply`, as in load_pretrained(path, Net())."
         )
     params = dict(loaded.params)
     text = _unpack_description(path, np.asarray(params.pop(_DESCRIPTION)).tobytes())
@@ -267,7 +277,10 @@ def load_pretrained(
         description = json.loads(text)
         is_known = description["format"] in (FORMAT, *_EARLIER_FORMATS)
     if not is_known:
-        raise ValueError(f"{os.fspath(path)}: is of a later release of gossamer; upgrade it.")
+        raise ValueError(
+            f"{os.fspath(path)}: the file was written by a later release of gossamer. Upgrade "
+            "gossamer to load it."
+        )
     with packed_file.refuse_damage(path, weight_file.KIND):
         function = storage.decode(description["graph"], params)
         reader = _make_reader(description, function, params)
@@ -299,8 +312,9 @@ def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
         text = zlib.decompressobj().decompress(packed, largest + 1)
     if len(text) > largest:
         raise ValueError(
-            f"{os.fspath(path)}: its description unpacks to more than {largest:,} bytes; quantize "
-            "the original again."
+            f"{os.fspath(path)}: cannot load this model, because its description unpacks to more "
+            f"than {largest:,} bytes, the decompression limit for its graph and preprocessing "
+            "settings. Quantize the original model again."
         )
     return text
 
