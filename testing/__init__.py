@@ -1,7 +1,7 @@
-"""Assertions and simulated nodes, for the tests of your own programs.
+"""Assertions and simulated devices for testing your training code.
 
-The assertions work with any test runner. For pytest's fixture `simulated_mesh`, write into a test
-file or your top ``conftest.py``:
+The assertions work with any test runner. To use the pytest fixture `simulated_mesh`, add this line
+to a test file or to your top-level ``conftest.py``:
 
     pytest_plugins = ["gossamer.testing.fixtures"]
 """

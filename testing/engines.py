@@ -18,15 +18,18 @@ def assert_same_on_devices(
     rtol: float = results.RTOL,
     atol: float = results.ATOL,
 ) -> None:
-    """Fails unless a run gives the same results under ``vmap``, ``shard_map`` and ``pmap``.
+    """Asserts that training has the same results under ``vmap``, ``shard_map`` and ``pmap``.
 
     Args:
-        train: a function ``train(wrap)`` that takes a few steps of ``wrap(step)``, and returns a
-            tree of results. The wrapped step's arrays have a leading axis of workers.
-        num_workers: the number of workers; each needs a device.
-        axis_name: the name of their axis.
-        rtol: the relative tolerance of floats; the default widens for half precision.
-        atol: their absolute tolerance, likewise.
+        train: a function ``train(wrap)`` that runs ``wrap(step)`` for a few training steps and
+            returns a pytree of results. The wrapped step's inputs and outputs have a leading axis
+            with one entry per data-parallel replica.
+        num_workers: the number of replicas. Each replica needs a separate device.
+        axis_name: the name of the replica axis.
+        rtol: the relative tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        atol: the absolute tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
 
     Example:
         >>> gossamer.testing.simulate_devices(2)
@@ -49,7 +52,10 @@ def assert_same_on_devices(
         with jax.default_matmul_precision("highest"):
             observed = results.collect(train(wrap))
         if not observed or not wrap.cache_info().misses:
-            raise ValueError("`train` must call `wrap(step)`, and return the results to compare.")
+            raise ValueError(
+                "`train` must call `wrap(step)` on its training step, and return a non-empty "
+                "pytree of results to compare."
+            )
         return observed
 
     expected = observe("vmap")

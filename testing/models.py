@@ -32,25 +32,35 @@ def assert_same_model(
     rtol: float = _TOLERANCE,
     atol: float = _TOLERANCE,
 ) -> dict[str, jax.Array]:
-    """Fails unless a quantized model, and its file, act as the float one on rounded weights.
+    """Asserts that quantization changes nothing in a model except the values of its weights.
 
-    It compares what `run` returns, and the statistics that a module of nnx holds afterwards.
-    Products are in full precision. The default tolerances suit a few layers in float32.
+    The reference is the float model, with each quantized weight replaced by its dequantized value.
+    The quantized model must match this reference, both as it is and after being packed, saved and
+    reloaded. The comparison covers the results of `run` and the state left in an NNX module, such
+    as batch statistics. Matmuls run at the highest precision. The default tolerances suit a float32
+    model with a few layers.
 
     Args:
-        run: ``run(model)``, or ``run(model, variables)`` if there are variables. It uses the model
-            as your program does, but changes no weight, and returns a tree of results.
-        plain: the float module, of linen, nnx or equinox; or a function ``(params, *inputs)``,
-            which `run` calls as ``model(variables, *inputs)``.
-        quantized: ``gossamer.quantize(plain, activation_bits=32)``, with any other options.
-        variables: all variables of linen, a function's parameters, or an ``equinox.nn.State``.
-        run_packed: replaces `run` for the file. Give it if `run` takes gradients of the weights,
-            which packed ones do not have.
-        rtol: the relative tolerance of floats; the default widens for half precision.
-        atol: their absolute tolerance.
+        run: a function ``run(model)``, or ``run(model, variables)`` if you pass `variables`. It
+            should call the model as your code does, without modifying any weights, and return a
+            pytree of results.
+        plain: the float model: a Linen, NNX or Equinox module, or a function of
+            ``(params, *inputs)``, which `run` calls as ``model(variables, *inputs)``.
+        quantized: the result of ``gossamer.quantize(plain, activation_bits=32)``, with any other
+            options.
+        variables: all variable collections of a Linen module, the parameters of a function, or an
+            ``equinox.nn.State``.
+        run_packed: a function to use instead of `run` for the reloaded model. Pass it if `run`
+            computes gradients with respect to the weights, because packed weights are not
+            differentiable.
+        rtol: the relative tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        atol: the absolute tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
 
     Returns:
-        The rounded weights as floats, by their paths. All other weights have stayed in float.
+        A dictionary from the path of each quantized weight to its dequantized value. Weights that
+        are not listed were not quantized.
 
     Example:
         >>> import flax.linen as nn
@@ -76,7 +86,7 @@ def assert_same_model(
                 {path: x for path, x in each.items() if path not in weights}
                 for each in (actual, expected)
             )
-            complaint = f"{what} differs from the float model on rounded weights"
+            complaint = f"{what} differs from the float model run with the dequantized weights"
             relative, absolute = results.choose_tolerances(expected, rtol, atol)
             results.assert_close(actual, expected, complaint, rtol=relative, atol=absolute)
 
@@ -103,16 +113,19 @@ def _check_models(plain: Any, quantized: Any, variables: Any) -> None:
         are_pair = is_float and isinstance(quantized, QuantizedNetwork)
     else:
         raise TypeError(
-            "`plain` must be a module of linen, nnx or equinox, or a function, got "
+            "`plain` must be a module (Flax Linen, Flax NNX or Equinox) or a function, got "
             f"{type(plain).__name__}."
         )
     if not are_pair:
         raise TypeError(
-            "`plain` must be the float module or function, and `quantized` what "
-            "`gossamer.quantize` made of it."
+            "`plain` must be the float module or function, and `quantized` must be the result of "
+            "calling `gossamer.quantize` on it."
         )
     if variables is None and not isinstance(as_function(plain), ModuleFunction):
-        raise TypeError("`variables` must be given for a module of linen, and for a function.")
+        raise TypeError(
+            "`variables` must be given when `plain` is a Linen module or a function. Pass the "
+            "module's variables or the function's parameters."
+        )
 
 
 def _is_of_linen(model: Any) -> bool:
@@ -136,7 +149,7 @@ def _observe(run: Callable[..., Any], model: Any, variables: Any) -> results.Res
     copy = jax.tree.map(lambda x: x, variables)  # a call invalidates a state of equinox
     returned = run(model) if variables is None else run(model, copy)
     if not jax.tree.leaves(returned):
-        raise ValueError("`run` must return what is to be compared, such as the model's outputs.")
+        raise ValueError("`run` must return the results to compare, such as the model's outputs.")
     return results.collect({"result": returned, "module": _take_arrays(model)})
 
 
@@ -146,8 +159,8 @@ def _unpack_weights(small: PretrainedNetwork, *, is_of_linen: bool) -> dict[str,
     packed = {path: x for path, x in named_leaves(params, is_stored) if is_stored(x)}
     if any(weight.activation is not None for weight in packed.values()):
         raise ValueError(
-            "`quantized` must leave activations in float, as the float model does; make it by "
-            "`gossamer.quantize(plain, activation_bits=32)`."
+            "`quantized` must leave activations in floating point to be comparable with the float "
+            "model. Create it with `gossamer.quantize(plain, activation_bits=32)`."
         )
     return {path: _unpack(weight) for path, weight in packed.items()}
 

@@ -50,7 +50,10 @@ def assert_close(
 ) -> None:
     """Fails with `complaint` and the differences, unless paths, types and values agree."""
     __tracebackhide__ = True  # pytest then points at the user's test
-    lines = [f"{path}: only one of the two has it" for path in sorted({*actual} ^ {*expected})]
+    lines = [
+        f"{path}: only one of the two runs has this leaf"
+        for path in sorted({*actual} ^ {*expected})
+    ]
     for path in (path for path in expected if path in actual):
         if difference := _describe_difference(actual[path], expected[path], rtol, atol):
             lines.append(f"{path or 'the result'}: {difference}")

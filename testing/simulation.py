@@ -7,9 +7,10 @@ import jax
 
 
 def simulate_devices(number: int = 8) -> None:
-    """Lets the CPU simulate at least `number` devices; call it before JAX makes an array.
+    """Makes JAX simulate at least `number` CPU devices.
 
-    A suite can then make meshes of several sizes. The default back end stays what it was.
+    Call this function before creating any JAX array. A test suite can then build device meshes of
+    several sizes. JAX's default backend does not change.
 
     Example:
         >>> gossamer.testing.simulate_devices(8)
@@ -25,9 +26,10 @@ def simulate_devices(number: int = 8) -> None:
     except RuntimeError:  # JAX's answer once it has made its devices
         if (present := len(jax.devices("cpu"))) < number:
             raise ValueError(
-                f"{number} devices cannot be simulated, since JAX has started with {present}. Call "
-                "`gossamer.testing.simulate_devices()` before any array is made, as at the top of "
-                f"conftest.py, or start Python with JAX_NUM_CPU_DEVICES={number}."
+                f"cannot simulate {number} CPU devices, because JAX is already initialized with "
+                f"{present}. Call `gossamer.testing.simulate_devices()` before creating any JAX "
+                "array, for example at the top of conftest.py, or start Python with "
+                f"JAX_NUM_CPU_DEVICES={number}."
             ) from None
 
 

@@ -37,25 +37,30 @@ def assert_same_training(
     atol: float = results.ATOL,
     **options: Any,
 ) -> None:
-    """Fails unless a training under `per_node` gives every result of the unchanged program.
+    """Asserts that training under `per_node` reproduces the results of the original training code.
 
-    Both trainings multiply in full precision. The default tolerances allow for sums in another
-    order, through a few updates in float32.
+    `train` runs twice: with the `plain` optimizer and an unmodified training step, and with the
+    `replacement` optimizer under `per_node`. Both runs use the highest matmul precision. The
+    default tolerances allow for differences in summation order over a few float32 updates.
 
     Args:
-        train: ``train(optimizer, wrap)`` makes a new model, trains it for a few steps of
-            ``jax.jit(wrap(step))``, and returns a tree of results, such as weights and metrics.
-            The states of replaced optimizers in it are not compared.
-        plain: the optimizer of the unchanged program, or a tuple or dictionary of several.
-        replacement: gossamer's optimizer for each of `plain`, with ``rate=1`` and without
-            `across_nodes`; None for one that stays.
-        mesh: the program's mesh.
-        batch: the argument of the step that holds the examples, see `per_node`.
-        batch_axis: the dimension of the examples.
-        axis_name: the axis of the mesh whose links are slow, see `across_nodes`.
-        rtol: the relative tolerance of floats; the default widens for half precision.
-        atol: their absolute tolerance, likewise.
-        **options: further arguments of `per_node`, such as ``local_batch=True``.
+        train: a function ``train(optimizer, wrap)`` that creates a new model, trains it for a few
+            steps with ``jax.jit(wrap(step))``, and returns a pytree of results, such as parameters
+            and metrics. If the results include a replaced optimizer's state, it is not compared.
+        plain: the original optimizer, or a tuple or dictionary of optimizers.
+        replacement: the gossamer optimizer that replaces each optimizer in `plain`, with
+            compression disabled (``rate=1``) and not wrapped in `across_nodes`. Use None for an
+            optimizer that is not replaced.
+        mesh: the device mesh to train on.
+        batch: the name or position of the training step's argument that holds the examples; see
+            `per_node`.
+        batch_axis: the batch dimension of the arrays in `batch`.
+        axis_name: the inter-node mesh axis; see `across_nodes`.
+        rtol: the relative tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        atol: the absolute tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        **options: additional arguments for `per_node`, such as ``local_batch=True``.
 
     Example:
         >>> def train(optimizer, wrap):
@@ -79,7 +84,7 @@ def assert_same_training(
     changed = jax.tree.map(replace, plain, replacement, is_leaf=lambda x: hasattr(x, "init"))
     expected = _observe(train, plain, lambda step: step)
     actual = _observe_on_nodes(train, changed, on_nodes)
-    complaint = "the training under `per_node` differs from the unchanged one"
+    complaint = "training under `per_node` differs from training with the `plain` optimizer"
     _compare(actual, expected, complaint, rtol, atol)
 
 
@@ -94,23 +99,29 @@ def assert_same_first_step(
     atol: float = results.ATOL,
     **options: Any,
 ) -> None:
-    """Fails unless the first step under local steps and gossip is that of the unchanged program.
+    """Asserts that the first training step with local steps or gossip matches plain SGD.
 
-    With these methods, and so with `diloco`, each node has weights of its own, which a rate of 1
-    does not test. In the first step those are still equal. So the loss and all other results must
-    be the unchanged program's, and under plain SGD the mean model must move by its gradient.
+    With local steps (including `diloco`) and gossip, each node has a separate copy of the
+    parameters, a case that `assert_same_training` with ``rate=1`` does not cover. The copies are
+    still equal when the first step begins. The loss and all other results of that step must
+    therefore match the original training code, and with SGD the parameters averaged over the nodes
+    must receive the same update as in the original code.
 
     Args:
-        train: ``train(optimizer, wrap)`` makes a new model, takes one update by
-            ``jax.jit(wrap(step))``, and returns a tree of results, such as weights and metrics. It
-            is given SGD with a learning rate of 1: plain, in local steps, and with gossip.
-        mesh: the program's mesh.
-        batch: the argument of the step that holds the examples, see `per_node`.
-        batch_axis: the dimension of the examples.
-        axis_name: the axis of the mesh whose links are slow, see `across_nodes`.
-        rtol: the relative tolerance of floats; the default widens for half precision.
-        atol: their absolute tolerance, likewise.
-        **options: further arguments of `per_node`, such as ``local_batch=True``.
+        train: a function ``train(optimizer, wrap)`` that creates a new model, runs exactly one
+            optimizer update with ``jax.jit(wrap(step))``, and returns a pytree of results, such as
+            parameters and metrics. It is called with three optimizers, all with a learning rate of
+            1: plain SGD, SGD with local steps, and SGD with gossip.
+        mesh: the device mesh to train on.
+        batch: the name or position of the training step's argument that holds the examples; see
+            `per_node`.
+        batch_axis: the batch dimension of the arrays in `batch`.
+        axis_name: the inter-node mesh axis; see `across_nodes`.
+        rtol: the relative tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        atol: the absolute tolerance for floating-point results. The default is loosened if any
+            result is in half precision.
+        **options: additional arguments for `per_node`, such as ``local_batch=True``.
 
     Example:
         >>> def train(optimizer, wrap):
@@ -141,22 +152,26 @@ def assert_same_first_step(
         for path, num_updates in actual.items():
             if STEPS in path.split("/") and num_updates > 1:
                 raise ValueError(
-                    f"`train` must take one update, got {num_updates}; after the first the nodes' "
-                    "weights differ, and no unchanged program has their results."
+                    f"`train` must take one update, got {num_updates}. Run a single optimizer "
+                    "step: after that step the nodes have different parameters, so later results "
+                    "cannot match those of standard data-parallel training."
                 )
-        complaint = f"the first step with {name} differs from that of the unchanged program"
+        complaint = f"the first step with {name} differs from the first step with plain SGD"
         _compare(actual, expected, complaint, rtol, atol)
 
 
 def assert_sends_at_most(
     traffic: Traffic, *, num_bytes: float | None = None, share_of_dense: float | None = None
 ) -> None:
-    """Fails, with the report and its causes, if a node sends more in a step than a bound.
+    """Asserts that the bytes a node sends per training step do not exceed a limit.
+
+    The failure message includes the traffic report and the causes of high traffic that it found.
 
     Args:
-        traffic: what `measure_traffic` has counted for the step.
-        num_bytes: the bound in bytes.
-        share_of_dense: the bound as a share of what dense training sends, such as 1 / 50.
+        traffic: the result of `measure_traffic` for the training step.
+        num_bytes: the limit in bytes.
+        share_of_dense: the limit as a fraction of the bytes that an uncompressed gradient
+            all-reduce would send, such as 1 / 50.
 
     Example:
         >>> mesh = gossamer.make_mesh((2,), ("data",))
@@ -170,16 +185,25 @@ def assert_sends_at_most(
             f"`traffic` must be the result of `measure_traffic`, got {type(traffic).__name__}."
         )
     if traffic.dense_bytes == 0:
-        raise ValueError("a single node sends nothing; measure on a mesh of at least two nodes.")
+        raise ValueError(
+            "`traffic` was measured on a single node, so there is no inter-node traffic to check. "
+            "Call `measure_traffic` with a mesh of at least two nodes."
+        )
     bounds = [] if num_bytes is None else [num_bytes]
     if share_of_dense is not None:
         if traffic.dense_bytes is None:
-            raise AssertionError(f"the step compresses nothing:\n{traffic}")
+            raise AssertionError(
+                "cannot check `share_of_dense`, because the training step compresses nothing (it "
+                f"uses no gossamer optimizer):\n{traffic}"
+            )
         bounds.append(share_of_dense * traffic.dense_bytes)
     if not bounds:
-        raise TypeError("give a bound: `num_bytes` or `share_of_dense`.")
+        raise TypeError("give a bound on the traffic by passing `num_bytes` or `share_of_dense`.")
     if not traffic.num_bytes <= min(bounds):
-        raise AssertionError(f"the step exceeds its bound of {min(bounds):,.0f} bytes:\n{traffic}")
+        raise AssertionError(
+            f"the traffic per node and training step exceeds the bound of {min(bounds):,.0f} "
+            f"bytes:\n{traffic}"
+        )
 
 
 def _observe(train: Train, optimizer: Any, wrap: Wrap) -> results.Results:
@@ -204,7 +228,10 @@ def _observe_on_nodes(train: Train, optimizer: Any, on_nodes: Wrap) -> results.R
 
     observed = _observe(train, optimizer, wrap)
     if not has_run_on_nodes:
-        raise ValueError("`train` never ran a wrapped step; call `jax.jit(wrap(step))` in it.")
+        raise ValueError(
+            "`train(optimizer, wrap)` never ran a wrapped step, so `per_node` was not tested. Run "
+            "the training step as `jax.jit(wrap(step))` inside `train`."
+        )
     return observed
 
 
@@ -221,6 +248,9 @@ def _compare(
         for each in (actual, expected)
     )
     if not expected:
-        raise ValueError("`train` must return what is to be compared, such as weights and losses.")
+        raise ValueError(
+            "`train` must return the results to compare, such as parameters and losses. The state "
+            "of a replaced optimizer is not compared."
+        )
     rtol, atol = results.choose_tolerances(expected, rtol, atol)
     results.assert_close(actual, expected, complaint, rtol=rtol, atol=atol)

@@ -107,12 +107,15 @@ def join(
 
 
 class Peer:
-    """One process of a run, from `join`. Call its methods from one thread, outside of ``jax.jit``.
+    """One worker process in an asynchronous training run, as returned by `join`.
+
+    Call its methods from a single thread, outside ``jax.jit``.
 
     Attributes:
-        name: this peer's own, which no other has had.
-        seed: a random one of this peer, for its batches and its dropout. With a fixed seed all
-            peers would draw the same, and so would a script that is started again.
+        name: the unique name of this peer, which is never reused.
+        seed: a random seed for this peer's data order and dropout. Use it instead of a fixed seed,
+            with which all peers, and every restart of the script, would draw the same batches and
+            dropout masks.
     """
 
     def __init__(
@@ -145,21 +148,27 @@ class Peer:
 
     @property
     def progress(self) -> int:
-        """The updates in this peer's weights, by all peers; for schedules, checkpoints and the end.
+        """The number of optimizer updates, by all peers, that this peer's parameters include.
 
-        The updates of others are known with a lag of a few exchanges. A peer that takes the weights
-        of another takes their count too; only then can it fall.
+        Use it as the global step for schedules, checkpoints and deciding when to stop. Other peers'
+        updates are counted with a delay of a few parameter exchanges. The count can decrease only
+        when this peer replaces its parameters with another peer's, because it then adopts that
+        peer's count too.
         """
         return self._counter.version.progress
 
     @property
     def num_peers(self) -> int:
-        """The number of living peers, this one included, as of a few seconds ago."""
+        """The number of live peers, including this one, as of a few seconds ago."""
         return 1 + len(self._others())
 
     @property
     def status(self) -> Status:
-        """Its exchanges and bytes so far, and its distance to the others; print it for one line."""
+        """This peer's communication statistics; print them for a one-line summary.
+
+        They include the number of parameter exchanges, the bytes sent and received, and the
+        distance between this peer's parameters and those of other peers.
+        """
         member = self._member
         return Status(
             progress=self.progress,
@@ -172,13 +181,19 @@ class Peer:
         )
 
     def start(self, params: Any, opt_state: Any) -> tuple[Any, Any]:
-        """Takes the weights and the optimizer's state of a living peer that has trained as long.
+        """Copies the parameters and optimizer state from a running peer, if there is one.
 
-        Call it before the loop, and pass the state to `mix` too, so that others can take it.
-        Without this call, the first `mix` takes the weights alone. Objects of nnx change in place.
+        They are copied only from a peer whose `progress` is at least this peer's. Call `start`
+        before the training loop, and also pass the optimizer state to `mix`, so that peers that
+        join later can copy it. If you do not call `start`, the first call to `mix` copies only the
+        parameters. NNX objects are updated in place.
+
+        Returns:
+            The ``(params, opt_state)`` to train from.
 
         Raises:
-            ValueError: if the peers have other trees; it names the arrays that differ.
+            ValueError: if the other peers' pytrees do not match this peer's. The message names the
+                arrays that differ.
         """
         self._check_open()
         if self._member is not None:
@@ -227,21 +242,27 @@ class Peer:
         return params, opt_state
 
     def mix(self, params: Any, opt_state: Any = None) -> Any:
-        """Counts an update, and returns its weights with what exchanges have brought meanwhile.
+        """Records one optimizer update, and returns `params` mixed with other peers' parameters.
 
-        It waits neither for a message nor for the device, except in a first call without `start`.
-        If the weights have strayed, or lost to more trained ones, it returns those of another peer.
+        Peers average their parameters in the background, and `mix` applies the changes that have
+        arrived since the previous call. It does not block on the network or the device, except in
+        the first call if you did not call `start`. If this peer's parameters have diverged, or are
+        too far from those of a peer that has trained longer, `mix` returns another peer's
+        parameters instead.
 
         Args:
-            params: any pytree: the result of the last `mix` or `start`, after one update. Modules
-                of nnx change in place. All arrays of floats are averaged, statistics of batch
-                normalization too. Counters, random keys and the state of an optimizer, as in a
-                ``TrainState``, stay this peer's own.
-            opt_state: for newcomers that ask for it in `start`; it is never averaged.
+            params: the pytree returned by the previous call to `mix` or `start`, after one
+                optimizer update. NNX modules are updated in place. All floating-point arrays are
+                averaged, including batch normalization statistics. Counters, PRNG keys and
+                optimizer state (for example, in a ``TrainState``) stay local to this peer.
+            opt_state: the optimizer state to send to new peers that request it in `start`. It is
+                never averaged.
 
         Raises:
-            ValueError: if the arrays are not those of the first call, or of the other peers.
-            FloatingPointError: if earlier weights were not finite. No other peer has taken them.
+            ValueError: if the structure, shapes or dtypes of `params` differ from those in the
+                first call, or from those on other peers.
+            FloatingPointError: if the parameters in an earlier call contained NaN or infinity. No
+                other peer has used those parameters.
         """
         self._check_open()
         if self._member is None:
@@ -267,14 +288,15 @@ class Peer:
         return rest.fill(arrays)
 
     def average(self) -> Any:
-        """Returns the mean weights of all living peers: the model to evaluate and to save.
+        """Returns the parameters averaged over all live peers: the model to evaluate and save.
 
-        It waits for one transfer from each peer, while those go on training. Peers that would not
-        average with the most trained ones are left out. The leaves that are not averaged are those
-        of the last `mix`, and modules of nnx are new ones.
+        The call blocks until each peer has sent its parameters once; the other peers keep training
+        meanwhile. Peers whose parameters are too far from those of the most-trained peers to be
+        mixed with them are excluded. Leaves that are not averaged, such as counters, keep their
+        values from the last call to `mix`. NNX modules are returned as new objects.
 
         Raises:
-            FloatingPointError: if this peer's own weights are not finite.
+            FloatingPointError: if this peer's parameters contain NaN or infinity.
         """
         self._check_open()
         if self._member is None:
@@ -293,10 +315,10 @@ class Peer:
         return self._rest.fill_copy(self._rest.place(mean))
 
     def close(self) -> None:
-        """Leaves the run.
+        """Leaves the training run.
 
-        Directly after `average`, it stays some seconds for the others, so that at the end of a run
-        all of them get the mean of all.
+        If called directly after `average`, it waits several seconds for the other peers to finish,
+        so that at the end of a run every peer can compute the average over all peers.
         """
         if self._is_closed:
             return
