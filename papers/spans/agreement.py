@@ -49,13 +49,11 @@ CAPTION = (
     "Right: how well scores predict the effect of more training. A gray dot is a seed."
 )
 CHANGED_RULES = (
-    'The controls were added to known results, in which (a) and (b) had counted as "shown". '
-    "Claim (a) cannot be, since a score that knows no spans beats chance too.",
+    "The controls were added after the first results. Claim (a) needs a control, since a score "
+    "that ignores spans can beat chance too.",
     "The generated task of the short form was made easier, and got a fourth seed, when its "
     "network had not learned the first one. The long form on MAMS is not affected.",
 )
-
-_WITHOUT_MASKS = {"TracIn++": "TracInF", "logit spans": "whole logits"}
 
 TOP = 10
 ROWS = 16  # of a batch
@@ -240,15 +238,9 @@ def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
     return bert.logits_of_ids(model, [np.trim_zeros(ids, "b") for ids in texts.ids])
 
 
-def _judged_score(results: dict[str, Any]) -> str:
-    """Names the span score that the verdicts are about: TracIn++, if the run has measured it."""
-    return "TracIn++" if "TracIn++" in results["agreement"] else "logit spans"
-
-
 def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims, and whether a lead is due to spans or to gradients at all."""
-    score = _judged_score(results)
-    unmasked = _WITHOUT_MASKS[score]
+    score, unmasked = "TracIn++", "TracInF"
     by_chance = "Random scores for the texts of the same class"
     unfaithful = results["faithfulness"]["chance"]
 
@@ -266,10 +258,6 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         rule = claims.gain(0.02)
         return Claim(letter, text, function, quantity, estimate, rule, digits=3, control=control)
 
-    against_retrieval = []
-    if "retrieval" in results["agreement"]:
-        text = "It beats plain retrieval (our question)."
-        against_retrieval.append(agrees_more("d", text, "retrieval", "retrieval by shared words"))
     return [
         agrees_more(
             "a",
@@ -301,26 +289,22 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             unmasked,
             "the same score without masks",
         ),
-        *against_retrieval,
+        agrees_more(
+            "d",
+            "It beats plain retrieval (our question).",
+            "retrieval",
+            "retrieval by shared words",
+        ),
         Claim("d", "That holds on several real data sets.", None, "A run has one data set"),
     ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    if _judged_score(results) == "TracIn++":
-        judged = (
-            "Claims (a) and (d) judge TracIn++ with loss differences, as in the authors' code. "
-            "Retrieval ranks the spans of the predicted class by their TF-IDF cosine."
-        )
-    else:
-        judged = (
-            "Claims (a) and (d) judge only our logit score. This run measured neither TracIn++ nor "
-            "retrieval."
-        )
     means = ", ".join(f"{name} {np.mean(x):.3f}" for name, x in results["agreement"].items())
     return [
-        judged,
+        "Claims (a) and (d) judge TracIn++ with loss differences, as in the authors' code. "
+        "Retrieval ranks the spans of the predicted class by their TF-IDF cosine.",
         "The verdicts hold for this small model and data set; others may rank the methods "
         "differently.",
         f"Mean semantic agreement: {means}.",
