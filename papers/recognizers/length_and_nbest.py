@@ -22,10 +22,9 @@ CAPTION = (
     "gray dot is a fold of speakers."
 )
 CHANGED_RULES = (
-    "Claim (a) was shown by the interval of a single comparison, 0.3 to 11.9%. It is the only gain "
-    "among six comparisons of word errors for this paper and 2108.10803, and as such undecided.",
-    "Claims (b) and (c) were not shown under a bar of 5%, which is more than the paper gains. "
-    "Under its own gains they are undecided.",
+    "The intervals are widened for the six comparisons of WER in this paper and 2108.10803. As a "
+    "single comparison, the interval of claim (a) would be 0.3 to 11.9%.",
+    "The thresholds of claims (b) and (c) are the paper's own gains.",
     comparison.OVERFITTING_RULE,
 )
 
