@@ -37,7 +37,8 @@ SHORT, FULL = plan.SHORT, plan.FULL
 CAPTION = "WER with a beam of 16, minus that of the float transducer without language models."
 CHANGED_RULES = (
     "All three systems share one choice of fusion weights, since the noise in three choices would "
-    "pass for a difference. On one processor, (b) is shown only with separate choices.",
+    "pass for a difference. This rule followed results on AN4; all criteria were fixed before the "
+    "run on LibriSpeech.",
     "Speed, size and training cost get no verdict, since we know neither the paper's hardware nor "
     "its networks.",
 )
