@@ -57,7 +57,7 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
         whole_file.write_text(folder / cache_kinds.ORIGIN, model_name)
         blocks = folder / "blocks"  # from which an interrupted call goes on
         network = quantize(blocks)
-        show(f"{model_name}: caching the quantized model in {folder}.", file=sys.stderr)
+        show(f"{model_name}: storing the quantized model in {folder}.", file=sys.stderr)
         params = {name: _widen(weight) for name, weight in network.params.items()}
         dataclasses.replace(network, params=params).save(path)
         cache_entries.remove(folder, cache_kinds.MODELS, blocks.name)

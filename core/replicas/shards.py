@@ -34,7 +34,7 @@ def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P
     """Extends a sharding by the axes that it leaves out, each on a dimension that it divides.
 
     Example:
-        >>> from gossamer.core.gossip.shards import complete
+        >>> from gossamer.core.replicas.shards import complete
         >>> complete(jax.P(None, "fsdp"), (3, 64), {"fsdp": 4, "tensor": 2})
         P(None, ('fsdp', 'tensor'))
     """

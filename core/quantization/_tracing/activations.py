@@ -152,7 +152,8 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
         return site
     if site.quantizer not in (None, stored.activation):
         raise ValueError(
-            f"{name} was deployed with the activation quantizer {stored.activation}, but `policy` "
+            f"`policy` must quantize the inputs of {name} as when it was deployed, with the "
+            f"activation quantizer {stored.activation}, but it "
             f"specifies {site.quantizer}. Use the original policy, or deploy the float weights "
             "again with the new policy."
         )

@@ -207,7 +207,7 @@ def load_pretrained(
     if isinstance(apply, type):
         name = apply.__name__
         raise TypeError(
-            f"`apply` must be a module instance, got the class {name}. Pass `{name}(...)` instead."
+            f"`apply` must be an instance, got the class {name}; write {name}(...) to create one."
         )
     if isinstance(apply, QuantizedNetwork):
         apply = find_function(apply).function
