@@ -33,7 +33,7 @@ def test_bad_input_gets_one_line_and_leaves_nothing(words, message, capsys, tmp_
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_long_form_has_a_page_of_its_own(capsys, tmp_path, monkeypatch):
     monkeypatch.setattr(excitons, "FULL", excitons.Plan((0.0, 1.0, 2.0), ((14, 5),)))
     assert main.main(["paper", "2302.11373", "--full", "--run", str(tmp_path)]) == 0
@@ -57,7 +57,7 @@ def quick_rings(tmp_path, monkeypatch):
     monkeypatch.setattr(rings.ring_training, "train_by_clocks", by_clocks)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tmp_path):
     assert main.main(["paper", "2110.11199", "--seed", "3"]) == 0
     folder = tmp_path / "runs/papers/2110.11199-seed-3"

@@ -59,7 +59,7 @@ def test_it_trains_reports_and_transcribes(shrink, capsys):
         assert "please enter your password" in text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_runs_again_but_spares_what_the_user_has_changed(shrink, capsys):
     shrink(0)
     assert main(["quickstart"]) == 0

@@ -8,7 +8,7 @@ import pytest
 import gossamer
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("model", "measured"),
     [("english", 13), ("english-transducer", 17), ("hybrid", 34), ("prompts", 44)],

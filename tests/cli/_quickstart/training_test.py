@@ -37,7 +37,7 @@ def test_no_image_is_in_two_splits():
     assert len({row.tobytes() for split in splits for row in split.pixels}) == 8000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_copy_runs_and_prints_the_true_figures(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     program = runpy.run_path(shutil.copy(training.__file__, "copy.py"))["main"]

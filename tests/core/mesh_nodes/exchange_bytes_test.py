@@ -135,7 +135,7 @@ def test_a_node_sends_what_the_algorithm_needs(name, num_nodes, annotation):
     check(name, num_nodes, annotation)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "annotation"),
     [("ring", "placed"), ("sparse_adamw", "logical"), ("sparse_adamw", "named_sharding")],

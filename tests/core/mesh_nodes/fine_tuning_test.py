@@ -109,7 +109,7 @@ def test_three_rounds_are_those_of_a_loop_over_the_nodes(name):
             assert np.linalg.norm(found[key] - expected[key]) < tolerance * learned
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_diloco_sends_and_stores_in_proportion_to_the_adapters():
     mesh, adapter_bytes = make_mesh(2, 2), sum(x.nbytes for x in ADAPTERS.values())
     rows = jax.device_put(BATCHES[0, 0], jax.NamedSharding(mesh, jax.P(mesh.axis_names)))

@@ -152,7 +152,7 @@ TRAININGS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "method", [pytest.param("sparse", marks=pytest.mark.release), "muloco", "gossip"]
 )

@@ -257,7 +257,7 @@ def test_tied_weights_and_batch_statistics_of_nnx():
     chex.assert_trees_all_close(*jax.device_get((nnx.state(model), nnx.state(dense))), atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize(
     "inner",

@@ -56,7 +56,7 @@ def run(tmp_path, clusters):
                 process.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_process_finds_its_program_again(tmp_path, free_address):
     ((simulated, _),) = run(tmp_path, [[]])
     for expected_compilations in (1, 0):

@@ -95,7 +95,7 @@ def test_many_texts_are_explained_as_one_by_one(phrases):
         assert describe(together)["supporting"][0]["text"] == alone.supporting[0].text.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_duplicates_come_first(phrases):
     text = phrases["corpus"].train[70]
     found = explain_phrase(phrases, f" {text.text.upper()}")

@@ -270,7 +270,7 @@ def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
     assert recognizer.transcribe(read, waveforms[:1]) == recognizer.transcribe(model, waveforms[:1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("error:beam search reached")
 @pytest.mark.parametrize("in_jax", [False, True])
 def test_a_transcript_at_the_limit_of_labels_warns(make_recognizer, waveforms, tmp_path, in_jax):

@@ -27,7 +27,7 @@ def language_model(vocabulary, seed):
     return TrainedLanguageModel(config, vocabulary, params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_folder_reads_where_there_is_nothing_else(make_recognizer, noise, tmp_path):
     made = make_recognizer("int4_paper")
     export(made, tmp_path / "exported")
@@ -49,7 +49,7 @@ runpy.run_path("exported", run_name="__main__")
     assert done.returncode == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_language_models_go_along(make_recognizer, noise, tmp_path):
     made = make_recognizer()
     models = [language_model(made.vocabulary, seed) for seed in (1, 2)]
@@ -70,7 +70,7 @@ def test_language_models_go_along(make_recognizer, noise, tmp_path):
     assert transcriber.transcribe(noise(1.0), off)[0].text == plain.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_four_bits_make_small_files(make_recognizer, tmp_path):
     # The nodes take more than these few weights, hence a difference of sizes.
     sizes = {}

@@ -304,7 +304,7 @@ def test_languages_and_keywords_reach_the_engine(serve):
         assert caught.value.param == name
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_whisper_obeys_languages_and_keywords(serve, whisper_tiny):
     client, file = serve(speech.load(whisper_tiny).engine), io.BytesIO()

@@ -58,7 +58,7 @@ def test_a_copy_shares_the_entry_and_another_quantizer_does_not(
     assert len(quantizer.names) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_miniature_gets_the_codes_of_the_numbers_in_its_key(miniature, tmp_path, monkeypatch):
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path)
     checkpoint = open_checkpoint(miniature)

@@ -63,7 +63,7 @@ ARRAYS = st.tuples(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @hypothesis.settings(max_examples=60, derandomize=True)
 @hypothesis.given(st.lists(ARRAYS, min_size=1, max_size=4), st.sampled_from([4, 32]))
 def test_every_array_reaches_its_mean_and_keeps_its_constants_and_its_sign(arrays, bits):

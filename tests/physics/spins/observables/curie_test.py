@@ -46,7 +46,7 @@ def test_small_lattices_and_short_runs_come_near(key):
     assert found.temperature == pytest.approx(exact, rel=0.1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_antiferromagnet_has_the_temperature_of_the_ferromagnet(key):
     model, exact, temperatures = ising("square")
     options = {"sizes": (6, 12), "temperatures": temperatures, "measurements": 1000}
