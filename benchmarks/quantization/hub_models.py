@@ -52,7 +52,7 @@ MODELS = {
 }
 STAGES = "quantize", "scores", "errors", "speed"
 COMPARED_TEXTS, COMPARED_IMAGES = 256, 48  # on which errors are measured
-TIMED_TEXTS, TIMED_IMAGES, TURNS = 128, 4, 2
+TIMED_TEXTS, TIMED_IMAGES, TURNS = 128, 4, 3
 PEER_ROWS = 16  # of a batch of texts in ONNX Runtime, which gets them sorted by length
 COMMAND = "import sys; from gossamer.cli.main import main; sys.exit(main(sys.argv[1:]))"
 
@@ -76,8 +76,10 @@ def spread(inputs: Sequence[Any], number: int) -> list[Any]:
 class Trial:
     """The measurements of one model, each of which is a method that `STAGES` names."""
 
-    def __init__(self, name: str, inputs: Path, folder: Path):
+    def __init__(self, name: str, inputs: Path, folder: Path, max_samples: int | None = None):
         self.name, self.task = name, MODELS[name](inputs)
+        if max_samples and max_samples < len(self.task.samples):
+            self.task = self.task._replace(samples=spread(self.task.samples, max_samples))
         self.folder = folder / name.partition("/")[2]
         self.has_texts = not isinstance(self.task.samples[0], Path)
         self.samples = self.folder / ("samples.txt" if self.has_texts else "samples")
@@ -258,12 +260,17 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--models", nargs="+", choices=MODELS, default=[*MODELS], metavar="NAME")
     parser.add_argument("--stages", nargs="+", choices=STAGES, default=STAGES)
+    parser.add_argument(
+        "--max-samples",
+        type=int,
+        help="calibrate on at most this many samples, which is quicker; use a separate FOLDER",
+    )
     options = parser.parse_args()
     options.folder.mkdir(parents=True, exist_ok=True)
     os.environ["GOSSAMER_CACHE"] = str(options.folder / "cache")  # so that each model is exported
     rows = []
     for name in options.models:
-        trial = Trial(name, options.inputs, options.folder)
+        trial = Trial(name, options.inputs, options.folder, options.max_samples)
         results = Results(options.folder / "results.json", name, measures=True)
         found = {
             stage: results.look_up(stage, functools.partial(measure, trial, stage))
