@@ -1,8 +1,8 @@
 """Four-bit quantization, gossip averaging and sparse gradients for JAX, with the systems of ten
 papers.
 
-`core` has the three methods; `speech`, `vision`, `language` and `physics` are the fields, and
-`papers` has the papers' experiments. Each name is imported at its first use.
+`core` implements the three methods. `speech`, `vision`, `language` and `physics` contain the
+applications, and `papers` contains the papers' experiments. All names are imported lazily.
 """  # noqa: D205, since the first sentence is longer than a line
 
 import sys as _sys

@@ -99,27 +99,27 @@ def _parser(name: str) -> argparse.ArgumentParser:
         "audio", nargs="+", type=Path, help="audio files or folders; - is standard input"
     )
     parser.add_argument("--format", choices=get_args(Format), help="output format; txt by default")
-    parser.add_argument("--output", type=Path, help="folder for a file of results per recording")
-    parser.add_argument("--channel", type=int, help="channel, from 1; all by default")
-    parser.add_argument("--audio-stream", type=int, help="of a video, from 1; by default its own")
+    parser.add_argument("--output", type=Path, help="output folder, with one file per recording")
+    parser.add_argument("--channel", type=int, help="channel, starting at 1; all by default")
+    parser.add_argument("--audio-stream", type=int, help="audio track of a video, starting at 1")
     parser.add_argument("--beam", type=int, help="beam width; 1 is greedy")
-    parser.add_argument("--nbest", type=int, help="texts for each file, with log probabilities")
+    parser.add_argument("--nbest", type=int, help="hypotheses per file, with log probabilities")
     parser.add_argument("--external-weight", type=float, help="weight of the external LM")
     parser.add_argument("--source-weight", type=float, help="weight of the source LM")
     parser.add_argument("--length-reward", type=float, help="score added per character")
     parser.add_argument("--prune", type=float, help="pruning threshold, in nats below the best")
-    parser.add_argument("--threads", type=int, default=1, help="processor cores")
-    parser.add_argument("--line-length", type=int, help="most characters in a line of subtitles")
-    parser.add_argument("--lines", type=int, help="most lines of a subtitle")
+    parser.add_argument("--threads", type=int, default=1, help="number of CPU threads")
+    parser.add_argument("--line-length", type=int, help="maximum characters per subtitle line")
+    parser.add_argument("--lines", type=int, help="maximum lines per subtitle")
     parser.add_argument("--no-vad", dest="vad", action="store_false", help="transcribe pauses too")
     parser.add_argument(
-        "--no-wrap", dest="wrap", action="store_false", help="each subtitle on one line"
+        "--no-wrap", dest="wrap", action="store_false", help="keep each subtitle on one line"
     )
     for name, help_text in (
-        ("--times", "JSON with the start of each word"),
+        ("--times", "print JSON with word timestamps"),
         ("--stream", "streaming recognition"),
-        ("--one-line", "all utterances of a stream on one line"),
-        ("--raw", "standard input holds raw 16-bit samples"),
+        ("--one-line", "print all utterances of a stream on one line"),
+        ("--raw", "read raw 16-bit samples from standard input"),
     ):
         parser.add_argument(name, action="store_true", help=help_text)
     return parser
