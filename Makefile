@@ -15,7 +15,7 @@ export UV_PYTHON_DOWNLOADS := never
 .PHONY: help demo test test-slow test-release check accelerators docs sdist wheel data clean
 
 help:
-	@echo "make demo    train by ScaleCom, by gossip and in four bits, transcribe, write $(RUN)/report.html"
+	@echo "make demo    train with sparse gradients, gossip and 4-bit QAT, and write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
 	@echo "make test-slow      run the second tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
@@ -25,7 +25,7 @@ help:
 	@echo "make wheel   build the source archive and the wheel into dist/"
 	@echo "make data    rebuild the bundled corpus from its two Debian packages"
 	@echo "make clean   remove .venv, what was built and the compilers' caches; run folders stay"
-	@echo "Another Python than $(PYTHON): make demo PYTHON=python3.12"
+	@echo "To use another Python: make demo PYTHON=python3.12"
 
 demo: .venv/.demo
 	$(BIN)/gossamer quickstart --run $(RUN)
