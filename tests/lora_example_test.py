@@ -63,6 +63,7 @@ def read_gguf(path, names):
     return base | {"layers": layers}
 
 
+@pytest.mark.release
 def test_the_file_has_the_loss_of_the_last_step(tmp_path, request):
     llama = runpy.run_path(str(EXAMPLE.with_name("llama_with_lora.py")))
     tokens = write_model(tmp_path, llama["HUB_NAMES"])

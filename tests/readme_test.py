@@ -56,8 +56,16 @@ def test_there_are_examples():
     assert {"docs/whisper.md", "docs/gossip.md"} <= set(EXAMPLES)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("page", EXAMPLES)
+# These pages train, simulate or quantize a whole model, for ten seconds to two minutes each.
+LONG_RUNNING = "explanation.md", "whisper.md", "speech.md", "excitons.md", "crystals.md"
+
+
+def with_tier(page):
+    tier = pytest.mark.release if Path(page).name in LONG_RUNNING else pytest.mark.slow
+    return pytest.param(page, marks=tier)
+
+
+@pytest.mark.parametrize("page", [*map(with_tier, EXAMPLES)])
 def test_examples_run(page, monkeypatch, tmp_path, needs_hub, request):
     for name in re.findall(r'"((?:openai|distilbert)/[\w.-]+)"', EXAMPLES[page]):
         with needs_hub():

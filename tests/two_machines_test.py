@@ -95,7 +95,7 @@ def debian_hosts():
         yield hosts
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_debian_hosts_connect_and_sigterm_to_one_saves_and_stops_both(tmp_path, debian_hosts):
     with (
         launch(tmp_path, "first:12345,2,0", 10**5, debian_hosts[0]) as first,
@@ -121,7 +121,7 @@ def test_sigterm_before_the_first_step_of_a_resumed_run_is_not_lost(tmp_path, fr
     assert 30 < saved_steps(tmp_path)[-1] < 5000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_separate_disks_raise_before_the_first_step(tmp_path_factory, free_address, capfd):
     address, disks = free_address(), [tmp_path_factory.mktemp("disk") for _ in range(2)]
     with (

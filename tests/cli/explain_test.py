@@ -11,7 +11,7 @@ from gossamer.language.classification import classifier
 from gossamer.language.texts import data
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     page = tmp_path / "page.html"
@@ -46,7 +46,7 @@ def test_a_file_of_texts_is_explained(phrases, tmp_path, monkeypatch, capsys):
         assert message in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_suspects_are_listed_and_written(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     words = ["suspects", str(phrases["config"].run), "--words-only"]

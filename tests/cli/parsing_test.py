@@ -117,7 +117,7 @@ def test_an_earlier_spelling_means_the_same(today, earlier, parse):
     assert parse(earlier) == parse(today)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(2, 2)
 @pytest.mark.parametrize("command", WITH_FOLDER)
 def test_a_folder_of_results_has_both_flags(command, parse):
     assert parse(f"{command} --run here") == parse(f"{command} --output here") != parse(command)
@@ -164,7 +164,7 @@ def test_the_help_is_short_and_shows_no_earlier_spelling(command, read_help):
     assert not re.search(r"train (speech|language(?!-model))", full)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(2, 2)
 @pytest.mark.parametrize("command", COMMANDS)
 def test_the_help_knows_the_flags_of_the_parser(command, monkeypatch, capsys):
     """The oracle is tyro's own help, which hides nothing."""

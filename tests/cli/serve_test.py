@@ -127,7 +127,7 @@ def test_sigterm_finishes_what_was_begun(start, tmp_path):
     assert server.wait(60) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("second", [signal.SIGTERM, signal.SIGINT])
 def test_a_second_signal_ends_it_at_once(start, second):
     server, connect = start("--shutdown-timeout", "1000")

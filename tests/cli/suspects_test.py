@@ -160,7 +160,7 @@ def test_labels_that_words_do_not_tell_are_neither_counted_nor_changed(tmp_path,
     assert told.endswith("Labels that are probably wrong: unknown.\nLabels changed: 0.\n")
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("classes", [("other", "complaint"), ("mail", "mail, complaint")])
 @pytest.mark.parametrize("num_cues", [2, 0])
 def test_unbalanced_classes_get_an_estimate_unless_judged_by_chance(

@@ -77,7 +77,7 @@ def test_an_isotropic_layer_gets_zero_and_the_reason_at_once(square, capsys, mon
     assert len(list(Path("runs").iterdir())) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_pyrochlore_antiferromagnet_is_a_liquid_and_gets_no_blocks(capsys, monkeypatch):
     monkeypatch.delattr(transition, "prepare")  # whose modes would fill the memory
     file = write_antiferromagnet(4 - 4 * np.eye(3), [(0, 0, 0), *np.eye(3) / 2], 8**0.5)

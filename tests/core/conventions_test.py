@@ -77,7 +77,7 @@ def keeps_imaginary_parts(build):
         np.testing.assert_allclose(imaginary, 1j * real, atol=1e-6)
 
 
-@pytest.mark.sampled(2, 12, newest=2)
+@pytest.mark.sampled(0, 6, newest=2)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 @pytest.mark.parametrize(
     "convention", [maps_over_params, begins_from_shapes, leaks_no_tracer, keeps_imaginary_parts]

@@ -40,7 +40,7 @@ def wait_for_step(folder, step, running):
         time.sleep(0.02)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_processes_survive_signals_and_end_as_one_does(tmp_path, free_address):
     folder = tmp_path / "run"
     with locks.sole_writer(folder):  # as a job that the scheduler has started twice

@@ -153,7 +153,7 @@ def test_a_baseline_that_does_not_overfit_cannot_refute_a_regularizer():
     assert verdicts == {Verdict.TOO_SMALL}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_independent_noise_is_not_similar():
     test, results = catalog.find("2104.11125").load(), scalecom(1)
     noise = test.agreement_of_noise(test.tasks.Perceptron((100, 24)), 8, range(20))

@@ -36,6 +36,7 @@ def root(tmp_path_factory):
     return tmp_path_factory.mktemp("papers")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "paper",
     [

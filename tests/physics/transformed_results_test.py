@@ -175,6 +175,7 @@ def test_every_listed_function_has_a_case():
     assert listed == {name.partition(",")[0] for name in CASES}
 
 
+@pytest.mark.sampled(0, 14)
 @pytest.mark.filterwarnings("ignore:.* is converged to")  # the basis is small
 @pytest.mark.parametrize("transformation", ["jit", "vmap", "grad"])
 @pytest.mark.parametrize(

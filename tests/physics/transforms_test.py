@@ -67,6 +67,7 @@ def test_excitons_take_a_traced_material_and_field(name):
     assert count_rows(OF_EXCITONS[name]) == {5}
 
 
+@pytest.mark.sampled(0, 6)
 @pytest.mark.parametrize("name", OF_SPINS)
 def test_spins_take_a_traced_exchange_and_temperature(name):
     assert count_rows(OF_SPINS[name]) == {5}

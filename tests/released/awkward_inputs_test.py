@@ -40,6 +40,7 @@ def release(request, unpack):
     return request.param
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("release")
 def test_a_run_finds_its_images_and_scores_the_same(capsys):
     released = read_loss()
@@ -48,6 +49,7 @@ def test_a_run_finds_its_images_and_scores_the_same(capsys):
     assert read_loss() == pytest.approx(released, abs=ROUNDING)
 
 
+@pytest.mark.sampled(0, 1)
 def test_a_model_keeps_its_rules_away_from_its_run_and_when_saved_anew(release):
     path = Path("anew.safetensors")
     classifier.save(path, vision.load("runs/photos"))
@@ -67,7 +69,7 @@ def test_a_model_keeps_its_rules_away_from_its_run_and_when_saved_anew(release):
     assert -np.log(right_shares).mean() == released
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(0, 1)
 def test_an_unfinished_run_ends_as_it_would_have(release):
     write_archive.train("photos", "runs/photos-stopped")
     # Weights are stored in half precision, where a last bit may differ.

@@ -149,7 +149,7 @@ def test_a_language_model_scores_the_same_also_from_its_checkpoint():
         assert perplexity.label == pytest.approx(before, rel=1e-5)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.usefixtures("expected")
 @pytest.mark.filterwarnings("ignore::UserWarning")  # advice on so few measurements
 def test_a_transition_is_read_from_its_parts():

@@ -37,7 +37,7 @@ def read_times(text):
     return [float(time.replace(",", ".")) for time in TIME.findall(text)]
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("case", CASES)
 def test_options_give_the_former_output(case, tmp_path, monkeypatch, capsys):
     released = json.loads(Path(__file__).with_name("output-0.2.0.json").read_bytes())[case]

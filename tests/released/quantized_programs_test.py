@@ -51,7 +51,7 @@ def upgrade(name, path, like):
     return upgrade_checkpoint(stored, like)
 
 
-@pytest.mark.sampled(1, 4)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
@@ -64,7 +64,7 @@ def test_a_checkpoint_resumes(name, release, unpack):
     check_packing(name, program, state)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize("name", UPGRADED)
 @pytest.mark.filterwarnings("ignore:This model was quantized differently")
@@ -84,7 +84,7 @@ def test_an_upgraded_checkpoint_of_0_5_0_resumes_also_when_saved_anew(name, unpa
     check_outputs(name, program.predict(state, read_batch(name)))
 
 
-@pytest.mark.sampled(0, 5)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", NAMES)
 def test_the_argument_selects_the_rounding_of_0_5_0(name, unpack):
     unpack("quantized-0.5.0", odd=False)

@@ -51,7 +51,7 @@ def test_finished_runs_score_the_same(archive, run, unpack):
     assert after["accuracy"] == before["accuracy"]
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("run", ["vision", "vision4"])
 def test_image_classifiers_label_files_as_they_were_scored(run, unpack):
     unpack(run)

@@ -19,7 +19,7 @@ def unpacked(unpack):
     unpack("speech")
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize(
     ("expected", "options"),
     [
@@ -64,7 +64,7 @@ def test_lists_without_splits_stay_split_by_texts(run):
     assert (kept.split_by, new.split_by) == (None, "speakers")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions:UserWarning")
 def test_interrupted_run_without_barrier(commands):
     folder = Path("runs/threads-stopped")
@@ -75,7 +75,7 @@ def test_interrupted_run_without_barrier(commands):
     assert [row["updates"] for row in log if "updates" in row] == [2, 4]  # of both learners
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("run", ["language-model", "language-model4"])
 def test_language_models_score_the_same(run):
     result = json.loads(Path("runs", run, "result.json").read_text())

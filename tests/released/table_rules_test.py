@@ -127,7 +127,7 @@ def test_runs_of_recognizers():
     assert whisper_data.as_begun(WhisperData(), RUN).table_rules.name == "V0_3"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_classifier_of_0_2_0_with_an_apostrophe_resumes_and_is_explained():
     sizes = EncoderConfig(layers=1, size=4, heads=1, hidden=4)
     config = LanguageRun("texts.tsv", model=sizes, max_length=8, steps=2, variants=1, run=RUN)

@@ -41,26 +41,26 @@ def check_resumption(name, release):
     np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=tolerance)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 3)
 @pytest.mark.parametrize("name", QUANTIZED)
 def test_a_quantized_module_resumes(name, release):
     check_resumption(name, release)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", ACROSS_NODES)
 def test_a_program_across_nodes_resumes(name, release):
     check_resumption(name, release)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", ACROSS_NODES_SINCE_0_6)
 def test_a_program_resumes_in_the_middle_of_a_round(name, unpack):
     unpack("programs-0.6.0", odd=False)
     check_resumption(name, "0.6.0")
 
 
-@pytest.mark.sampled(1, 4)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", SINCE_0_7)
 def test_a_lean_or_quantizing_optimizer_resumes(name, unpack, monkeypatch):
     unpack("optimizers-0.7.0", odd=False)
@@ -78,7 +78,7 @@ def test_a_file_of_straight_through_gives_the_trained_outputs(name, unpack):
     np.testing.assert_allclose(outputs, np.load(path.with_name("outputs.npy")), atol=ROUNDING)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 5)
 @pytest.mark.usefixtures("release")
 @pytest.mark.parametrize("name", QUANTIZED)
 def test_a_packed_module_gives_the_trained_outputs(name):

@@ -38,7 +38,7 @@ def errors(text):
     return gossamer.speech.word_error_rate([TEXT], [text]).rate
 
 
-@pytest.mark.sampled(1, 1)
+@pytest.mark.release
 def test_words_have_times_and_confidences(recognizer):
     found = recognizer.transcribe(PATH)
     assert errors(found.text) < 0.25
@@ -68,7 +68,7 @@ def test_another_text_gets_a_warning(recognizer, no_speech):
         recognizer.align(no_speech["hiss"], "hello", RATE)
 
 
-@pytest.mark.sampled(2, 2)
+@pytest.mark.release
 def test_no_words_without_speech(recognizer, no_speech):
     assert not any(recognizer.transcribe(samples, RATE).words for samples in no_speech.values())
 

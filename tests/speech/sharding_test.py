@@ -206,6 +206,7 @@ def cases():
             yield pytest.param(name, mode, marks=pytest.mark.slow if in_ci else pytest.mark.release)
 
 
+@pytest.mark.sampled(0, 10)
 @pytest.mark.parametrize(("name", "mode"), list(cases()))
 def test_a_sharded_batch_gives_the_single_device_result(name, mode):
     weights, batch = make_inputs()

@@ -49,7 +49,7 @@ def test_digits_are_spelled_one_by_one():
     assert text.spell_digits("none") == "none"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.lists(st.text(st.characters(codec="utf-8"), min_size=1), min_size=1))
 def test_vocabulary_round_trip(texts):
     vocabulary = text.Vocabulary.of(texts)

@@ -61,7 +61,7 @@ CALLS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CALLS)
 def test_all_arrays_and_keys_may_be_traced(name):
     def call(seed, frames, paddings, labels):

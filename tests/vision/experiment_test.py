@@ -59,7 +59,7 @@ def test_a_run_leaves_its_score_and_its_classifier(run):
     assert log[-1]["validation/accuracy"] == pytest.approx(score.accuracy, abs=0.005)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_interrupted_run_continues_bit_for_bit(run, tmp_path, monkeypatch):
     folder, _ = run
 

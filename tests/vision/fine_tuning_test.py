@@ -143,6 +143,7 @@ def test_evaluate_takes_a_folder_with_some_of_the_classes(home, capsys):
     assert "classes that the model lacks, such as ['lime']" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_a_run_resumes_bit_for_bit_but_not_from_other_weights(home, monkeypatch, capsys):
     shutil.copytree("timm", "copy")
     command = f"{TRAIN} --model copy --checkpoint-every 1 --run again".split()

@@ -167,7 +167,7 @@ RATES = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("preset", PRESETS)
 @hypothesis.given(st.lists(OPERATIONS, min_size=1, max_size=3), st.floats(1, 1e3))
 def test_more_work_takes_longer_and_a_better_machine_does_not(preset, work, factor):

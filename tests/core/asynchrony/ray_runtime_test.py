@@ -102,6 +102,7 @@ def assert_same(found, replayed):
     )
 
 
+@pytest.mark.release
 @pytest.mark.newest
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):

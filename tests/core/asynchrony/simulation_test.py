@@ -87,7 +87,7 @@ def test_a_trace_worked_out_by_hand():
     np.testing.assert_array_equal(state.snapshots, [[0.0], [0.0]])
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 5)
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_follows_a_history_of_all_weights(scheme, float64):
     trace = failing_trace(scheme)

@@ -38,7 +38,7 @@ def draw_examples(number, seed=0):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("engine", ["forward", "gradient", "auto"])
 @pytest.mark.parametrize("number", [1, 5])
 def test_regression_in_closed_form(regression, engine, number):

@@ -106,7 +106,7 @@ open_data("cifar10", data_dir=".")
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_only_its_own_data_sets_need_tensorflow_datasets(tmp_path):
     (tmp_path / "tensorflow_datasets.py").touch()  # as it is imported beside an old protobuf
     command = [sys.executable, "-c", WITHOUT_TFDS]

@@ -32,6 +32,7 @@ def run_as_a_new_user(code, **variables):
     return subprocess.check_output(command, env=environment | variables, text=True, timeout=120)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.newest
 @pytest.mark.parametrize(("switch", "reports"), [("", []), ("0", ["agent-harnesses", "telemetry"])])
 def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
@@ -48,7 +49,7 @@ def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
     assert sorted(asked & {"agent-harnesses", "telemetry"}) == reports
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("package", "switch", "code"),
     [

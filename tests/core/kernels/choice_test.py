@@ -157,7 +157,7 @@ def check(name, transform, mesh):
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 4)
 def test_jit_keeps_the_batch_sharded_on_automatic_axes(name):
     check(name, lambda function: function, gossamer.make_mesh((4,), ("data",)))
 
@@ -195,7 +195,7 @@ def test_shard_map_may_check_the_types(name):
 
 @pytest.mark.parametrize("devices_per_node", [1, 2])
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.sampled(0, 6)
+@pytest.mark.sampled(0, 1)
 def test_per_node_calls_the_kernel_on_a_node_of_one_device(name, devices_per_node):
     mesh = gossamer.make_mesh((2, devices_per_node), ("data", "inner"))
     optimizer = gossamer.across_nodes(optax.chain(gossip.all_reduce(), optax.sgd(1.0)), mesh)

@@ -18,7 +18,7 @@ SOURCES = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("c++") is None, reason="no C++ compiler is there")
 def test_random_shapes_under_sanitizers(tmp_path):
     best = Path(library.load()._name).stem.removeprefix("_")  # that the compiler could build

@@ -321,7 +321,7 @@ def test_products_are_exact_on_other_processors(name, emulate, monkeypatch):
     check_general_attention(kernels)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_amx_gives_the_bits_of_vnni_which_serves_if_linux_refuses(emulate, tmp_path, monkeypatch):
     x = np.random.default_rng(0).normal(size=(40, 96))
     x[20, 0] = np.nan

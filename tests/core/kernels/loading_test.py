@@ -72,7 +72,7 @@ def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     assert done.stderr.count("\n") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("code", "printed"), [(TRANSCRIBE, "thank you\n"), (MULTIPLY, "16.0\n")], ids=["numpy", "jax"]
 )

@@ -86,6 +86,7 @@ def test_muloco_takes_only_sharded_copies_beyond_dense_muon(name):
 LEAN = {"diloco": 1.6, "lean_muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", in_tiers(LEAN, "ring"))
 def test_lean_steps_and_gossip_take_little_more_than_dense_adamw(name):
@@ -114,7 +115,7 @@ def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
     subprocess.run([sys.executable, "-c", program], env=variables, cwd=ROOT, check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", ["diloco", "muloco", "lean_muloco"])
 def test_a_state_is_made_for_more_weights_than_32_bits_count(name):
     shapes = {key: shape for key, (shape, _) in transformer(88, 8192).items()}

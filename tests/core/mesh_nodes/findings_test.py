@@ -105,6 +105,7 @@ def test_a_rate_of_1_sends_the_gradient_once_and_differs_in_nothing():
     assert (traffic.num_bytes, traffic.differences) == (WEIGHTS.nbytes + 4, ())
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_a_generator_divides_what_it_shards(kind):
     shard = jax.reshard if kind == "Explicit" else jax.lax.with_sharding_constraint

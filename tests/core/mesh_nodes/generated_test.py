@@ -1,6 +1,6 @@
 """Programs that nobody thought of keep the laws of local steps, gossip and compression.
 
-GOSSAMER_PROGRAMS=2000 checks so many programs instead of a few dozen.
+GOSSAMER_PROGRAMS=2000 with ``-m ""`` checks so many programs instead of a few dozen.
 """
 
 import os
@@ -17,8 +17,8 @@ from gossamer.core.mesh_nodes.partitioning.distributions import VARYING, join
 
 from .generated import laws
 
-NUMBER_IN_CI = 24
-NUMBER = int(os.environ.get("GOSSAMER_PROGRAMS", NUMBER_IN_CI))
+DEFAULT_NUMBER = 24
+NUMBER = int(os.environ.get("GOSSAMER_PROGRAMS", DEFAULT_NUMBER))
 # The gradient of a scan over the examples, the maximum of a total on three nodes, and weights that
 # only choose a branch.
 RARE_SEEDS = 59, 914, 1087
@@ -32,13 +32,14 @@ pytestmark = [
 ]
 
 
+@pytest.mark.sampled(0, 8)
 @pytest.mark.parametrize("seed", sorted({*range(NUMBER), *RARE_SEEDS}))
 def test_a_generated_program_keeps_the_laws(seed):
     try:
         laws.check(seed)
     except ValueError as error:
         # Rare programs mix their examples so much that no gradient is left to compress.
-        if NUMBER == NUMBER_IN_CI or "the gradients must be each node's own" not in str(error):
+        if NUMBER == DEFAULT_NUMBER or "the gradients must be each node's own" not in str(error):
             raise
         pytest.skip(f"refused: {error}")
 

@@ -12,7 +12,7 @@ from . import idioms
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(40))
 def test_a_program_of_random_idioms_means_what_it_meant(seed):
     names = idioms.choose(seed)
@@ -48,7 +48,7 @@ JOINS_EXAMPLES = {
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.filterwarnings("ignore:`local_batch` divides all arrays")  # the unused class weights
 def test_with_independent_examples_both_meanings_agree(seed, monkeypatch):

@@ -24,7 +24,7 @@ OPTIMIZERS = {
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_the_mean_model_is_that_of_the_learners(name, kind):

@@ -43,7 +43,7 @@ def assert_descends(model, moved, loss, expected):
     ("network", "rounding", "weights"),
     [(x, y, z) for x in NETWORKS for y in ROUNDINGS for z in DESCENTS],
 )
-@pytest.mark.sampled(0, 4)
+@pytest.mark.sampled(0, 1)
 def test_the_first_step_is_that_of_one_device(network, rounding, weights):
     model, mesh = build(network, rounding), make_mesh()
     expected = jax.jit(jax.value_and_grad(model.loss))(model.params, model.batch)
@@ -68,7 +68,7 @@ def test_the_first_step_is_that_of_one_device(network, rounding, weights):
         ("convolutions", "trainable", "Explicit"),
     ],
 )
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 def test_the_devices_of_a_node_keep_their_examples(network, rounding, kind):
     model, mesh = build(network, rounding), make_mesh(2, kind)
     with jax.set_mesh(mesh):
@@ -95,14 +95,14 @@ def test_learners_together_take_the_step_of_one_device(engine):
 
 
 @pytest.mark.parametrize("case", CASES, ids="-".join)
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 1)
 def test_the_bytes_are_those_of_the_float_model(case):
     sent, in_float = programs.compare_bytes(*case, make_mesh())
     assert 0 < sent <= in_float
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("rounding", ["w4a4", "trainable"])
-@pytest.mark.sampled(0, 1)
 def test_nodes_of_several_devices_round_shared_weights_without_messages(rounding):
     sent, in_float = programs.compare_bytes(
         "attention", rounding, "sparse", "per_node", make_mesh(2)

@@ -17,7 +17,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.sampled(0, 2, newest=1)
+@pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_training_goes_on_from_the_mean_model_as_if_it_were_not_assigned(name, kind):

@@ -18,7 +18,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.sampled(1, newest=1)
+@pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_a_node_warns_once_when_it_has_skipped_twenty_in_a_row(name, caplog):
     training = Training(OPTIMIZERS[name], warn_if_stalled=True)

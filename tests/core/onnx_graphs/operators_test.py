@@ -71,7 +71,7 @@ def compare(case, path, *, are_known):
         np.testing.assert_allclose(found, right, rtol, max(case.atol, 1e-6), err_msg=case.name)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("operator", sorted({*_interpreter.OPERATORS, "If"} - WITHOUT_CASES))
 def test_operator_gives_what_onnx_says_or_is_refused(operator, tmp_path, float64, monkeypatch):
     monkeypatch.setattr(_reading, "OLDEST_OPSET", 1)  # A case has the opset of its operator.

@@ -67,7 +67,7 @@ def test_range_includes_zero(sign):
         assert np.all(sign * np.asarray(outer) > 1.0)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 5)
 @pytest.mark.parametrize("bits", range(2, 9))
 def test_least_squared_error_of_all_clips_on_the_grid(bits):
     x = heavy_tailed((500, 3))

@@ -65,6 +65,7 @@ def count_products(case, dtype, platform="cuda"):
     return work
 
 
+@pytest.mark.sampled(0, 6)
 @pytest.mark.parametrize("case", CASES)
 def test_both_gradients_are_multiplied_in_bfloat16(case):
     work = count_products(case, jnp.bfloat16)
@@ -83,6 +84,7 @@ def test_float32_models_and_cpus_keep_float32(dtype, platform):
     assert not work["bf16"]
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("case", ["stack", "float inputs", "convolution"])
 def test_an_accelerator_computes_what_a_cpu_does(case, monkeypatch):
     function, leading, policy = CASES[case]

@@ -152,7 +152,7 @@ def test_sawb_is_refused_where_its_clip_is_bad(bits, factory):
         factory(bits)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("bits", range(2, 7))
 def test_sawb_stays_in_the_range_of_any_data(bits):
     quantizer = quantizers.sawb(bits, BLOCKS["matrix"])

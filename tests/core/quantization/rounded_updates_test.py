@@ -90,7 +90,7 @@ def test_it_trains_and_packs_as_a_model_with_that_policy(kind):
     close(jax.jit(small.apply)(small.params, X), apply(params, X))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
 def test_sparse_gradients_and_gossip_act_on_the_float_weights(engine):
     sparse = optax.chain(gossamer.scalecom(4, axis_name="node"), optax.sgd(1.0))
@@ -251,7 +251,7 @@ def test_the_optimizers_of_nnx_and_equinox_take_it():
     close(weight.T, by_gguf(module.layers[0].weight.T))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("has_own_weights", [False, True])
 def test_nodes_of_a_mesh_train_as_learners_do(has_own_weights):
     if has_own_weights:

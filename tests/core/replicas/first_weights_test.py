@@ -39,7 +39,7 @@ def train(step, trained, targets):
     return trained
 
 
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap"])
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_learners_begin_at_loaded_weights(name, engine):

@@ -22,7 +22,7 @@ def params(float64, key):
     return jax.tree.map(lambda leaf: leaf.astype(float), drawn)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("loss", [losses.Nll(MODEL), losses.Margin(MODEL)])
 def test_lengths(loss, params):
     found = text_gradients.norms(loss, params, TEXTS, Blocks(2))

@@ -161,7 +161,7 @@ def test_why_this_class_and_not_that_one(tmp_path, capsys):
     assert "Why a and not c" in (tmp_path / "explanation.html").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_architecture_is_explained_by_its_graph(tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model", "text")
     config = json.loads((folder / "config.json").read_text())

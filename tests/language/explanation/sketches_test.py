@@ -90,7 +90,7 @@ def test_the_odds_of_several_labels_give_the_gradient_of_their_loss():
     np.testing.assert_allclose(back(jax.nn.sigmoid(-odds))[0], residuals, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_projections_whiten_the_inputs_of_a_layer(model):
     texts = model.tokenizer.encode_ids(TEXTS)
     p, _ = _sketches.fit_projections(model, texts, LABELS, size=20_000, damping=0.5)[

@@ -62,7 +62,7 @@ def test_another_configuration_is_refused(translation_run):
         experiment.train(config, translation_run["folder"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scoring_again_gives_the_same(translation_run):
     folder = translation_run["folder"]
     seconds = json.loads((folder / "result.json").read_text())["training_seconds"]
@@ -96,7 +96,7 @@ def test_learners_need_not_wait(translation_run, tmp_path):
     assert log[-2]["updates"] == 60
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_finds_its_table_from_another_working_folder(translation_run, tmp_path, monkeypatch):
     folder, config = tmp_path / "run", translation_run["config"]
     shutil.copytree(translation_run["folder"], folder)

@@ -125,7 +125,7 @@ def count_parameters(config, vocabulary):
     return vocabulary * d + config.layers * (encoder + decoder)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("name", "vocabulary"), [("tiny", 100), ("small", 800), ("base", 37000)])
 def test_parameters_are_as_many_as_the_formula_says(name, vocabulary):
     model = Transformer(PRESETS[name], vocabulary)

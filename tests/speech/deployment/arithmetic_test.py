@@ -54,7 +54,7 @@ def multiply(kind, x, weight, quantizer, clips, bias=None):
     return run(graph, x=x)
 
 
-@pytest.mark.sampled(0, 11)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("blocks", [TENSOR, MATRIX, gates(4)], ids=lambda blocks: blocks.kind)
 @pytest.mark.parametrize("name", ACTIVATIONS)

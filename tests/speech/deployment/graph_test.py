@@ -15,7 +15,7 @@ def run(graph, **inputs):
     return session.run(None, inputs)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("bits", [2, 4, 8])
 @pytest.mark.parametrize("dtype", [np.int8, np.uint8])
 def test_codes_come_back(bits, dtype):

@@ -9,7 +9,7 @@ from gossamer.speech.decoding import recognizer
 from gossamer.speech.deployment import stablehlo
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 @pytest.mark.parametrize("beam", [1, 3])
 def test_the_program_is_that_of_the_process(make_recognizer, noise, tmp_path, quantize, beam):

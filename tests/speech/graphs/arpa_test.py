@@ -59,7 +59,7 @@ def walk(text, labels, back_off):
     return total - finals[state]
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("order", [1, 2, 3, 4])
 def test_kaldilm_reads_the_same_model(tmp_path, texts, order):
     path, table = tmp_path / "a.arpa", tmp_path / "words.txt"

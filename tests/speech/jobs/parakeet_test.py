@@ -50,7 +50,7 @@ def train(parakeets, tmp_path, monkeypatch):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_adapters_learn_the_texts_and_every_command_opens_the_run(train, parakeets, capsys):
     words = "--optimizer.steps 200 --optimizer.learning-rate 1e-2 --interpolation 1 --run run"
     assert train(words) == 0

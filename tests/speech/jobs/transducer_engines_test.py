@@ -60,7 +60,7 @@ def train(folder, **options):
     return state, report, engine.totals()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_learner_is_the_same_in_a_thread(tmp_path):
     state, report, _ = train(tmp_path, number=1)
     alone, other_report, totals = train(tmp_path, number=1, engine="threads")

@@ -108,7 +108,7 @@ def apply(monkeypatch):
     return run
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("name", "p"),
     [("int4_sawb", DROPOUT), ("int4_pact", DROPOUT), ("int4_bac", DROPOUT), ("int4_bac", 0)],

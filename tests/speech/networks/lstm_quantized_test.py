@@ -119,7 +119,7 @@ def stack(request):
     return BLOCKS[request.param], params, clips
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_quantized_stack_agrees_with_plain_fake_quantization(stack, batch):
     blocks, params, clips = stack
     inputs, paddings, lengths = batch

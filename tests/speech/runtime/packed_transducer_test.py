@@ -124,7 +124,7 @@ def check_steps(made):
     np.testing.assert_allclose(found, np.asarray(jax.nn.log_softmax(logits)), **CLOSE)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 2.4])
 def test_texts_are_those_of_jax(pack, noise, seconds):
     made, path = pack()
@@ -137,7 +137,7 @@ def test_texts_are_those_of_jax(pack, noise, seconds):
         check(ours, theirs)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("lookahead", [0, 3])
 @pytest.mark.parametrize("seconds", [0.04, 1.713])
 def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):

@@ -64,6 +64,7 @@ def test_float_weights_give_the_text_too(whisper_tiny, capsys):
     assert plain(capsys.readouterr().out) == plain(TEXT)
 
 
+@pytest.mark.release
 def test_words_have_capitals_times_and_confidences(tiny):
     found = tiny.transcribe(PATH)
     assert (plain(found.text), found.language) == (plain(TEXT), "en")
@@ -72,6 +73,7 @@ def test_words_have_capitals_times_and_confidences(tiny):
     assert all(0.2 < word.confidence <= 1 for word in found.words)
 
 
+@pytest.mark.release
 def test_a_language_holds_for_one_call(tiny):
     assert tiny.transcribe(PATH, language="German").language == "de"
     assert tiny.transcribe(PATH).language == "en"
@@ -165,6 +167,7 @@ def test_alignment_and_evaluation_take_texts_as_written(
     assert "word error rate 0.0%" in capsys.readouterr().out
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_a_number_in_digits_is_scored_as_its_words(
     whisper_tiny, prompt, tmp_path, capsys, monkeypatch
@@ -185,12 +188,14 @@ def test_a_number_in_digits_is_scored_as_its_words(
         assert ("word error rate 0.0%" in capsys.readouterr().out) == is_right
 
 
+@pytest.mark.release
 def test_word_errors_of_four_bits(tiny, count_word_errors):
     errors, words = count_word_errors(tiny)
     assert words == 136
     assert errors <= 6 + 5  # as measured, and room for weights that another processor rounds
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -240,6 +245,7 @@ def test_a_prompt_sets_the_spelling_also_in_a_batch_and_if_it_is_long(tiny):
     assert "password" in texts[0]
 
 
+@pytest.mark.release
 def test_a_cut_within_a_sentence_leaves_no_trace(tiny, prompt):
     samples = prompt("agent-incorrect", 16_000)
     engine = dataclasses.replace(tiny.engine, max_seconds=4.5, overlap_seconds=1.5)
@@ -267,6 +273,7 @@ def test_speech_that_is_passed_over_is_decoded_again(tiny, prompt, monkeypatch):
     assert text.endswith("conference is full")
 
 
+@pytest.mark.release
 def test_languages_limit_the_detection_of_each_piece(tiny):
     call_waiting = audio.read(PROMPTS / "italian.opus", 16_000, start=24.463, end=25.555)
     english = audio.read(PATH, 16_000)
@@ -280,6 +287,7 @@ def test_languages_limit_the_detection_of_each_piece(tiny):
     assert [result.language for result in results] == ["it", "it", "en", "de"]
 
 
+@pytest.mark.release
 def test_hotwords_of_a_recording_get_a_beam_and_reach_no_other(tiny, monkeypatch):
     search, beams = recognizer._search.search, []
 
@@ -296,6 +304,7 @@ def test_hotwords_of_a_recording_get_a_beam_and_reach_no_other(tiny, monkeypatch
     assert beams == [1, 4, 4]
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_hotwords_of_a_recording_join_those_of_the_model(whisper_tiny):
     engine = gossamer.speech.load(whisper_tiny, words=["PoundKey"], boost=2).engine

@@ -140,7 +140,7 @@ def test_two_peers_meet_at_a_head_which_shows_them_though_memory_is_short(
     assert "lost the head" not in said
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch, capsys):
     monkeypatch.setattr(transport, "_SILENT_SECONDS", 8.0)
 

@@ -206,7 +206,7 @@ def test_lean_steps_are_those_of_the_loop_too(name):
     assert sent_outside_the_optimizer(traffic) <= 8
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", ["lookup", "sorted_experts", "map_of_collectives", "contrastive"])
 @pytest.mark.parametrize("options", [{"dense": True}, {"rate": 1}], ids=["sent_whole", "rate_1"])
 def test_a_compressor_gets_the_gradients_of_the_loop(name, options):
@@ -217,7 +217,7 @@ def test_a_compressor_gets_the_gradients_of_the_loop(name, options):
         assert sent_outside_the_optimizer(traffic) <= 8
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", ["map_of_collectives", "balanced_layers"])
 def test_on_explicit_axes(name):
     loss, mesh = loss_of(LAYERS[name]), make_mesh(2, 2, kind="Explicit")

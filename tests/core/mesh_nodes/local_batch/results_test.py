@@ -79,6 +79,7 @@ def metrics(rows, running):
     }
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.newest
 @pytest.mark.parametrize(("batch_size", "num_nodes"), [(12, 3), (2, 2)])
 def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):

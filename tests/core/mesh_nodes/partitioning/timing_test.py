@@ -91,6 +91,7 @@ def step_from_own_weights(loss):
     return value, stepped, gossamer.measure_traffic(step, *arguments, mesh=mesh)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("loss", "only_sends_the_loss"),
     [
@@ -162,6 +163,7 @@ def sum_in_eight_bits(w, rows):
     return jnp.mean((rows @ w["in"] - rounded[None]) ** 2)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "loss",
     [

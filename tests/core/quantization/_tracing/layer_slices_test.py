@@ -62,7 +62,7 @@ def count_bytes(function, *shapes, **options):
     return memory.argument_size_in_bytes + memory.temp_size_in_bytes
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize(
     ("axis_type", "policy"), [(AxisType.Auto, "w4a8"), (AxisType.Explicit, "q4_0")]

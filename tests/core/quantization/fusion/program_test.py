@@ -95,6 +95,7 @@ def compare(function, operands):
     return names - MOVES - {"convert_element_type", "ffi_call"}
 
 
+@pytest.mark.sampled(0, 11)
 @pytest.mark.newest
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_a_program_keeps_its_results(name, operands):

@@ -52,7 +52,7 @@ def step(state, statistics, key):
     return state.apply_gradients(grads=gradients), changed["batch_stats"], value
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("policy", POLICIES)
 def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
     model = gossamer.quantize(Net(), POLICIES[policy])

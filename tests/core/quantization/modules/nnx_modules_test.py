@@ -44,7 +44,7 @@ def step(model, optimizer):
     return value
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("policy", [None, LEARNED], ids=["ready", "learned clips"])
 def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
     original = Model()

@@ -113,7 +113,7 @@ def draw_steps(random, is_eager):
 
 
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(36))
 @pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_a_model_is_the_float_one_on_rounded_weights(seed):

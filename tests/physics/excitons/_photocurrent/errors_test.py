@@ -15,7 +15,7 @@ NOISES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("noise", NOISES)
 def test_errors_are_the_scatter(noise):
     x, y = np.meshgrid(*(np.linspace(0, 1, num) for num in SHAPE), indexing="ij")

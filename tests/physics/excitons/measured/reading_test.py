@@ -31,7 +31,7 @@ def test_luminescence_is_told_by_its_shape_and_a_cosmic_ray_is_no_line():
     assert "left out, at 1790 meV" in notes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_absorption_is_told_from_reflectance():
     assert "taken for absorption" in read(ENERGY, PLAIN)[1]
     assert "taken for reflectance" in read(*with_shoulder())[1]

@@ -28,7 +28,7 @@ def test_a_spectrum_gives_its_material(float64, tmp_path):
     assert write_study(study, tmp_path).read_bytes().startswith(b"\x89PNG")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_lines_do_not_fix_has_no_number(float64):
     from gossamer.physics.excitons.fitting import Line
 

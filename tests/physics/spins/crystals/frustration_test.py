@@ -117,7 +117,7 @@ def test_kagome_with_an_easy_axis_orders_in_spite_of_its_flat_band(key):
     assert found.error < 0.05 * found.temperature
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize(
     ("crystal", "size", "is_flat", "is_doubted"),
     [

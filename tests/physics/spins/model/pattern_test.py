@@ -10,7 +10,7 @@ from gossamer.physics.spins import Lattice, SpinModel
 from gossamer.physics.spins.model.pattern import stagger
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("kind", "stacking"), [("square", "AA"), ("honeycomb", "AA"), ("triangular", "AB")]
 )

@@ -12,7 +12,7 @@ from gossamer.physics.spins.samplers.sweeps import heat_bath, over_relaxation
 from gossamer.physics.spins.samplers.tempering import in_order, tempering
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_swaps_keep_averages(key):
     model = SpinModel(Lattice("triangular", (3, 3)), anisotropy=0.3)
     temperatures = [8.0, 10.0, 12.0, 14.0]

@@ -25,7 +25,7 @@ STAGES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("stage", STAGES)
 def test_ten_times_the_recordings_take_hardly_more_memory(stage, monkeypatch):
     monkeypatch.setattr(hybrid_targets, "ALIGNED_PART", 2)
