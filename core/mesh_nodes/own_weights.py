@@ -25,7 +25,7 @@ from . import paths
 from .mapping import keep_own
 from .partitioning.conversions import mean_of_nodes
 from .paths import Arrays, Path
-from .state import STEPS, is_per_node
+from .state import FINGERPRINT, STEPS, is_per_node
 from .weight_trees import Model
 
 USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes
@@ -116,6 +116,8 @@ def _settle_alike(
         common |= {name: anchor.astype(own[name].dtype) for name, anchor in anchors.items()}
     # With a projection, a mean with each step's exchange would be dense training.
     has_anchors = bool(anchors) and not (model.projected and exchange_period == 1)
+    if _is_masked_as_in_0_7(model, arguments) and not model.projected:
+        has_anchors = False
     if not has_anchors:
         counter = (STEPS,)
         if model.followers or (model.call and model.call.followers):  # which would never move
@@ -154,6 +156,18 @@ def _settle_alike(
     for name, path, offset in model.new_weights:
         settled[path], settled[offset] = parted.common[name], parted.offsets[name]
     return settled
+
+
+def _is_masked_as_in_0_7(model: Model, arguments: Arrays) -> bool:
+    """Tells whether lean steps train only some of the weights, in the state of release 0.7.0.
+
+    Such runs take a mean every `mean_every` steps, as gossip does. It moves the anchors, so a
+    stored run would go on differently without it.
+    """
+    is_compact = (*model.root, FINGERPRINT) in arguments
+    if is_compact or model.call is None or not model.call.has_early_means:
+        return False
+    return 0 < len(model.call.inertia) < len(model.call.names)
 
 
 def _note_projections(offsets: Arrays, period: int) -> None:
