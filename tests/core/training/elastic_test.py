@@ -92,4 +92,25 @@ def test_a_host_that_is_lost_while_its_worker_starts_blocks_nobody(tmp_path, fre
     command = [sys.executable, "-c", LOSING_A_HOST, free_address().rpartition(":")[2]]
     variables = os.environ | {"RAY_ADDRESS": "", "RAY_AUTH_TOKEN": secrets.token_hex(32)}
     subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=900)
-    assert "A host was lost while the workers started" in capfd.readouterr().err
+    # Ray may notice the loss before gossamer does. The next test has the case that Ray misses.
+    assert "WorkerGroupStartupFailedError" in capfd.readouterr().err
+
+
+WAITING_FOR_A_LOST_HOST = """
+import threading
+import ray
+from gossamer.core.training import _ray_train
+
+states = iter(["CREATED", "RESCHEDULING"])
+ray.util.placement_group_table = lambda group: {"state": next(states)}
+_ray_train.WorkerGroup._create_workers = lambda *args: threading.Event().wait()
+object.__new__(_ray_train._WorkerGroup)._create_workers(2, "a placement group")
+"""
+
+
+@pytest.mark.release
+def test_the_wait_for_workers_ends_when_their_reservation_is_lost():
+    pytest.importorskip("pandas")
+    command = [sys.executable, "-c", WAITING_FOR_A_LOST_HOST]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    assert "A host was lost while the workers started" in done.stderr.splitlines()[-1]
