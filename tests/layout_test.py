@@ -64,7 +64,8 @@ def test_one_python_file_at_the_root():
 
 
 def test_continuous_integration_names_tests_that_exist():
-    named = re.findall(r"tests/[\w/.]+", (ROOT / ".ci" / "run").read_text())
+    scripts = "\n".join(script.read_text() for script in (ROOT / ".ci").iterdir())
+    named = re.findall(r"tests/[\w/.]*\w", scripts)
     assert named
     assert [path for path in named if not (ROOT / path).exists()] == []
 
