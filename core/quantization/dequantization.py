@@ -37,10 +37,11 @@ def warn_of_split_groups(params: Any) -> None:
     ]
     if names:
         user_warnings.warn(
-            f"`q4_0` rounds {abridge(names)} in parts whose input size is not a multiple of the "
-            "group size, 32. If the parts are shards of one matrix, the llama.cpp or ONNX Runtime "
-            "converter will form different groups and change the trained values. Shard the input "
-            "axis in multiples of 32, or add the weight to `keep` to leave it in float."
+            f"`q4_0` rounds {abridge(names)} in parts, quantizing each slice separately, and a "
+            "slice's input size is not a multiple of the group size, 32. If the slices are shards "
+            "of one matrix, the llama.cpp or ONNX Runtime converter will form different groups and "
+            "change the trained values. Shard the input axis in multiples of 32, or leave the "
+            "weight in float with `q4_0(keep=...)`."
         )
 
 

@@ -35,7 +35,8 @@ class Granularity:
         if self.size < 0 or (self.size > 0) != (self.kind in ("gate", "group")):
             raise ValueError(
                 "`size` must be positive if `kind` is 'gate' or 'group', and 0 otherwise, got "
-                f"{self.size} for {self.kind!r}."
+                f"{self.size} for {self.kind!r}. In a `Granularity`, `size` is the number of LSTM "
+                "gates, or the number of input features that share a quantization scale."
             )
 
     def split(self, x: jax.Array) -> jax.Array:

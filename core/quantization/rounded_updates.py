@@ -233,8 +233,9 @@ class Rounding:
             if "unbound axis name" not in str(error):
                 raise
             raise ValueError(
-                "`function` needs a named axis that is not bound where the optimizer traces it. "
-                f"Either use a function without collectives, or {_MAP_THE_FUNCTION}."
+                "`function`, the model or loss passed to `straight_through`, needs a named axis "
+                "that is not bound where the optimizer traces it. Pass a version without "
+                f"collectives. Alternatively, {_MAP_THE_FUNCTION}."
             ) from error
         if clips:
             raise ValueError(

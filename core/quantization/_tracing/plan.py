@@ -341,10 +341,11 @@ class Plan(Opaque):
         differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
         if differs or (first and of_other_mesh and not shard.rounds_like(first)):
             user_warnings.warn(
-                f"This call quantizes {name} differently from the model's first call. The first "
-                f"call took {name} whole or in other shards, and `pack_model` uses the first "
-                "call's quantization. Make the first call with the sharding that you use for "
-                "training; a call under `jax.eval_shape` is enough."
+                f"This call quantizes {name} differently from the model's first call, because its "
+                f"sharding has changed. The first call took {name} whole or in other shards. "
+                "`pack_model` uses the first call's quantization, so the saved model would differ "
+                "from the trained one. Make the first call after `quantize` with the sharding "
+                "that you use for training; a call under `jax.eval_shape` is enough."
             )
 
     def _publish(self) -> None:

@@ -75,8 +75,10 @@ def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str,
         elif is_stored(leaf) and not leaf.site and clips:
             raise ValueError(
                 f"{os.fspath(path)}: the file does not record how the input activations of {name} "
-                "are quantized. Load it with `gossamer.core.quantization.load`, and run it through "
-                "`gossamer.quantize` with the original quantization policy."
+                "are quantized. Load the file with "
+                "`packed, clips = gossamer.core.quantization.load(path, like=params)`. Then wrap "
+                "your model function in `gossamer.quantize`, with the policy used in training, and "
+                "call the result's `apply(packed, clips, x)`."
             )
     return leaves, notes
 

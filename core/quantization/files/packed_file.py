@@ -35,7 +35,8 @@ def read_tensors(
     except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
         raise ValueError(
             f"{os.fspath(path)}: not a packed {kind} file, because it cannot be read in "
-            f"safetensors format ({whole_file.reason(error):.200})."
+            f"safetensors format ({whole_file.reason(error):.200}). Check the path, or download or "
+            "copy the file again."
         ) from error
     if header.get("format") not in formats:
         raise ValueError(
