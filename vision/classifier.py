@@ -31,7 +31,7 @@ FORMAT = "gossamer-image-classifier-1"
 _PRETRAINED_FORMAT = "gossamer-image-classifier-2"
 PACKED = "classifier.safetensors"  # in a run folder
 _NOTE = "image_classifier"  # the key of the header in the file of a quantized network
-_REMEDY = "check the path, or rerun `gossamer train vision` with the same `--run` to write it"
+_REMEDY = "check the path, or rerun `gossamer train vision` with its run folder to write it"
 _BATCH_PIXELS = 2**19  # 20 images of 160 x 160; larger batches take more memory, and no less time
 
 
