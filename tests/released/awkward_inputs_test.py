@@ -21,8 +21,8 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:the run in .* continues under other versions"),
 ]
 RULES = {"0.4.0": ImageRules.V0_1, "0.5.0": ImageRules.V0_5, "0.6.0": ImageRules.V0_6}
-RULES["0.7.0"] = ImageRules.V0_7
-SINCE_0_5 = ["0.5.0", "0.6.0", "0.7.0"]
+RULES |= {"0.7.0": ImageRules.V0_7, "0.8.0": ImageRules.V0_8}
+SINCE_0_5 = ["0.5.0", "0.6.0", "0.7.0", "0.8.0"]
 ROUNDING = 1e-4  # of sums in float32 through a few layers, on another processor
 
 

@@ -5,7 +5,7 @@ checkpoint and what came after it; `user_programs_test.py` resumes with today's 
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -52,12 +52,21 @@ OPTIMIZERS_SINCE_0_7 = {
         gossamer.muloco(2e-2, rate=15, lean=True), freeze_mask={"hidden": False, "head": True}
     ),
 }
+OPTIMIZERS_SINCE_0_8 = {
+    "diloco": lambda: gossamer.diloco(2e-2, sync_every=2),
+    "adamw_diloco": lambda: gossamer.diloco(2e-2, sync_every=2, inner="adamw"),
+    "frozen_diloco": lambda: optax.selective_transform(
+        gossamer.diloco(2e-2, sync_every=2), freeze_mask={"hidden": False, "head": True}
+    ),
+}
 QUANTIZED = [f"{library}-{policy}" for library in ("linen", "nnx") for policy in POLICIES]
 QUANTIZED.append("codes-default")  # trains on from the packed file of "linen-default"
 ACROSS_NODES = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS]
 ACROSS_NODES_SINCE_0_6 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_6]
 SINCE_0_7 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_7]
 SINCE_0_7 += ["haliax-lean_steps", "straight-default", "straight-q4_0"]
+SINCE_0_8 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_8]
+SINCE_0_8 += ["compact-dpsgd", "straight-mxfp4", "straight-nvfp4", "heads-q4_0", "heads-int4"]
 
 
 class Program(NamedTuple):
@@ -98,8 +107,10 @@ def create(name: str) -> Program:
         "nnx": _quantized_nnx,
         "codes": _trainable_codes,
         "nodes": _across_nodes,
+        "compact": lambda optimizer: _across_nodes(optimizer, compact_state=True),
         "haliax": _with_named_arrays,
         "straight": _straight_through,
+        "heads": _joined_heads,
     }
     return makers[kind](variant)
 
@@ -111,10 +122,10 @@ def advance(program: Program, state: Any) -> Any:
     return state
 
 
-def write() -> None:
+def write(names: Sequence[str]) -> None:
     """Writes `programs/NAME` for each program; it needs four devices."""
     sys.modules["haliax"] = named_arrays
-    for name in [*QUANTIZED, *ACROSS_NODES, *ACROSS_NODES_SINCE_0_6, *SINCE_0_7]:
+    for name in names:
         program, folder = create(name), Path("programs", name).absolute()
         state = advance(program, program.first_state)
         with ocp.StandardCheckpointer() as writer:
@@ -182,13 +193,35 @@ def _straight_through(policy: str) -> Program:
     def apply(params, x):
         return Net().apply({"params": params}, x)
 
-    options = {"policy": gossamer.q4_0()} if policy == "q4_0" else {}
+    options = {} if policy == "default" else {"policy": getattr(gossamer, policy)()}
     optimizer = gossamer.straight_through(MOMENTUM, apply, BATCH, **options)
     return Program(
         _create_state(Net(), optimizer),
         jax.jit(lambda state: _linen_step(state, (BATCH, TARGETS))),
         jax.jit(lambda state: apply(state.params, BATCH)),
         lambda state: gossamer.pack_model(optimizer, state.opt_state),
+    )
+
+
+def join_heads(params: Any, x: Any) -> Any:
+    """Multiplies along two axes, whose order in the groups of `q4_0` changed with release 0.8.0."""
+    heads = jax.numpy.stack([x * factor for factor in (1, -1, 0.5, 2)], axis=1)
+    return jax.numpy.einsum("TNH,NHD->TD", heads, params["output"])
+
+
+def _joined_heads(policy: str) -> Program:
+    network = gossamer.quantize(join_heads, getattr(gossamer, policy)(), release="0.8.0")
+    weights = np.random.default_rng(1).normal(0, 0.1, (4, WIDTH, 8)).astype(np.float32)
+
+    def step(params):
+        gradients = jax.grad(lambda params: optax.l2_loss(network(params, BATCH)).mean())(params)
+        return optax.apply_updates(params, optax.tree.scale(-0.02, gradients))
+
+    return Program(
+        {"output": weights},
+        jax.jit(step),
+        jax.jit(lambda params: network(params, BATCH)),
+        lambda params: gossamer.pack_model(network, params),
     )
 
 
@@ -208,13 +241,13 @@ def _with_named_arrays(optimizer_name: str) -> Program:
     return _across_nodes(optimizer_name, SimpleNamespace(init=init, apply=apply))
 
 
-def _across_nodes(optimizer_name: str, model: Any = None) -> Program:
+def _across_nodes(optimizer_name: str, model: Any = None, **options: Any) -> Program:
     model = model or Net()
     automatic = (jax.sharding.AxisType.Auto,) * 2
     shape = (4, 1) if optimizer_name == "one_peer" else (2, 2)  # it changes its peer from four on
     mesh = jax.make_mesh(shape, ("learner", "fsdp"), automatic, devices=jax.devices()[:4])
-    optimizers = OPTIMIZERS | OPTIMIZERS_SINCE_0_6 | OPTIMIZERS_SINCE_0_7
-    optimizer = gossamer.across_nodes(optimizers[optimizer_name](), mesh)
+    optimizers = OPTIMIZERS | OPTIMIZERS_SINCE_0_6 | OPTIMIZERS_SINCE_0_7 | OPTIMIZERS_SINCE_0_8
+    optimizer = gossamer.across_nodes(optimizers[optimizer_name](), mesh, **options)
     step = jax.jit(gossamer.per_node(_linen_step, mesh, batch="batch"))
 
     def predict(state):

@@ -37,7 +37,7 @@ def check_resumption(name, release):
     outputs = program.predict(state)
     np.testing.assert_allclose(outputs, np.load(folder / "outputs.npy"), atol=ROUNDING)
     outputs = program.predict(user_programs.advance(program, state))
-    tolerance = ANOTHER_CODE if name.endswith("muloco") else ROUNDING
+    tolerance = ANOTHER_CODE if name.endswith(("muloco", "diloco")) else ROUNDING
     np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=tolerance)
 
 
@@ -68,12 +68,29 @@ def test_a_lean_or_quantizing_optimizer_resumes(name, unpack, monkeypatch):
     check_resumption(name, "0.7.0")
 
 
+@pytest.mark.sampled(1, 3)
+@pytest.mark.parametrize("name", user_programs.SINCE_0_8)
+def test_diloco_a_compact_state_or_a_server_format_resumes(name, unpack):
+    unpack("diloco-0.8.0", odd=False)
+    check_resumption(name, "0.8.0")
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["straight-default", "straight-q4_0"])
+@pytest.mark.parametrize("name", [f"straight-{x}" for x in ("default", "q4_0", "mxfp4", "nvfp4")])
 def test_a_file_of_straight_through_gives_the_trained_outputs(name, unpack):
-    unpack("optimizers-0.7.0")
+    unpack("optimizers-0.7.0" if name in SINCE_0_7 else "diloco-0.8.0")
     path, net = Path("programs", name, "packed.safetensors"), user_programs.Net()
     small = gossamer.load_pretrained(path, lambda params, x: net.apply({"params": params}, x))
+    outputs = jax.jit(small.apply)(small.params, BATCH)
+    np.testing.assert_allclose(outputs, np.load(path.with_name("outputs.npy")), atol=ROUNDING)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["heads-q4_0", "heads-int4"])
+def test_a_file_with_groups_over_two_axes_gives_the_trained_outputs(name, unpack):
+    unpack("diloco-0.8.0")
+    path = Path("programs", name, "packed.safetensors")
+    small = gossamer.load_pretrained(path, user_programs.join_heads)
     outputs = jax.jit(small.apply)(small.params, BATCH)
     np.testing.assert_allclose(outputs, np.load(path.with_name("outputs.npy")), atol=ROUNDING)
 

@@ -53,6 +53,7 @@ from . import (
     packed_modules,
     quantized_network_test,
     quantized_programs,
+    stored_loops,
     user_programs,
 )
 
@@ -429,17 +430,34 @@ def write_awkward() -> None:
     _pack(f"awkward-{RELEASE}", [*paths, "expected.json"])
 
 
-def write_programs() -> None:
-    """Writes the archive of the checkpoints of users' programs, in a process of four devices."""
-    code = f"from {user_programs.__name__} import write; write()"
+def _run_programs(names: list[str]) -> list[str]:
+    """Runs users' programs in a process of four devices; returns their folders."""
+    code = f"from {user_programs.__name__} import write; write({names})"
     devices = os.environ | {"JAX_NUM_CPU_DEVICES": "4"}
     subprocess.run([sys.executable, "-c", code], env=devices, check=True)
+    return [f"programs/{name}" for name in names]
+
+
+def write_programs() -> None:
+    """Writes the archives of the checkpoints of users' programs."""
+    across_nodes = user_programs.ACROSS_NODES + user_programs.ACROSS_NODES_SINCE_0_6
+    older = _run_programs(user_programs.QUANTIZED + across_nodes)
+    newer = _run_programs(user_programs.SINCE_0_7)
     jax.config.update("jax_traceback_in_locations_limit", 0)  # An export would name our files.
     packed_modules.write()
-    newer = [f"programs/{name}" for name in user_programs.SINCE_0_7]
-    older = sorted({str(path) for path in Path("programs").iterdir()} - set(newer))
     _pack(f"programs-{RELEASE}", [*older, "packed"])
     _pack(f"optimizers-{RELEASE}", newer)
+
+
+def write_diloco() -> None:
+    """Writes the archive of `diloco`, compact states, and the formats of inference servers."""
+    _pack(f"diloco-{RELEASE}", _run_programs(user_programs.SINCE_0_8))
+
+
+def write_loops() -> None:
+    """Writes the archive of the folders of `Checkpointer`, and of `fit` after a loader failed."""
+    stored_loops.write()
+    _pack(f"loops-{RELEASE}", ["loops"])
 
 
 def write_quantized() -> None:
@@ -464,7 +482,7 @@ def write_cache() -> None:
 
 
 if __name__ == "__main__":
-    if Path(__file__).with_name(f"{RELEASE}.tar.xz").exists():
+    if any(Path(__file__).parent.glob(f"*{RELEASE}.tar.xz")):
         sys.exit(f"release {RELEASE} has its archives, which are never made anew.")
     os.environ["GOSSAMER_CACHE"] = "cache"
     _write_inputs()
@@ -473,5 +491,7 @@ if __name__ == "__main__":
     write_parakeet()
     write_awkward()
     write_programs()
+    write_diloco()
+    write_loops()
     write_quantized()
     write_cache()
