@@ -11,7 +11,6 @@ misses it), and the error for another model names the leaves that differ. Nothin
 """
 
 import json
-import shutil
 import sys
 import zlib
 from pathlib import Path
@@ -26,8 +25,9 @@ from ..gradient_compression import error_feedback
 from ..guards import paths, user_warnings
 from ..guards.texts import show
 from . import _orbax_errors
+from .checkpoint_folder import ORBAX_MARKS, CheckpointFolder, Layout, Location, Owner
 
-_PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_Store"}
+_ITEMS = frozenset({"state", "record"})
 
 
 def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, keep: int = 2) -> None:
@@ -68,23 +68,20 @@ def _write(
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
     folder, path = Path(folder), Path(folder, str(step))
-    folder.mkdir(parents=True, exist_ok=True)
-    if path.exists() and not _is_checkpoint(path):
-        raise FileExistsError(f"{path}: is there, and is no checkpoint; choose another folder.")
-    for later in steps(folder):
-        if later >= step:
-            _remove(folder / str(later))
+    entries = CheckpointFolder(folder, _LAYOUT)
+    entries.prepare(step)
     # The store takes no array without elements; the manifest is enough to restore those.
     stored = {name: x for name, x in leaves.items() if x.size}
     arguments = orbax.args.Composite(
         state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
     )
     with _orbax_errors.removing_on_failure(path):
-        with _open(folder, writes=True) as manager:
+        with _open(folder) as manager:
             manager.save(step, args=arguments, force=True)
         _read(folder, step)
-    for earlier in steps(folder)[:-keep]:
-        _remove(folder / str(earlier))
+    for earlier, owner in list(entries.list_checkpoints().items())[:-keep]:
+        if owner is Owner.GOSSAMER:
+            entries.remove(earlier)
 
 
 def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
@@ -132,35 +129,23 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
 
 def steps(folder: str | Path) -> list[int]:
     """The steps of the finished checkpoints in a folder, in rising order."""
-    folder = Path(folder)
-    if not folder.is_dir():
-        return []
-    return sorted(int(entry.name) for entry in folder.iterdir() if _is_checkpoint(entry))
+    return list(CheckpointFolder(folder, _LAYOUT).list_checkpoints())
 
 
-def _is_checkpoint(entry: Path) -> bool:
-    """Whether `save` wrote it; a folder of the user's may have a number for its name too."""
-    is_step = entry.name.isdecimal() and entry.name == str(int(entry.name))
-    if not (is_step and entry.is_dir()):
-        return False
-    parts = {part.name for part in entry.iterdir()}
+def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
+    """Recognizes what `save` wrote; a folder of the user's may have a number for its name too."""
     # Other programs have orbax write a "state" too, but no "record" beside it.
-    return parts <= _PARTS and ("record" in parts or "state" not in parts)
+    return Owner.GOSSAMER if "record" in names and names <= _ITEMS | ORBAX_MARKS else None
 
 
-def _remove(checkpoint: Path) -> None:
-    """Removes a checkpoint, its state first, so that what a kill leaves is still known as ours."""
-    if (checkpoint / "state").exists():
-        shutil.rmtree(checkpoint / "state")
-    shutil.rmtree(checkpoint)
+_LAYOUT = Layout(_ITEMS, _find_owner)
 
 
-def _open(folder: str | Path, *, writes: bool = False):
+def _open(folder: str | Path):
     from orbax import checkpoint as orbax
 
     options = orbax.CheckpointManagerOptions(
         create=False,
-        cleanup_tmp_directories=writes,
         enable_async_checkpointing=False,
         # Orbax would have all processes write; each reads for itself.
         multiprocessing_options=orbax.options.MultiprocessingOptions(

@@ -21,6 +21,7 @@ from .. import interruption, processes
 from ..guards.texts import show
 from ..mesh_nodes import resumption, shared_state
 from ..runs import shared_folder
+from ..runs.checkpoint_folder import CheckpointFolder, Layout, Location, Owner
 from ..runs.watchdog import Watchdog
 from .save_schedule import SaveSchedule
 
@@ -28,6 +29,16 @@ from .save_schedule import SaveSchedule
 # With step numbers, a resumed run would miss a SIGTERM that arrives while it compiles. There is one
 # counter for each process, as there is one preemption service.
 _PREEMPTION_POLLS = itertools.count(1)
+
+
+_SIGNATURE = "written_by_gossamer"
+
+
+def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
+    if "_CHECKPOINT_METADATA" not in names:
+        return None
+    is_ours = _SIGNATURE in (checkpoint / "_CHECKPOINT_METADATA").read_text()
+    return Owner.GOSSAMER if is_ours else Owner.UNKNOWN
 
 
 class _Manager(orbax.CheckpointManager):
@@ -105,11 +116,12 @@ class Checkpointer:
             shared_folder.require(self._folder)
             write_seconds = math.ceil(self._every_seconds + self._timeout)
             options = orbax.CheckpointManagerOptions(
-                max_to_keep=self._keep,
-                cleanup_tmp_directories=True,  # left by a host that failed while writing
                 async_options=orbax.AsyncOptions(timeout_secs=write_seconds),
             )
             self._manager = _Manager(self._folder, options=options)
+            self._entries = CheckpointFolder(
+                self._folder, Layout(frozenset({"default"}), _find_owner)
+            )
             self._contexts = stack.pop_all()
         return self
 
@@ -181,13 +193,21 @@ class Checkpointer:
 
     def _start_saving(self, tree: Any) -> None:
         jax.block_until_ready(tree)  # On CPUs, orbax's barriers must not overtake the step.
-        self._manager.save(self._step, args=orbax.args.StandardSave(tree), force=True)
+        self._wait_and_prune()
+        arguments, signature = orbax.args.StandardSave(tree), {_SIGNATURE: True}
+        self._manager.save(self._step, args=arguments, force=True, custom_metadata=signature)
         self._unsaved = None
 
     def _save_and_wait(self) -> None:
         if self._unsaved is not None:
             self._start_saving(self._unsaved)
+        self._wait_and_prune()
+
+    def _wait_and_prune(self) -> None:
         self._manager.wait_until_finished()
+        for step, owner in list(self._entries.list_checkpoints().items())[: -self._keep]:
+            if owner is Owner.GOSSAMER and processes.is_first():
+                self._entries.remove(step)
 
     def _stop(self, received: signal.Signals) -> None:
         self._save_and_wait()
