@@ -31,13 +31,14 @@ class Interruption:
         received: the first signal that came, or None.
     """
 
-    def __init__(self):
+    def __init__(self, signals: tuple[signal.Signals, ...] = _STOP_SIGNALS):
+        self._signals = signals
         self.received: signal.Signals | None = None
         self._previous = {}
 
     def __enter__(self) -> "Interruption":
         if threading.current_thread() is threading.main_thread():
-            for number in _STOP_SIGNALS:
+            for number in self._signals:
                 self._previous[number] = signal.signal(number, self._note)
         return self
 

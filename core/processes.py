@@ -7,10 +7,13 @@ is here costs nothing.
 
 import importlib.metadata
 import importlib.util
+import json
 import math
 import os
+import secrets
 import socket
 import sys
+import time
 from typing import Any
 
 import jax
@@ -26,6 +29,11 @@ from .guards.texts import show
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
 PACKAGES = {"mpi4py": "mpi4py", "k8s": "kubernetes"}  # that JAX asks about the processes
 SHUTDOWN_SECONDS = 30  # that a process which failed waits for the others, which then fail too
+# How long a process with an exception waits for the others, to save with them. It is a third of
+# Slurm's grace period.
+FAILURE_SECONDS = 10.0
+_GIVEN_UP = "given up"  # in place of a value in `exchange`; it is no JSON
+_POLL_SECONDS = 0.5  # the longest pause between two requests to the coordinator in `exchange`
 
 
 def join(cluster: str, *, timeout: float = 300.0) -> None:
@@ -161,6 +169,53 @@ def all_arrive(reason: str, seconds: float) -> bool:
     except jax.errors.JaxRuntimeError:
         return False
     return True
+
+
+def exchange(topic: str, value: Any, seconds: float) -> list[Any] | None:
+    """Sends a JSON value to all processes, and returns theirs by process index.
+
+    It uses the coordinator and no device, so it is safe in a background thread, and while other
+    processes wait in a collective.
+
+    Args:
+        topic: a name that all processes pass, and that no other exchange of this run has.
+        value: this process's value.
+        seconds: how long to wait for the others.
+
+    Returns:
+        The values; None if a process has not come in time, or has given up waiting.
+    """
+    if not are_several():
+        return [value]
+    client: Any = distributed.global_state.client
+    prefix, deadline = f"gossamer/exchange/{topic}/", time.monotonic() + seconds
+    client.key_value_set(f"{prefix}{jax.process_index()}", json.dumps(value))
+    pause = 0.002
+    while _GIVEN_UP not in (texts := dict(client.key_value_dir_get(prefix))).values():
+        if len(texts) == jax.process_count():
+            by_index = {int(key.rpartition("/")[2]): text for key, text in texts.items()}
+            return [json.loads(by_index[index]) for index in range(len(texts))]
+        if time.monotonic() > deadline:
+            give_up(topic)
+            break
+        time.sleep(pause)
+        pause = min(2 * pause, _POLL_SECONDS)
+    return None
+
+
+def give_up(topic: str) -> None:
+    """Tells the other processes not to wait for this one in the `exchange` of a topic."""
+    if are_several():
+        client: Any = distributed.global_state.client
+        key = f"gossamer/exchange/{topic}/{jax.process_index()}"
+        client.key_value_set(key, _GIVEN_UP, allow_overwrite=True)
+
+
+def collect(value: Any) -> list[Any]:
+    """Returns the JSON values of all processes, by process index; all must call it."""
+    values = exchange(str(largest(secrets.randbits(31))), value, math.inf)
+    assert values is not None
+    return values
 
 
 def largest(value: int) -> int:

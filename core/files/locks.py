@@ -152,7 +152,9 @@ def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
     finally:
         del _holders[lock]
         with contextlib.suppress(OSError):
-            lock.unlink()  # while it is still locked, see `_acquire`
+            # Another process may have replaced the file, see `runs.folder_lock`.
+            if os.path.samestat(os.fstat(descriptor), lock.stat()):
+                lock.unlink()  # while it is still locked, see `_acquire`
         os.close(descriptor)
 
 
@@ -183,5 +185,8 @@ def _acquire(lock: Path, *, makes_folder: bool) -> int:
         # The last holder may have removed the file after this process opened it.
         with contextlib.suppress(FileNotFoundError):
             if os.path.samestat(os.fstat(descriptor), lock.stat()):
+                # A dead holder's lease would make this process look frozen.
+                with contextlib.suppress(OSError):
+                    os.ftruncate(descriptor, 0)
                 return descriptor
         os.close(descriptor)

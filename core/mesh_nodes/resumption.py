@@ -14,7 +14,8 @@ hold if each new node took over from some of the old ones.
 """
 
 import math
-from collections.abc import Iterator
+import os
+from collections.abc import Collection, Iterator
 from typing import Any
 
 import jax
@@ -22,18 +23,20 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..replicas import shards
-from . import paths, shared_state
+from ..runs import checkpoint_folder, host_values, manifest
+from . import paths, shared_state, state_parts
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, without_mark
 from .stored_arrays import (
     StoredArrays,
     is_random_key,
-    leaves_by_path,
     open_checkpoint,
     stored_shape,
 )
 
 Shapes = dict[Path, tuple[int, ...]]
+
+NO_ARRAYS = "no_arrays"  # the only key in the tree of a state without any; orbax needs a leaf
 
 
 def from_checkpoint(checkpoint: Any, template: Any) -> Any:
@@ -44,19 +47,24 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
     optimizer moments. This preserves the result of `mean_model`, and gradients that have not been
     sent yet are still applied later. All processes must call this function.
 
+    For a checkpoint of `Checkpointer`, it also verifies the checksums, and gives each process its
+    own host values, such as its data position.
+
     Args:
         checkpoint: an Orbax checkpoint directory that all processes can read, or the saved pytree
             itself, as returned by ``flax.serialization.msgpack_restore``.
         template: a freshly initialized training state on the new mesh, with the structure that was
             saved, such as ``(weights, optimizer.init(weights))``, a ``TrainState`` or an
-            ``nnx.State``. Its leaves may be ``jax.ShapeDtypeStruct`` objects with shardings.
+            ``nnx.State``. Its leaves may be ``jax.ShapeDtypeStruct`` objects with shardings. An
+            entry that is ``...`` is not restored.
 
     Returns:
         A pytree with the shapes, dtypes and shardings of `template`.
 
     Raises:
         FileNotFoundError: if the directory contains no checkpoint.
-        ValueError: if the checkpoint was saved for a different model or optimizer.
+        ValueError: if the checkpoint was saved for a different model or optimizer, is damaged, or
+            has different host values for each of another number of processes.
 
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
@@ -67,7 +75,48 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
         >>> weights.tolist()
         [1.0, 1.0]
     """
-    stored, leaves = open_checkpoint(checkpoint), leaves_by_path(template)
+    if not isinstance(checkpoint, str | os.PathLike):
+        return restore(open_checkpoint(checkpoint), template)
+    folder = checkpoint_folder.locate(checkpoint)
+    if folder.name == "default":  # the item of a step, whose files the step's manifest lists
+        folder = folder.parent
+    try:
+        has_manifest = folder.is_dir() and manifest.verify(folder, is_collective=True)
+    except manifest.DamagedError as error:
+        raise ValueError(
+            f"`checkpoint` is damaged: in {folder}, {error}. Restore an earlier step."
+        ) from None
+    return restore(open_checkpoint(checkpoint), template, folder if has_manifest else None)
+
+
+def restore(stored: StoredArrays, template: Any, folder: checkpoint_folder.Location = None) -> Any:
+    """Fills a template with stored arrays, and with the host values in a checkpoint's folder."""
+    skipped = {path for path, leaf in state_parts.flatten(template)[0].items() if leaf is ...}
+    values = {} if folder is None else host_values.read(folder, lambda x: not _is_below(x, skipped))
+    nodes, structure = state_parts.flatten(template, whole=values)
+    if unmatched := values.keys() - nodes.keys():
+        raise _describe_mismatch("checkpoint", min(unmatched))
+    restored = {
+        path: state_parts.fit_to_template(x, nodes[path], path) for path, x in values.items()
+    }
+
+    not_from_arrays = {*skipped, *values, (NO_ARRAYS,)}
+    shapes = {path: x for path, x in stored.shapes.items() if not _is_below(path, not_from_arrays)}
+    leaves = {
+        path: leaf
+        for path, leaf in nodes.items()
+        if path not in not_from_arrays and (path in shapes or not state_parts.is_function(leaf))
+    }
+    restored |= _restore_arrays(stored._replace(shapes=shapes), leaves)
+    return state_parts.share_variables(structure.unflatten((nodes | restored).values()), template)
+
+
+def _is_below(path: Path, roots: Collection[Path]) -> bool:
+    return any(path[:length] in roots for length in range(len(path) + 1))
+
+
+def _restore_arrays(stored: StoredArrays, leaves: dict[Path, Any]) -> dict[Path, Any]:
+    """Reads the arrays that correspond to a template's leaves, for the template's nodes."""
     shapes = {path: stored_shape(leaf) for path, leaf in leaves.items()}
     shardings = _find_shardings(leaves)
     sources = _find_sources(*_without_omitted(stored.shapes, shapes))
@@ -85,7 +134,7 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
         # Omitted from a small checkpoint, or the count of steps that a fixed graph did not have.
         if path not in sources:
             restored[path] = jnp.zeros(shapes[path], leaves[path].dtype, device=shardings[path])
-    return jax.tree.structure(template).unflatten(restored[path] for path in leaves)
+    return restored
 
 
 def _without_omitted(stored: Shapes, new: Shapes) -> tuple[Shapes, Shapes]:
@@ -144,12 +193,7 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
     by_name = {name: path for path, name in old_names.items()}
     if unmatched := by_name.keys() ^ set(new_names.values()):
         name = min(unmatched)
-        raise ValueError(
-            "`template` must have the same pytree structure as the checkpoint, but only the "
-            f"{'checkpoint' if name in by_name else 'template'} has {paths.show(name)}. Use the "
-            "same model and optimizer as in the saved run. To continue a run that used a plain "
-            "optax optimizer, use `gossamer.from_dense`."
-        )
+        raise _describe_mismatch("checkpoint" if name in by_name else "template", name)
 
     sources = {path: by_name[name] for path, name in new_names.items()}
     for path, source in sources.items():
@@ -163,6 +207,14 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
                 "run."
             )
     return sources
+
+
+def _describe_mismatch(side: str, name: Path) -> ValueError:
+    return ValueError(
+        f"`template` must have the same pytree structure as the checkpoint, but only the {side} "
+        f"has {paths.show(name)}. Use the same model and optimizer as in the saved run. To "
+        "continue a run that used a plain optax optimizer, use `gossamer.from_dense`."
+    )
 
 
 def _name_for_any_graph(shapes: Shapes) -> dict[Path, Path]:

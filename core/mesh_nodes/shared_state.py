@@ -12,7 +12,7 @@ from typing import Any
 from . import paths
 from .paths import Path
 from .state import OFFSETS, OPTIMIZER
-from .stored_arrays import leaves_by_path
+from .stored_arrays import as_nested_dicts, leaves_by_path
 
 MARK = "shared_state_only"  # a top-level key, by which `from_checkpoint` knows such a checkpoint
 _MOMENTS = "mu", "nu"  # fields of optax's Adam and Muon
@@ -28,14 +28,7 @@ def select(tree: Any) -> dict[str, Any]:
             "pytree being saved contains none. Omit `shared_only`: other optimizers need full "
             "checkpoints."
         )
-    selected: dict[str, Any] = {MARK: 1}
-    for path, leaf in leaves.items():
-        if path not in local:
-            parent = selected
-            for key in path[:-1]:
-                parent = parent.setdefault(key, {})
-            parent[path[-1]] = leaf
-    return selected
+    return {MARK: 1} | as_nested_dicts({x: leaf for x, leaf in leaves.items() if x not in local})
 
 
 def find_local(leaves: Collection[Path]) -> set[Path]:

@@ -1,7 +1,11 @@
 """Reads chosen arrays of a checkpoint onto the devices of a cluster that need not have saved it."""
 
+import json
 import os
-from collections.abc import Callable, Mapping
+import shutil
+import tempfile
+import weakref
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -9,6 +13,8 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
+from ..runs.checkpoint_folder import is_in_bucket, locate
+from ..runs.checkpoint_store import for_orbax
 from .paths import Path, as_path
 
 Shardings = Mapping[Path, jax.sharding.Sharding | None]  # None stands for the host
@@ -18,6 +24,7 @@ _MARK_OF_TREE, _MARK_OF_CHECKPOINT = "_METADATA", "_CHECKPOINT_METADATA"
 _MARK_OF_V1 = "orbax.checkpoint"
 # The names of a tree that was saved without one: by a `CheckpointManager`, by v1, by its previews.
 _USUAL_ITEMS = ("default", "state", "pytree")
+_DICT_KEY = 2  # the `key_type` of a name in the metadata of a tree; that of an index is 1
 
 
 class StoredArrays(NamedTuple):
@@ -42,9 +49,44 @@ def open_checkpoint(checkpoint: Any) -> StoredArrays:
     return StoredArrays({path: stored_shape(leaf) for path, leaf in leaves.items()}, read)
 
 
+def is_complete(folder: Any) -> bool:
+    """Returns whether orbax has finished writing a checkpoint into a folder."""
+    from etils import epath
+    from orbax import checkpoint as orbax
+
+    marks = _MARK_OF_CHECKPOINT, _MARK_OF_TREE, *(f"{x}/{_MARK_OF_TREE}" for x in _USUAL_ITEMS)
+    if not folder.is_dir() or not any((folder / mark).exists() for mark in marks):
+        return False
+    return orbax.utils.is_checkpoint_finalized(epath.Path(folder))
+
+
 def leaves_by_path(tree: Any) -> dict[Path, Any]:
     """Lists the leaves of a tree by all their keys, with those of flax's boxes, as orbax does."""
     return {as_path(keys): leaf for keys, leaf in jax.tree.leaves_with_path(tree)}
+
+
+def as_nested_dicts(leaves: Mapping[Path, Any]) -> dict[str, Any]:
+    """Returns a tree of dicts in which the leaves have these paths."""
+    tree: dict[str, Any] = {}
+    for path, leaf in leaves.items():
+        parent = tree
+        for key in path[:-1]:
+            parent = parent.setdefault(key, {})
+        parent[path[-1]] = leaf
+    return tree
+
+
+def mixes_key_kinds(key_paths: Iterable[list[tuple[Any, bool]]]) -> bool:
+    """Returns whether a node has both indices and names, as ``nnx.List`` has.
+
+    orbax writes such a tree, but cannot read it. Each key comes with whether it is an index.
+    """
+    kinds: dict[tuple[Any, ...], bool] = {}
+    for keys in key_paths:
+        for depth, (_, is_index) in enumerate(keys):
+            if kinds.setdefault(tuple(keys[:depth]), is_index) != is_index:
+                return True
+    return False
 
 
 def is_random_key(leaf: Any) -> bool:
@@ -64,8 +106,8 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
     from etils import epath  # the paths of orbax, which may lead into a bucket
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
-    folder = epath.Path(name if "://" in os.fspath(name) else os.path.abspath(name))
-    folder = _find_tree(folder)
+    given = locate(name)
+    folder = _find_tree(epath.Path(for_orbax(given) if given.exists() else given))
     # In a bucket a file marks a folder as complete. v1 writes it only for the whole checkpoint.
     committed = folder.parent if (folder.parent / _MARK_OF_V1).exists() else folder
     if not orbax.utils.is_checkpoint_finalized(committed):
@@ -74,6 +116,9 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
             "the save to finish, or restore an earlier step."
         )
     handler = orbax.PyTreeCheckpointHandler()
+    if view := _view_with_dict_keys(folder):
+        weakref.finalize(handler, shutil.rmtree, view)  # which removes links, not their targets
+        folder = epath.Path(view)
     tree = handler.metadata(folder).tree
     leaves, structure = leaves_by_path(tree), jax.tree.structure(tree)
 
@@ -92,6 +137,30 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
         return {path: restored[path] for path in shardings}
 
     return StoredArrays({path: stored_shape(leaf) for path, leaf in leaves.items()}, read)
+
+
+def _view_with_dict_keys(folder: Any) -> str | None:
+    """Makes a tree with mixed keys readable, in a temporary folder of links; None for any other."""
+    metadata = json.loads((folder / _MARK_OF_TREE).read_text())
+    key_paths = [entry["key_metadata"] for entry in metadata["tree_metadata"].values()]
+    if not mixes_key_kinds(
+        [(x["key"], x["key_type"] != _DICT_KEY) for x in xs] for xs in key_paths
+    ):
+        return None
+    if is_in_bucket(folder):
+        raise TypeError(
+            f"{folder} has an `nnx.List` in a form that can be read only from a disk; copy the "
+            "checkpoint folder there, and resume from the copy."
+        )
+    for keys in key_paths:
+        for key in keys:
+            key["key_type"] = _DICT_KEY
+    view = locate(tempfile.mkdtemp(prefix="gossamer-"))
+    for entry in folder.iterdir():
+        if entry.name != _MARK_OF_TREE:
+            (view / entry.name).symlink_to(entry)
+    (view / _MARK_OF_TREE).write_text(json.dumps(metadata))
+    return os.fspath(view)
 
 
 def _find_tree(folder: Any) -> Any:

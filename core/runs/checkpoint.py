@@ -1,16 +1,14 @@
-"""Crash-safe checkpoints: orbax storage with checksums, and recovery of the last intact one.
+"""The checkpoints of `fit`: one pytree of arrays, and one JSON object of plain metadata.
 
-A checkpoint holds one pytree of arrays and one JSON object of plain metadata, such as the state of
-the data iterator. One folder rename publishes both, so a process killed while writing leaves the
-previous checkpoint as the newest. Leaves are stored under their tree paths
-("params.encoder.kernel") with shape, dtype and CRC-32: a flipped bit is detected (orbax alone
-misses it), and the error for another model names the leaves that differ. Nothing is pickled.
+`checkpoint_store` makes them atomic, and finds the newest good one. Leaves are stored under their
+tree paths ("params.encoder.kernel") with shape and dtype, so the error for another model names the
+leaves that differ. Only the first process writes, so the hosts need no shared disk until they
+resume. Nothing is pickled.
 
     checkpoints/<step>/state   the arrays, as an orbax (OCDBT) store
-    checkpoints/<step>/record  the metadata, the manifest of the leaves and their checksums, as JSON
+    checkpoints/<step>/record  the metadata, and the shape, dtype and CRC-32 of each leaf, as JSON
 """
 
-import json
 import sys
 import zlib
 from pathlib import Path
@@ -19,13 +17,15 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.experimental import multihost_utils
 
 from .. import learners, processes
 from ..gradient_compression import error_feedback
-from ..guards import paths, user_warnings
 from ..guards.texts import show
-from . import _orbax_errors
-from .checkpoint_folder import ORBAX_MARKS, CheckpointFolder, Layout, Location, Owner
+from . import divergence, manifest, orbax_errors
+from .checkpoint_folder import ORBAX_MARKS, Layout, Location, Owner
+from .checkpoint_store import Store, for_orbax, open_orbax
+from .host_values import ProcessCountError
 
 _ITEMS = frozenset({"state", "record"})
 
@@ -34,8 +34,9 @@ def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, kee
     """Writes a checkpoint atomically.
 
     History is linear: checkpoints of this or later steps, left by a run that rolled back, are
-    removed first; earlier ones after the new one was read back. With several processes all must
-    call this: each gathers the whole state, the first writes it, and the others wait.
+    removed once the new one was read back. So are old ones, except for the last in which an array
+    was finite. With several processes all must call this: each gathers the whole state, the first
+    writes it, and the others wait.
 
     Args:
         folder: the folder of all checkpoints of a run.
@@ -51,41 +52,53 @@ def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, kee
         raise ValueError(f"`keep` must be at least 1, got {keep}.")
     on_device = _flatten(state)
     leaves = {name: _to_host(leaf) for name, leaf in on_device.items()}
-    manifest = {
-        name: _describe(leaf) | {"crc32": _checksum(leaves[name]), "random_key": _key_kind(leaf)}
-        for name, leaf in on_device.items()
+    entries = {
+        name: _describe(leaf) | {"random_key": _key_kind(leaf)} for name, leaf in on_device.items()
     }
-    content = {"metadata": metadata, "leaves": manifest}
-    record = {"content": content, "crc32": _checksum_json(content)}
-    if processes.is_first():
-        _write(folder, step, leaves, record, keep)
-    processes.wait(f"checkpoint {step}")
+    for name in _find_differing(on_device, leaves):
+        leaves[name] = _stack_processes(leaves[name])
+        entries[name]["process_count"] = jax.process_count()
+    try:
+        if processes.is_first():
+            entries = {name: x | {"crc32": _checksum(leaves[name])} for name, x in entries.items()}
+            content = {"metadata": metadata, "leaves": entries}
+            _write(Store(folder, _LAYOUT, keep=keep), step, leaves, content)
+    except Exception:
+        processes.largest(True)  # The others are waiting below.
+        raise
+    if processes.largest(False):
+        raise OSError(f"the first process has failed to save step {step} in {folder}.")
 
 
-def _write(
-    folder: str | Path, step: int, leaves: dict[str, np.ndarray], record: Any, keep: int
-) -> None:
+def _find_differing(on_device: dict[str, Any], leaves: dict[str, np.ndarray]) -> list[str]:
+    """Lists the leaves that each process has for itself, if their values differ."""
+    if not processes.are_several():
+        return []
+    local = [name for name, x in on_device.items() if getattr(x, "is_fully_addressable", True)]
+    first, *others = processes.collect({name: _checksum(leaves[name]) for name in local})
+    return [name for name in first if any(other.get(name) != first[name] for other in others)]
+
+
+def _stack_processes(value: np.ndarray) -> np.ndarray:
+    """Gathers one array from each process, as bytes, since JAX would round 64-bit types."""
+    stacked = multihost_utils.process_allgather(np.frombuffer(value.tobytes(), np.uint8))
+    return np.frombuffer(stacked.tobytes(), value.dtype).reshape(-1, *value.shape)
+
+
+def _write(store: Store, step: int, leaves: dict[str, np.ndarray], content: Any) -> None:
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
-    folder, path = Path(folder), Path(folder, str(step))
-    entries = CheckpointFolder(folder, _LAYOUT)
-    entries.prepare(step)
-    # The store takes no array without elements; the manifest is enough to restore those.
+    record = {"content": content, "crc32": manifest.sum_json(content)}
+    # orbax takes no array without elements; the record is enough to restore those.
     stored = {name: x for name, x in leaves.items() if x.size}
-    arguments = orbax.args.Composite(
-        state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
-    )
-    with _orbax_errors.removing_on_failure(path):
-        with _open(folder) as manager:
-            manager.save(step, args=arguments, force=True)
-        _read(folder, step)
-    for earlier, owner in list(entries.list_checkpoints().items())[:-keep]:
-        if owner is Owner.GOSSAMER:
-            entries.remove(earlier)
+    items = {"state": orbax.args.StandardSave(stored), "record": orbax.args.JsonSave(record)}
+    scan = divergence.start_scan(leaves, are_device_arrays=True)
+    store.start_saving(step, items, scan, complete=lambda draft, _: _read(draft))
+    store.wait()
 
 
 def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
-    """Loads the newest intact checkpoint.
+    """Loads the newest checkpoint that is intact and has not diverged.
 
     Args:
         folder: the folder given to `save`.
@@ -95,8 +108,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
             float32 takes what was stored in half precision.
 
     Returns:
-        (step, state, metadata), or None where there is no checkpoint.  A damaged newest checkpoint
-        is skipped with a warning.
+        (step, state, metadata), or None where there is no checkpoint.  Damaged checkpoints, and
+        those whose weights have become NaN, are skipped with a warning.
 
     Raises:
         ValueError: if all checkpoints are damaged, or the stored tree is not the template's.
@@ -107,76 +120,76 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         >>> restore("checkpoints", {"weight": jnp.zeros(2)})
         (3, {'weight': Array([1., 1.], dtype=float32)}, {'note': 'three steps'})
     """
-    saved_steps = steps(folder)
-    for step in reversed(saved_steps):
-        try:
-            leaves, content = _read(folder, step)
-        except Exception as error:  # A store can break in as many ways as it has layers.
-            user_warnings.warn(
-                f"checkpoint {Path(folder) / str(step)} is damaged "
-                f"({_orbax_errors.reason(error)}); trying the one before."
-            )
-            continue
-        state = _unflatten(template, leaves, content["leaves"], Path(folder) / str(step))
-        return step, state, content["metadata"]
-    if saved_steps:
-        raise ValueError(
-            f"`folder` holds only damaged checkpoints, of steps {saved_steps} in {folder}; "
-            "restore it from a backup, or remove it to start again."
-        )
-    return None
+    found = Store(folder, _LAYOUT).restore(_read, initial=_flatten(template))
+    if found is None:
+        return None
+    step, (leaves, content) = found
+    path = Path(folder, str(step))
+    leaves = {
+        name: select_own(leaves[name], f"`{name}`", path) if "process_count" in x else leaves[name]
+        for name, x in content["leaves"].items()
+    }
+    return step, _unflatten(template, leaves, content["leaves"], path), content["metadata"]
 
 
 def steps(folder: str | Path) -> list[int]:
     """The steps of the finished checkpoints in a folder, in rising order."""
-    return list(CheckpointFolder(folder, _LAYOUT).list_checkpoints())
+    return Store(folder, _LAYOUT).list_steps()
+
+
+def select_own(of_processes: Any, subject: str, path: Path) -> Any:
+    """Returns this process's entry of a sequence that has one for each process that saved."""
+    if len(of_processes) != jax.process_count():
+        raise ProcessCountError(
+            f"{path} was saved by {len(of_processes)} processes with different values of "
+            f"{subject}, which cannot be divided among {jax.process_count()}. Resume with "
+            f"{len(of_processes)} processes."
+        )
+    return of_processes[jax.process_index()]
 
 
 def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
     """Recognizes what `save` wrote; a folder of the user's may have a number for its name too."""
-    # Other programs have orbax write a "state" too, but no "record" beside it.
+    if manifest.NAME in names:
+        return Owner.GOSSAMER if names & _ITEMS else None
+    # Up to release 0.8.0. Other programs have orbax write a "state" too, but no "record" beside it.
     return Owner.GOSSAMER if "record" in names and names <= _ITEMS | ORBAX_MARKS else None
 
 
 _LAYOUT = Layout(_ITEMS, _find_owner)
 
 
-def _open(folder: str | Path):
+def _read(checkpoint: Location) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
+    """Reads a checkpoint's arrays by name, and its record; verifies the record's checksums."""
+    try:
+        with orbax_errors.without_logs():
+            leaves, content = _read_items(for_orbax(checkpoint))
+    except Exception as error:  # A store can break in as many ways as it has layers.
+        raise manifest.DamagedError(orbax_errors.reason(error)) from error
+    for name, entry in content["leaves"].items():
+        if _checksum(leaves[name]) != entry["crc32"]:
+            raise manifest.DamagedError(f"the checksum of {name} is wrong")
+    return leaves, content
+
+
+def _read_items(checkpoint: str) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
     from orbax import checkpoint as orbax
 
-    options = orbax.CheckpointManagerOptions(
-        create=False,
-        enable_async_checkpointing=False,
-        # Orbax would have all processes write; each reads for itself.
-        multiprocessing_options=orbax.options.MultiprocessingOptions(
-            primary_host=jax.process_index(), active_processes={jax.process_index()}
-        ),
-    )
-    return orbax.CheckpointManager(paths.plain_path(Path(folder).resolve()), options=options)
-
-
-def _read(folder: str | Path, step: int) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
-    """Reads a checkpoint's arrays by name, and its JSON record; verifies all checksums."""
-    from orbax import checkpoint as orbax
-
-    with _orbax_errors.without_logs(), _open(folder) as manager:
-        record = manager.restore(step, args=orbax.args.Composite(record=orbax.args.JsonRestore()))
-        content = record.record["content"]
-        if record.record["crc32"] != _checksum_json(content):
+    with open_orbax() as reader:
+        arguments = orbax.args.Composite(record=orbax.args.JsonRestore())
+        record = reader.restore(checkpoint, args=arguments).record
+        content = record["content"]
+        if record["crc32"] != manifest.sum_json(content):
             raise ValueError("the checksum of its record is wrong")
-        manifest = content["leaves"]
-        # Empty arrays need no reading: the manifest tells their shape and dtype.
+        # Empty arrays need no reading: the record tells their shape and dtype.
         leaves = {
             name: np.zeros(entry["shape"], jnp.dtype(entry["dtype"]))
-            for name, entry in manifest.items()
+            for name, entry in content["leaves"].items()
             if 0 in entry["shape"]
         }
-        if len(leaves) < len(manifest):
+        if len(leaves) < len(content["leaves"]):
             arguments = orbax.args.Composite(state=orbax.args.StandardRestore())
-            leaves |= manager.restore(step, args=arguments).state
-    for name, entry in manifest.items():
-        if _checksum(leaves[name]) != entry["crc32"]:
-            raise ValueError(f"the checksum of {name} is wrong")
+            leaves |= reader.restore(checkpoint, args=arguments).state
     return leaves, content
 
 
@@ -191,12 +204,12 @@ def _flatten(tree: Any) -> dict[str, Any]:
     return leaves
 
 
-def _unflatten(template, leaves, manifest, path):
+def _unflatten(template, leaves, entries, path):
     """The stored leaves in the tree of the template; raises if names, shapes or dtypes differ."""
     template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     stored = {
-        name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in manifest.items()
+        name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in entries.items()
     }
     # Leaves stored in half precision are widened where the template has float32.
     for name in stored.keys() & expected.keys():
@@ -209,7 +222,7 @@ def _unflatten(template, leaves, manifest, path):
         fresh = {name: x for name, x in _flatten(template).items() if _is_statistic(name)}
         leaves = leaves | fresh
         stored |= {name: expected[name] for name in fresh}
-        manifest = manifest | {name: {"random_key": None} for name in fresh}
+        entries = entries | {name: {"random_key": None} for name in fresh}
     if expected != stored:
         raise ValueError(
             f"`template` must have the tree of the checkpoint {path}, but "
@@ -217,7 +230,7 @@ def _unflatten(template, leaves, manifest, path):
             "or choose another run folder."
         )
     restored = [
-        _to_device(leaves[name], leaf, manifest[name]["random_key"])
+        _to_device(leaves[name], leaf, entries[name]["random_key"])
         for name, leaf in _flatten(template).items()
     ]
     return jax.tree.unflatten(jax.tree.structure(template), restored)
@@ -306,7 +319,3 @@ def _to_device(value: np.ndarray, like: Any, key_kind: str | None) -> jax.Array:
 
 def _checksum(array: np.ndarray) -> int:
     return zlib.crc32(np.ascontiguousarray(array).tobytes())
-
-
-def _checksum_json(content: Any) -> int:
-    return zlib.crc32(json.dumps(content, sort_keys=True).encode())

@@ -80,30 +80,25 @@ class CheckpointFolder:
         return self.path / (f".{step}.{token}.unfinished" if self._can_rename else str(step))
 
     def prepare(self, step: int) -> None:
-        """Removes what dead writers left, and clears this step and later ones.
-
-        History is linear: a checkpoint of a later step is one that the run has not resumed from.
+        """Removes what dead writers left, before a checkpoint is written.
 
         Raises:
             FileExistsError: if something else has the step's name.
         """
         self.path.mkdir(parents=True, exist_ok=True)
         self._remove_unfinished()
-        owners, target = self.list_checkpoints(), self.path / str(step)
+        target = self.path / str(step)
         is_occupied = target.exists() and (not target.is_dir() or _list_names(target))
-        if is_occupied and step not in owners:
+        if is_occupied and not self._find_owner(target):
             raise FileExistsError(f"{target}: is there, and is no checkpoint; move it elsewhere.")
-        for later, owner in owners.items():
-            if later >= step:
-                self._clear(later, owner)
-        if target.exists():  # It is empty.
-            target.rmdir()
         if not self._can_rename:
+            self._clear_from(step)
             self._mark(step).write_text("")
 
     def publish(self, step: int, draft: Location) -> None:
-        """Makes a complete draft the checkpoint of its step, atomically."""
+        """Makes a complete draft the checkpoint of its step, atomically, and the newest one."""
         if self._can_rename:
+            self._clear_from(step)
             os.rename(draft, self.path / str(step))
         else:
             self._mark(step).unlink()
@@ -143,14 +138,17 @@ class CheckpointFolder:
             elif _DRAFT.fullmatch(name):
                 _remove_tree(self.path / name)
 
-    def _clear(self, step: int, owner: Owner) -> None:
-        """Removes a checkpoint, or renames it if any of its files may be the user's."""
-        checkpoint = self.path / str(step)
-        if owner is Owner.GOSSAMER and all(map(self._is_own_part, _list_names(checkpoint))):
-            self.remove(step)
-            return
-        names = (self.path / f"{step}-skipped-{number}" for number in itertools.count(1))
-        checkpoint.rename(next(name for name in names if not name.exists()))
+    def _clear_from(self, first_step: int) -> None:
+        """Clears the checkpoints of this and later steps, from which the run has not resumed."""
+        for step, owner in self.list_checkpoints().items():
+            if step < first_step:
+                continue
+            checkpoint = self.path / str(step)
+            if owner is Owner.GOSSAMER and all(map(self._is_own_part, _list_names(checkpoint))):
+                self.remove(step)
+            else:  # Some of its files may be the user's.
+                names = (self.path / f"{step}-skipped-{number}" for number in itertools.count(1))
+                checkpoint.rename(next(name for name in names if not name.exists()))
 
 
 def is_own_file(name: str) -> bool:

@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 
 from ..guards.texts import show
 
@@ -18,11 +19,19 @@ _LIBRARY_FOLDERS = "site-packages", "dist-packages", os.path.dirname(os.__file__
 class Watchdog:
     """A context that ends the process after `seconds` without a `reset`; None sets no limit.
 
-    Its messages name `option` as the way to allow more time.
+    Its messages name `option` as the way to allow more time. It calls `rescue` before it ends the
+    process. In a notebook or at a prompt it only reports: somebody is there to interrupt, and would
+    lose all variables with the process.
     """
 
-    def __init__(self, seconds: float | None, option: str = "--learners.patience"):
-        self._seconds, self._option = seconds, option
+    def __init__(
+        self,
+        seconds: float | None,
+        option: str = "--learners.patience",
+        rescue: Callable[[], None] = lambda: None,
+    ):
+        self._seconds, self._option, self._rescue = seconds, option, rescue
+        self._may_exit = not _is_interactive()
         self._left = threading.Event()
         self._watched_thread = threading.get_ident()
         self.reset()
@@ -48,13 +57,14 @@ class Watchdog:
         while not self._left.wait(1.0):
             started, timeout = self._clock
             waited = time.monotonic() - started
-            if waited > timeout:
+            if waited > timeout and self._may_exit:
                 self._end_process(timeout)
             if waited > max(min(_REPORT_SECONDS, timeout / 2), 2 * longest_reported):
                 longest_reported = waited
+                limit = f"; the timeout is {timeout:g} s" if self._may_exit else ""
                 show(
                     f"gossamer: this process has waited {waited:.0f} s for a step, at "
-                    f"{self._locate()}; the timeout is {timeout:g} s.",
+                    f"{self._locate()}{limit}.",
                     file=sys.stderr,
                 )
 
@@ -66,6 +76,9 @@ class Watchdog:
                 f"and `{self._option}` allows more time.",
                 file=sys.stderr,
             )
+            rescuing = threading.Thread(target=self._rescue, daemon=True)
+            rescuing.start()
+            rescuing.join(max(timeout, _REPORT_SECONDS))  # It may hang for the same reason.
         finally:
             os._exit(1)  # the main thread cannot be interrupted in a collective
 
@@ -79,3 +92,9 @@ class Watchdog:
         ]
         frame = (user_frames or stack)[-1]
         return f"{frame.filename}:{frame.lineno} in {frame.name}"
+
+
+def _is_interactive() -> bool:
+    """Whether this is the kernel of a notebook, or an interpreter with a prompt."""
+    ipython = sys.modules.get("IPython")
+    return hasattr(sys, "ps1") or (ipython is not None and ipython.get_ipython() is not None)

@@ -7,6 +7,8 @@ metrics, best validation so far. A run killed at any moment resumes bit-exactly.
 
 import copy
 import dataclasses
+import itertools
+import math
 import signal as signals
 import sys
 import time
@@ -31,8 +33,7 @@ from .step import train_step as train_step
 State = TypeVar("State")  # `TrainState`, or whatever a step carries
 # What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
 _WORKER_ERRORS = RuntimeError, ChildProcessError
-# How long a process whose loader failed waits for the others; a third of Slurm's grace period.
-_LOADER_FAILURE_SECONDS = 10.0
+_VALIDATIONS = itertools.count()  # gives each validation the same new number in all processes
 
 
 @folder_lock.holding("run_folder")
@@ -64,7 +65,9 @@ def fit(
     On SIGTERM or Ctrl-C a checkpoint is written after the current step and the process exits; the
     same call then continues.  The metrics of ``metrics.jsonl`` are means since the last line; those
     of `validate` are written as "validation/<name>".  If a worker process of `batches` dies, a
-    single-process run saves its finished steps before it raises the error.
+    run saves its finished steps before it raises the error; so it does if `validate` raises or
+    exits, and it repeats that validation when it resumes.  Several processes can do so only if all
+    of them fail in the same step.
 
     Several processes (see `processes`) share the folder, in which the first writes; all stop at the
     next log line after any of them receives a signal.  A `TrainState` of another number of
@@ -74,8 +77,8 @@ def fit(
         step: a jitted step, see `train_step`.
         state: the state before the first step; it stays usable.
         batches: an iterator over batches.  With ``get_state`` and ``set_state`` (grain) its
-            position is checkpointed; any other must yield the same batches after a restart, and
-            those of finished steps are skipped.
+            position is checkpointed, for each process; any other must yield the same batches after
+            a restart, and those of finished steps are skipped.
         run_folder: folder of the run, see `run_folder`.
         num_steps: number of steps of the whole run.
         checkpoint_every: steps between checkpoints; the last step has one in any case.
@@ -92,7 +95,7 @@ def fit(
         place: puts a batch on the devices of `step`; with several processes, see `learners.place`.
         totals: returns extra metrics for a log line, which are not averaged over its steps.
         max_skipped: number of steps skipped in a row at which training stops, >= 1.
-        keep: number of newest checkpoints to keep.
+        keep: number of newest checkpoints to keep; after divergence, the last finite one stays too.
         show_progress: whether to show progress on standard error.
         check_start: whether a finished folder refuses another `state`, `schedule` or first batch
             than it began with, instead of returning its old result.
@@ -145,9 +148,43 @@ def fit(
         position = known_position
         if position is not None and known_step < memory.step:
             position = {"after": position, "skip": memory.step - known_step}
+        positions = processes.collect(position)
+        if any(other != positions[0] for other in positions):
+            position = {"of_processes": positions}
         saved = dataclasses.replace(memory, window=window.values, data=position)
         metadata = dataclasses.asdict(saved)
         checkpoint.save(folder / "checkpoints", memory.step, state, metadata, keep=keep)
+
+    def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
+        number, memory.is_validation_due = memory.step, True
+        watchdog.pause()
+        try:
+            measured = {name: float(value) for name, value in validate(state).items()}
+        except BaseException as error:
+            watchdog.reset()
+            if _agree_on_validation(state, number, has_failed=True):
+                store_finished_steps()
+            else:
+                error.add_note(_describe_newest(folder))
+            raise
+        watchdog.reset()
+        if _agree_on_validation(state, number, has_failed=False):
+            store_finished_steps()
+            raise RuntimeError(f"`validate` has failed in another process; step {number} is saved.")
+        memory.is_validation_due = False
+        folder_lock.check(folder)
+        log.write(number, {f"validation/{name}": x for name, x in measured.items()})
+        display.report_validation(number, measured)
+        if best_metric is not None and _improves(memory, measured, best_metric, best_mode):
+            memory.best = measured[best_metric]
+            checkpoint.save(folder / "best", number, state, measured, keep=1)
+
+    def store_finished_steps() -> None:
+        nonlocal state, known_position, known_step
+        _watch(memory, window.drain(), max_skipped, schedule, folder)
+        state = read(state)
+        known_position, known_step = _position(batches), memory.step
+        store()
 
     with (
         interruption.Interruption() as stop,  # before anything tells that the run has begun
@@ -157,19 +194,22 @@ def fit(
         ) as display,
         Watchdog(patience if processes.are_several() else None) as watchdog,
     ):
+        if memory.is_validation_due and validate is not None:
+            run_validation(validate)
+            store_finished_steps()
         for number in range(start + 1, num_steps + 1):
             if number == 1 and fingerprint is not None:
                 memory.start, memory.origin = fingerprint, _position(batches)
             asked = time.monotonic()
             try:
                 batch = _next(batches, number, num_steps)
-            except Exception as error:
+            except (Exception, SystemExit) as error:
                 # A signal to the entire job also kills the workers of the user's own data loader.
-                is_interrupted = stop.received or isinstance(error, _WORKER_ERRORS)
+                is_interrupted = stop.received or isinstance(error, (*_WORKER_ERRORS, SystemExit))
                 if not is_interrupted:
                     raise
                 # Processes can only save together, and one that got its batch is inside the step.
-                if not processes.all_arrive(f"no batch {number}", _LOADER_FAILURE_SECONDS):
+                if not processes.all_arrive(f"no batch {number}", processes.FAILURE_SECONDS):
                     raise
                 if known_step < memory.step:
                     _watch(memory, window.drain(), max_skipped, schedule, folder)
@@ -197,28 +237,19 @@ def fit(
                 if schedule is not None:
                     line["learning_rate"] = float(schedule(number - 1))
                 line |= totals()
+                folder_lock.check(folder)
                 log.write(number, line)
                 display.report(number, line)
                 window.clear()
             if validates and validate is not None:
                 state = read(state)
-                watchdog.pause()
-                measured = {name: float(value) for name, value in validate(state).items()}
-                watchdog.reset()
-                log.write(number, {f"validation/{name}": x for name, x in measured.items()})
-                display.report_validation(number, measured)
-                if best_metric is not None and _improves(memory, measured, best_metric, best_mode):
-                    memory.best = measured[best_metric]
-                    checkpoint.save(folder / "best", number, state, measured, keep=1)
+                run_validation(validate)
             if logs or not processes.are_several():
                 # Read once: a signal may come at any moment.
                 signal = processes.largest(stop.received or 0)
             stops = signal > 0
             if last or stops or number % checkpoint_every == 0:
-                _watch(memory, window.drain(), max_skipped, schedule, folder)
-                state = read(state)
-                known_position, known_step = _position(batches), number
-                store()
+                store_finished_steps()
             if stops:
                 break
     if signal and memory.step < num_steps:
@@ -244,6 +275,29 @@ class _Memory:
     data: Any = None  # Position of the data iterator.
     origin: Any = None  # The first position of the data iterator.
     start: dict[str, list[float]] | None = None  # See `run_start`.
+    is_validation_due: bool = False  # Whether the validation of this step has failed.
+
+
+def _agree_on_validation(state: Any, step: int, has_failed: bool) -> bool:
+    """Returns whether all processes must save now, because a validation has failed in any."""
+    is_intact = not any(x.is_deleted() for x in jax.tree.leaves(state) if isinstance(x, jax.Array))
+    # After an exception, the others may never come: they may wait for this one in a collective.
+    seconds = processes.FAILURE_SECONDS if has_failed else math.inf
+    reports = processes.exchange(
+        f"validation/{next(_VALIDATIONS)}", [has_failed, is_intact], seconds
+    )
+    if reports is None and not has_failed:
+        raise RuntimeError(f"`validate` has failed in another process, after step {step}.")
+    if reports is None:
+        return False
+    failures, intact = zip(*reports, strict=True)
+    return any(failures) and all(intact)
+
+
+def _describe_newest(folder: Path) -> str:
+    steps = checkpoint.steps(folder / "checkpoints")
+    on_disk = f"the newest checkpoint is step {steps[-1]}" if steps else "there is no checkpoint"
+    return f"gossamer could not save the last steps; {on_disk} in {folder}."
 
 
 def _check_shared(folder: Path) -> None:
@@ -272,6 +326,12 @@ def _resume(
     call, unless that is None.
     """
     restored = checkpoint.restore(folder / "checkpoints", state)
+    if len(resumed := set(processes.collect(restored and restored[0]))) > 1:
+        raise ValueError(
+            f"`run_folder` must have the same intact checkpoint on all hosts, but they would "
+            f"resume from the steps {sorted(step or 0 for step in resumed)} of {folder}; copy the "
+            "newest to every host."
+        )
     if restored is None:
         # The first step may donate its argument; the caller's arrays must survive that.
         return jax.tree.map(jnp.copy, state), _Memory()
@@ -289,6 +349,10 @@ def _resume(
         run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
     elif fingerprint is not None:  # what the last call asks for is what the run will be
         memory.start = (memory.start or {}) | fingerprint
+    if memory.data is not None and "of_processes" in memory.data:
+        memory.data = checkpoint.select_own(
+            memory.data["of_processes"], "the data position", folder
+        )
     if memory.data is not None:
         if not hasattr(batches, "set_state"):
             raise ValueError(

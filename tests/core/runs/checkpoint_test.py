@@ -15,6 +15,7 @@ import optax
 import pytest
 
 from gossamer.core import learners
+from gossamer.core.guards import paths
 from gossamer.core.runs import checkpoint
 
 
@@ -197,7 +198,7 @@ def test_what_cannot_be_read_back_stops_at_once_and_costs_no_earlier_one(tmp_pat
     folder, state = tmp_path / "[1]", {"weight": jnp.ones(2)}
     checkpoint.save(folder, 1, state, keep=1)
     with monkeypatch.context() as patch:
-        patch.setattr(checkpoint.paths, "plain_path", str)  # then orbax leaves out a file
+        patch.setattr(paths, "plain_path", str)  # then orbax leaves out a file
         with pytest.raises(OSError, match="cannot be written and read back"):
             checkpoint.save(folder, 2, state, keep=1)
     assert checkpoint.steps(folder) == [1]

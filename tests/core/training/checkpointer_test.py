@@ -40,11 +40,12 @@ def test_sigterm_saves_and_the_next_run_continues(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("every_seconds", "expected"), [(600, []), (ALWAYS, [1])])
-def test_an_exception_leaves_only_periodic_checkpoints(tmp_path, every_seconds, expected):
+@pytest.mark.parametrize("every_seconds", [600, ALWAYS])
+def test_an_exception_saves_the_last_finished_step(tmp_path, every_seconds):
     with pytest.raises(ZeroDivisionError):
         append_digits(tmp_path, lambda step: 1 / (2 - step), every_seconds=every_seconds)
-    assert saved_steps(tmp_path) == expected
+    assert saved_steps(tmp_path) == [1]
+    assert append_digits(tmp_path) == (1, 12345)
 
 
 @pytest.mark.parametrize("value", [0, float("nan"), "60"])

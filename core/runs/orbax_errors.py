@@ -6,7 +6,6 @@ go on and log their own errors when they end or are collected as garbage, at any
 
 import contextlib
 import logging
-import shutil
 import sys
 import threading
 from collections.abc import Iterator
@@ -15,15 +14,14 @@ from typing import Any
 
 from ..files import whole_file
 
-_DRAFT_SUFFIX = ".orbax-checkpoint-tmp"  # of the folder that orbax renames when it is whole
 # Abandoned threads end at their next write, within 0.02 s on a local disk; one that waits for a
 # signal from a failed one must not hold up the error.
 _PATIENCE_SECONDS = 5
 
 
 @contextlib.contextmanager
-def removing_on_failure(path: Path) -> Iterator[None]:
-    """Removes the checkpoint at `path` if writing it fails, and raises one OSError."""
+def as_one_error(path: Path) -> Iterator[None]:
+    """Raises one OSError if writing the checkpoint at `path` fails, once orbax has stopped."""
     earlier_threads = set(threading.enumerate())
     try:
         with without_logs():
@@ -32,9 +30,6 @@ def removing_on_failure(path: Path) -> Iterator[None]:
         for thread in set(threading.enumerate()) - earlier_threads:
             if type(thread).__module__.startswith("orbax."):
                 threading.Thread.join(thread, _PATIENCE_SECONDS)  # its own `join` raises again
-        # What a last write of tensorstore may leave after this, the next save removes.
-        for written in (path, path.with_name(path.name + _DRAFT_SUFFIX)):
-            shutil.rmtree(written, ignore_errors=True)
         raise whole_file.as_system_error(error, path) or OSError(
             f"{path}: the checkpoint cannot be written and read back ({reason(error)}); earlier "
             "ones stay. Move the run to another disk or folder."

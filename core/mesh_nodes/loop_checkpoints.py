@@ -1,0 +1,91 @@
+"""The checkpoints of `Checkpointer`: steps of an orbax ``CheckpointManager``, with more files.
+
+<step>/default                  the arrays, as orbax stores them for each process
+<step>/_gossamer_process_<i>    the host values of a process, see `runs.host_values`
+<step>/_gossamer_manifest.json  the checksums, see `runs.manifest`
+"""
+
+from typing import Any
+
+import jax
+
+from .. import processes
+from ..runs import divergence, host_values, manifest, orbax_errors
+from ..runs.checkpoint_folder import Layout, Location, Owner, is_own_file
+from ..runs.checkpoint_store import Exchange, Store
+from . import resumption, shared_state, state_parts, stored_arrays
+from .stored_arrays import Shardings, StoredArrays, is_complete, open_checkpoint
+
+_ITEM = "default"  # the name that a `CheckpointManager` gives to its only tree
+
+
+def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
+    if any(map(is_own_file, names)) and "record" not in names:  # which `fit` writes
+        return Owner.GOSSAMER
+    # Nothing tells a checkpoint of release 0.8.0 from one that the user has written with orbax.
+    return Owner.UNKNOWN if is_complete(checkpoint) else None
+
+
+LAYOUT = Layout(frozenset({_ITEM}), _find_owner)
+
+
+def start_saving(store: Store, step: int, parts: state_parts.Parts, shared_only: bool) -> None:
+    """Starts to write a state; all processes must call it."""
+    from orbax import checkpoint as orbax  # Imported here because it takes long.
+
+    tree = shared_state.select(parts.tree) if shared_only else parts.tree
+    if not jax.tree.leaves(tree):
+        tree = {resumption.NO_ARRAYS: 1}
+    elif _has_mixed_keys(tree):
+        tree = stored_arrays.as_nested_dicts(stored_arrays.leaves_by_path(tree))
+
+    def add_host_values(draft: Location, exchange: Exchange) -> None:
+        host_values.write(draft, parts.values, parts.stored_by_orbax, exchange)
+
+    items = {_ITEM: orbax.args.StandardSave(tree)}
+    store.start_saving(step, items, divergence.start_scan(parts.arrays), add_host_values)
+
+
+def restore(store: Store, template: Any) -> tuple[int, Any] | None:
+    """Loads the newest good checkpoint into a template; all processes must call it."""
+
+    def read(checkpoint: Location) -> Any:
+        if manifest.read(checkpoint) is None:
+            return resumption.restore(_open_unverified(checkpoint), template)
+        # Its files are intact, so an error has another cause, and is no reason to go back.
+        return resumption.restore(open_checkpoint(checkpoint), template, checkpoint)
+
+    return store.restore(read, initial=state_parts.name_leaves(template))
+
+
+def _has_mixed_keys(tree: Any) -> bool:
+    def is_empty(node: Any) -> bool:  # orbax records the keys of empty nodes too
+        return node is None or jax.tree.structure(node).num_leaves == 0
+
+    return stored_arrays.mixes_key_kinds(
+        [(key, isinstance(key, jax.tree_util.SequenceKey)) for key in keys]
+        for keys, _ in jax.tree.leaves_with_path(tree, is_empty)
+    )
+
+
+def _open_unverified(checkpoint: Location) -> StoredArrays:
+    """Opens a checkpoint without checksums, whose damage shows only as an error of orbax."""
+
+    def attempt(function: Any, argument: Any) -> Any:
+        result: Any = None
+        damage = None
+        try:
+            with orbax_errors.without_logs():
+                result = function(argument)
+        except (ValueError, KeyError, FileNotFoundError) as error:
+            damage = orbax_errors.reason(error)
+        if processes.largest(damage is not None):
+            raise manifest.DamagedError(damage or "another process cannot read it")
+        return result
+
+    stored = attempt(open_checkpoint, checkpoint)
+
+    def read(shardings: Shardings) -> Any:
+        return attempt(stored.read, shardings)
+
+    return stored._replace(read=read)

@@ -1,0 +1,257 @@
+"""One table of faults, and one small training for `fit` and `Checkpointer` to run through them.
+
+    python faulty_runs.py CLUSTER TRAINER FOLDER suffer|resume FAULT...
+
+`suffer` trains to steps 2 and 4, and then meets each fault in a folder of its own. `resume` goes on
+to the end, and writes where it began and whether the result is that of an undisturbed run.
+"""
+
+import concurrent.futures
+import contextlib
+import errno
+import json
+import os
+import signal
+import sys
+import time
+import warnings
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import NamedTuple
+from unittest import mock
+
+import jax
+import numpy as np
+import pytest
+
+from gossamer.core import processes, training
+from gossamer.core.files import locks
+from gossamer.core.runs import checkpoint_folder, folder_lock, manifest
+
+NUM_STEPS, SIZE = 40, 4096
+USERS_FILES = "data/part-0", "2026/notes.txt", "7.txt"  # among the checkpoints
+FIRST_WEIGHTS = np.random.default_rng(0).normal(size=SIZE).astype(np.float32)
+
+
+class Batches:
+    """Each process advances by another stride, as the position of a filtered data set does."""
+
+    def __init__(self, on_batch):
+        self._position, self._on_batch = 0, on_batch
+        self._stride = jax.process_index() + 1
+
+    def __next__(self):
+        self._position += self._stride
+        factor = self._on_batch(self._position // self._stride) or 1
+        return self._position * np.full(SIZE // jax.process_count(), factor, np.float32)
+
+    def get_state(self):
+        return {"position": self._position}
+
+    def set_state(self, state):
+        self._position = state["position"]
+
+
+def train(trainer, folder, num_steps, on_batch=bool, on_evaluation=bool, always_save=False):
+    """Returns the number of steps that were on disk, and the last state."""
+    sharding = jax.NamedSharding(
+        jax.sharding.Mesh(np.array(jax.devices()), ("data",)), jax.P("data")
+    )
+    state = {
+        "weights": processes.put(FIRST_WEIGHTS, sharding),
+        "best": processes.put(np.full(2, np.inf, np.float32), sharding.update(spec=jax.P())),
+        "own": np.int32(0),  # differs between the processes
+    }
+    batches, steps_taken = Batches(on_batch), []
+
+    def step(state, batch):
+        steps_taken.append(None)
+        weights = state["weights"] + jax.make_array_from_process_local_data(sharding, batch)
+        own = np.int32(state["own"] + jax.process_index() + 1)
+        return jax.block_until_ready(state | {"weights": weights, "own": own}), {}
+
+    def evaluate(state):
+        on_evaluation(int(state["own"]) // (jax.process_index() + 1))
+        return {}
+
+    if trainer == "fit":
+        options = {"log_every": 1, "validate_every": 1, "show_progress": False}
+        options |= {"num_steps": num_steps, "checkpoint_every": 1 if always_save else 1000}
+        options |= {"run_folder": folder, "validate": evaluate, "check_start": False}
+        state = training.fit(step, state, batches, **options)
+    else:
+        seconds = 1e-9 if always_save else 600
+        with training.Checkpointer(folder / "checkpoints", every_seconds=seconds) as checkpointer:
+            first_step, (state, position) = checkpointer.restore((state, batches.get_state()))
+            batches.set_state(position)
+            for number in range(first_step + 1, num_steps + 1):
+                state, _ = step(state, next(batches))
+                checkpointer.step(number, (state, batches.get_state()))
+                evaluate(state)
+    return num_steps - len(steps_taken), state
+
+
+def is_undisturbed(state):
+    stride = jax.process_index() + 1
+    expected = np.split(FIRST_WEIGHTS.copy(), jax.process_count())[jax.process_index()]
+    for number in range(1, NUM_STEPS + 1):
+        expected += np.float32(stride * number)
+    has_weights = np.array_equal(processes.local(state["weights"]), expected)
+    return bool(has_weights and state["own"] == stride * NUM_STEPS)
+
+
+def at(step, action):
+    return lambda number: number == step and action()
+
+
+def raising(error):
+    def action(*_):
+        raise error
+
+    return action
+
+
+def change_file(pattern, change):
+    """Damages the largest of some files of the newest checkpoint, which the last process wrote."""
+
+    def suffer(run, folder):
+        if processes.is_first():
+            files = sorted(filter(Path.is_file, (folder / "checkpoints/4").rglob(pattern)))
+            change(max(reversed(files), key=lambda file: file.stat().st_size // 1000))
+
+    return suffer
+
+
+def flip_a_bit(file):
+    content = bytearray(file.read_bytes())
+    content[len(content) // 2] ^= 16
+    file.write_bytes(content)
+
+
+def diverge(run, folder):
+    def poison(number):
+        time.sleep(0.3)  # so that several checkpoints are written
+        return np.nan if jax.process_index() == jax.process_count() - 1 else 1
+
+    run(12, on_batch=poison, always_save=True)
+
+
+def fail_in_evaluation(error):
+    def suffer(run, folder):
+        with pytest.raises(type(error)):
+            run(8, on_evaluation=at(6, raising(error)))
+
+    return suffer
+
+
+def fail_in_last_evaluation_of_first_process(run, folder):
+    fail = raising(NameError()) if processes.is_first() else bool
+    with contextlib.suppress(NameError if processes.is_first() else RuntimeError):
+        run(8, on_evaluation=at(8, fail))
+
+
+def signal_last_process(number):
+    def send(step):
+        time.sleep(0.1)
+        if step == 5 and jax.process_index() == jax.process_count() - 1:
+            os.kill(os.getpid(), number)
+
+    def suffer(run, folder):
+        with pytest.raises(SystemExit, match=r"130|143"):
+            run(NUM_STEPS, on_evaluation=send)
+
+    return suffer
+
+
+def end_loader_too(run, folder):
+    def die():
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(1)
+        raise EOFError
+
+    with pytest.raises(SystemExit, match="143"):
+        run(8, on_batch=at(7, die))
+
+
+def fill_disk(run, folder):
+    full = raising(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+    with mock.patch.object(manifest, "write", full), pytest.raises(OSError, match=r"space|failed"):
+        run(8)
+
+
+def kill_in(module, function):
+    def kill(*_):
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    def suffer(run, folder):
+        with mock.patch.object(module, function, kill):
+            run(8)
+
+    return suffer
+
+
+def start_second_writer(run, folder):
+    def start_another():
+        with concurrent.futures.ThreadPoolExecutor() as thread, pytest.raises(locks.InUseError):
+            thread.submit(run, 20).result()
+
+    run(8, on_evaluation=at(6, start_another))
+
+
+def freeze(run, folder):
+    with pytest.raises((locks.InUseError, OSError)):  # once it has thawed
+        run(8, on_evaluation=at(6, lambda: os.kill(os.getpid(), signal.SIGSTOP)))
+
+
+class Fault(NamedTuple):
+    suffer: Callable
+    resumes_at: Collection[int]
+    warning: str = ""
+    needs_own_launch: bool = False  # It ends the process, or uses JAX's one preemption notice.
+
+
+FAULTS = {
+    "flipped bit": Fault(change_file("*", flip_a_bit), [2], "is damaged"),
+    "truncated file": Fault(change_file("*", lambda x: os.truncate(x, 99)), [2], "is damaged"),
+    "missing file": Fault(change_file("*", Path.unlink), [2], "is damaged"),
+    "damaged metadata": Fault(change_file("_METADATA", flip_a_bit), [2], "is damaged"),
+    "damaged manifest": Fault(change_file("*manifest*", flip_a_bit), [2], "is damaged"),
+    "divergence": Fault(diverge, [4], "has diverged"),
+    "error in evaluation": Fault(fail_in_evaluation(NameError()), [6]),
+    "sys.exit": Fault(fail_in_evaluation(SystemExit(0)), [6]),
+    "error in one process": Fault(fail_in_last_evaluation_of_first_process, [8]),
+    "full disk": Fault(fill_disk, [4]),
+    "second writer": Fault(start_second_writer, [8]),
+    "SIGTERM": Fault(signal_last_process(signal.SIGTERM), range(5, NUM_STEPS)),
+    "Ctrl-C": Fault(signal_last_process(signal.SIGINT), range(5, NUM_STEPS), "", True),
+    "SIGTERM ends the loader": Fault(end_loader_too, [6], "", True),
+    "killed while writing": Fault(kill_in(manifest, "write"), [4], "", True),
+    "killed while pruning": Fault(kill_in(checkpoint_folder, "_remove_tree"), [8], "", True),
+    "frozen": Fault(freeze, [4], "", True),
+}
+
+
+def main(cluster, trainer, root, phase, *names):
+    if cluster:
+        processes.join(cluster)
+    folder_lock._RENEW_SECONDS, folder_lock._FROZEN_SECONDS = 0.2, 4.0
+    outcomes = {}
+    for name in names:
+        folder = Path(root, name)
+
+        def run(num_steps, folder=folder, **options):
+            return train(trainer, folder, num_steps, **options)
+
+        if phase == "suffer":
+            run(2), run(4)
+            FAULTS[name].suffer(run, folder)
+            processes.wait(name)
+            continue
+        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+            first_step, state = run(NUM_STEPS)
+        outcomes[name] = first_step, is_undisturbed(state), [str(x.message) for x in caught]
+    Path(root, f"{phase}-{jax.process_index()}.json").write_text(json.dumps(outcomes))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
