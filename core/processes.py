@@ -14,6 +14,7 @@ import secrets
 import socket
 import sys
 import time
+from collections.abc import Sequence
 from typing import Any
 
 import jax
@@ -36,7 +37,17 @@ _GIVEN_UP = "given up"  # in place of a value in `exchange`; it is no JSON
 _POLL_SECONDS = 0.5  # the longest pause between two requests to the coordinator in `exchange`
 
 
-def join(cluster: str, *, timeout: float = 300.0) -> None:
+class NoGpuError(ValueError):
+    """A process that was given GPUs cannot use them."""
+
+
+def join(
+    cluster: str,
+    *,
+    timeout: float = 300.0,
+    partition_index: int | None = None,
+    local_device_ids: int | Sequence[int] | None = None,
+) -> None:
     """Initializes ``jax.distributed``; call it before anything else touches JAX.
 
     CPU collectives use the network interface that reaches the first process, whatever address the
@@ -50,16 +61,59 @@ def join(cluster: str, *, timeout: float = 300.0) -> None:
             "HOST:PORT,NUMBER,INDEX": the first process's address, the number of processes, and this
             one's index, from 0.
         timeout: the seconds to wait for the other processes to start.
+        partition_index: the position of this process's host among all hosts, by which `make_mesh`
+            groups GPU hosts into nodes. All processes pass one, or none; by default JAX chooses.
+        local_device_ids: the GPUs of its host that this process uses. By default it uses all, or
+            under Slurm and Open MPI the one of its local rank.
 
     Example:
         The first of two processes calls ``join("localhost:12345,2,0")``, and waits for the second.
     """
     if not 0 < timeout < math.inf:
         raise ValueError(f"`timeout` must be a positive number of seconds, got {timeout}.")
-    _meet(cluster, math.ceil(timeout))
+    if partition_index is not None and not _is_index(partition_index):
+        raise ValueError(
+            f"`partition_index` must be an integer from 0 on, got {partition_index!r}."
+        )
+    if isinstance(local_device_ids, int):
+        local_device_ids = [local_device_ids]
+    is_listed = isinstance(local_device_ids, Sequence) and len(local_device_ids) > 0
+    if local_device_ids is not None and not (is_listed and all(map(_is_index, local_device_ids))):
+        raise ValueError(
+            f"`local_device_ids` must list GPU indices, such as [0, 1], got {local_device_ids!r}."
+        )
+    _meet(
+        cluster,
+        initialization_timeout=math.ceil(timeout),
+        shutdown_timeout_seconds=SHUTDOWN_SECONDS,
+        partition_index=partition_index,
+        local_device_ids=local_device_ids,
+    )
     gloo_address.use_coordinator_route()
     if _have_only_cpus():
         jax_cache.turn_off("cached executables can hang in multi-process runs on CPUs")
+
+
+def _is_index(value: Any) -> bool:
+    return isinstance(value, int) and value >= 0
+
+
+def require_gpus() -> None:
+    """Keeps JAX from falling back to CPUs; it initializes no device, so settings may still change.
+
+    Raises:
+        NoGpuError: if JAX is set to CPUs, or has no plugin for GPUs.
+    """
+    if _have_only_cpus():
+        raise NoGpuError(
+            f"JAX on {socket.gethostname()} would train on CPUs instead of the requested GPUs. Run "
+            "`pip install '.[gpu]'` in a checkout of gossamer on every host, and unset "
+            "JAX_PLATFORMS."
+        )
+    plugins = importlib.metadata.entry_points(group="jax_plugins")
+    if not jax.config.values["jax_platforms"] and any("cuda" in x.name for x in plugins):
+        # JAX only logs a plugin that fails to load, unless its platform is listed.
+        jax.config.update("jax_platforms", "cuda,cpu")
 
 
 def _have_only_cpus() -> bool:
@@ -75,7 +129,7 @@ def _have_only_cpus() -> bool:
     return not plugins and not any(map(importlib.util.find_spec, packages))
 
 
-def _meet(cluster: str, timeout: int) -> None:
+def _meet(cluster: str, **options: Any) -> None:
     """Initializes ``jax.distributed``, which waits for the other processes.
 
     `cluster` is a launcher that JAX detects, such as "slurm", or HOST:PORT,NUMBER,INDEX: the
@@ -90,8 +144,7 @@ def _meet(cluster: str, timeout: int) -> None:
                 _find_kubernetes()
             jax.distributed.initialize(
                 cluster_detection_method=None if cluster == "auto" else cluster,
-                initialization_timeout=timeout,
-                shutdown_timeout_seconds=SHUTDOWN_SECONDS,
+                **options,
             )
         except Exception as error:  # JAX's own, or one of the launcher's package
             why = f"{error.args[0]} is not set" if isinstance(error, KeyError) else error
@@ -129,8 +182,7 @@ def _meet(cluster: str, timeout: int) -> None:
         number,
         index,
         cluster_detection_method="deactivate",
-        initialization_timeout=timeout,
-        shutdown_timeout_seconds=SHUTDOWN_SECONDS,
+        **options,
     )
 
 

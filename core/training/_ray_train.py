@@ -37,10 +37,13 @@ from ray.train.v2.jax import JaxConfig, JaxTrainer
 from .. import interruption, processes
 from ..asynchrony import _ray_cluster
 from ..guards.texts import show
+from ..runs.host_values import ProcessCountError
 from ..runs.shared_folder import NotSharedError
+from ._ray_policies import SaveBeforeResize, SparePreemptions, StoppedCleanlyError
 
 _POLL_SECONDS = 1.0
 _RESIZE_SECONDS = 15.0  # between two looks for new hosts; hosts that boot together cost one restart
+_LASTING_ERRORS = NotSharedError, ProcessCountError, processes.NoGpuError  # No restart would help.
 # Defaults for Ray Train's variables; the user's own values take precedence.
 _SETTINGS = {
     # Until a failed host is declared dead, Ray Train waits for a place on it, by default for 60 s.
@@ -79,6 +82,14 @@ class _ControllerSetup(ControllerCallback):
 
 
 class _Trainer(JaxTrainer):
+    resize_key: str
+
+    def _initialize_and_run_controller(self, **arguments: Any) -> Any:
+        if isinstance(arguments["scaling_policy"], elastic.ElasticScalingPolicy):
+            arguments["scaling_policy"] = SaveBeforeResize(self.scaling_config, self.resize_key)
+        arguments["failure_policy"] = SparePreemptions(arguments["failure_policy"].failure_config)
+        return super()._initialize_and_run_controller(**arguments)
+
     def _create_default_callbacks(self) -> list[Any]:
         # The cleaner polls Ray's dashboard, which is off; a job's end frees its places anyway.
         # The other starts one more process at every restart, for datasets that we do not pass.
@@ -92,6 +103,7 @@ def fit(
 ) -> Any:
     """Runs `train` on the cluster that this process has joined; see `elastic.run_elastic`."""
     stop_key = f"gossamer/stop/{secrets.token_hex(8)}"  # in the head's key-value store
+    resize_key = f"{stop_key}/resize"
     scaling = ScalingConfig(
         num_workers=num_workers,
         use_gpu=gpus_per_worker > 0,
@@ -104,7 +116,7 @@ def fit(
     # Checkpoints do not pass through Ray Train, so its storage need not last or be shared.
     with tempfile.TemporaryDirectory() as storage, _ray_cluster.environment(settings):
         trainer = _Trainer(
-            lambda: _run_worker(train, stop_key),
+            lambda: _run_worker(train, stop_key, resize_key, uses_gpus=gpus_per_worker > 0),
             jax_config=JaxConfig(),  # leaves `jax.distributed` to us; Ray would skip it on CPUs
             scaling_config=scaling,
             run_config=RunConfig(
@@ -113,8 +125,9 @@ def fit(
                 worker_runtime_env={"env_vars": platform},
             ),
         )
+        trainer.resize_key = resize_key
         result = _wait_for(trainer, stop_key)
-    if isinstance(result, NotSharedError | SystemExit):
+    if isinstance(result, (*_LASTING_ERRORS, SystemExit)):
         raise result
     return result
 
@@ -155,7 +168,7 @@ def _in_background(function: Callable[[], Any]) -> concurrent.futures.Future[Any
     return future
 
 
-def _run_worker(train: Callable[[], Any], stop_key: str) -> Any:
+def _run_worker(train: Callable[[], Any], stop_key: str, resize_key: str, uses_gpus: bool) -> Any:
     """Joins the other workers and trains. An exception makes Ray Train restart all of them."""
     context = ray.train.get_context()
     host, port = collective.broadcast_from_rank_zero(get_address_and_port())
@@ -163,13 +176,17 @@ def _run_worker(train: Callable[[], Any], stop_key: str) -> Any:
     # JAX handles SIGTERM from here on. A temporary cluster starts its processes with it blocked.
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     if context.get_world_rank() == 0:
-        _in_background(functools.partial(_forward_stop, stop_key))
+        _in_background(functools.partial(_forward_stop, stop_key, resize_key))
     try:
+        if uses_gpus:
+            _require_gpus_everywhere(f"{stop_key}/no-gpu")
         result = train()
-    except NotSharedError as error:
-        result = error  # No restart would help.
+    except _LASTING_ERRORS as error:
+        result = error
     except SystemExit as stop:
         if stop.code and not internal_kv._internal_kv_exists(stop_key):
+            if stop.code == 128 + signal.SIGTERM:  # as `Checkpointer` exits once all have saved
+                raise StoppedCleanlyError("the workers have saved, and will restart.") from None
             raise RuntimeError(f"the training function exited with status {stop.code}.") from None
         result = stop
     # The first worker may still be writing results, for longer than JAX's shutdown would wait.
@@ -178,8 +195,19 @@ def _run_worker(train: Callable[[], Any], stop_key: str) -> Any:
     return result if context.get_world_rank() == 0 else None
 
 
-def _forward_stop(stop_key: str) -> None:
-    """Turns a signal to the driver into a preemption notice, which JAX sends to all workers."""
-    while not internal_kv._internal_kv_exists(stop_key):
+def _require_gpus_everywhere(problem_key: str) -> None:
+    """Raises `processes.NoGpuError` in all workers, if any would fall back to its CPUs."""
+    try:
+        processes.require_gpus()
+    except processes.NoGpuError as error:
+        internal_kv._internal_kv_put(problem_key, str(error))
+    collective.barrier()  # of Ray, since JAX's would initialize the devices
+    if problem := internal_kv._internal_kv_get(problem_key):
+        raise processes.NoGpuError(problem.decode())
+
+
+def _forward_stop(*keys: str) -> None:
+    """Turns a request to stop into a preemption notice, which JAX sends to all workers."""
+    while not any(map(internal_kv._internal_kv_exists, keys)):
         time.sleep(_POLL_SECONDS)
     os.kill(os.getpid(), signal.SIGTERM)

@@ -32,8 +32,10 @@ def run_elastic(
             modules that it imports must be installed on every host.
         num_workers: the minimum and maximum number of workers, or a fixed number. Below the
             minimum, training waits for hosts.
-        gpus_per_worker: the number of GPUs of each worker; 0 trains on CPUs.
+        gpus_per_worker: the number of GPUs of each worker; 0 trains on CPUs. It is an error if JAX
+            cannot use them.
         max_failures: the number of failures to recover from in the entire run; -1 for no limit.
+            A restart after SIGTERM to a host, or for a new host, is no failure.
 
     Returns:
         The result of `train` in the first worker. Return NumPy arrays, not sharded ones.

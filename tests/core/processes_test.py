@@ -7,7 +7,9 @@ import signal
 import subprocess
 import sys
 import time
+from unittest import mock
 
+import jax
 import numpy as np
 import pytest
 
@@ -207,3 +209,20 @@ def test_fit_saves_if_all_loaders_fail_and_reports_separate_disks(tmp_path, free
 def test_the_wait_for_other_processes_must_be_positive():
     with pytest.raises(ValueError, match="`timeout` must be a positive"):
         processes.join("localhost:1,2,0", timeout=0)
+
+
+def test_join_passes_on_the_partition_and_the_devices(monkeypatch):
+    initialize = mock.create_autospec(jax.distributed.initialize, side_effect=InterruptedError)
+    monkeypatch.setattr(jax.distributed, "initialize", initialize)
+    with pytest.raises(InterruptedError):
+        processes.join("localhost:1,2,1", partition_index=3, local_device_ids=4)
+    passed = initialize.call_args.kwargs
+    assert (passed["partition_index"], passed["local_device_ids"]) == (3, [4])
+
+
+@pytest.mark.parametrize(
+    "option", [{"partition_index": -1}, {"local_device_ids": "0,1"}, {"local_device_ids": []}]
+)
+def test_join_refuses_bad_placements(option):
+    with pytest.raises(ValueError, match=f"`{next(iter(option))}` must"):
+        processes.join("localhost:1,2,0", **option)

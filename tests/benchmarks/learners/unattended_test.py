@@ -38,7 +38,7 @@ def test_training_goes_on_by_itself_and_no_process_is_left(tmp_path, monkeypatch
 
     recoveries, loss = faults.run_gossamer(settings, ["kill", "return", "sigterm"])
 
-    assert recoveries["sigterm"].repeated_steps == 0
+    assert recoveries["return"].repeated_steps == recoveries["sigterm"].repeated_steps == 0
     assert all(0 <= recovery.repeated_steps < 16 for recovery in recoveries.values())
     assert loss < 0.1  # Guessing gives log(27) = 3.3.
     others = [x for x in psutil.process_iter(["environ"], ad_value={}) if x.pid != os.getpid()]

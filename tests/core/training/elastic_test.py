@@ -5,6 +5,7 @@ import secrets
 import subprocess
 import sys
 
+import numpy as np
 import pytest
 
 from gossamer.core.training import run_elastic
@@ -114,3 +115,75 @@ def test_the_wait_for_workers_ends_when_their_reservation_is_lost():
     command = [sys.executable, "-c", WAITING_FOR_A_LOST_HOST]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     assert "A host was lost while the workers started" in done.stderr.splitlines()[-1]
+
+
+GROWING = """
+import contextlib, os, pathlib, signal, sys, threading, time
+import jax
+from jax.experimental import multihost_utils
+from gossamer.core.asynchrony import _ray_nodes as nodes
+from gossamer.core.training import Checkpointer, run_elastic
+
+folder = pathlib.Path.cwd()
+
+def train():
+    with Checkpointer(folder / "checkpoints") as checkpointer:
+        first_step, state = checkpointer.restore({"steps_of_two": 0})
+        for step in range(first_step, 10**5):
+            time.sleep(0.1)
+            if jax.process_index() == 0:
+                with open(folder / "steps", "a") as log:
+                    print(step, first_step, jax.process_count(), file=log)
+            state["steps_of_two"] += jax.process_count() == 2
+            if state["steps_of_two"] == 5 and jax.process_index() == 1:
+                os.kill(os.getpid(), signal.SIGTERM)  # a preemption notice
+            checkpointer.step(step + 1, state)
+            multihost_utils.sync_global_devices("step")
+            if state["steps_of_two"] == 60:
+                break
+
+def add_host(stack):
+    while not (folder / "steps").exists():
+        time.sleep(0.1)
+    stack.enter_context(nodes.open_node(head.address, stack.enter_context(nodes.make_folder()), 1))
+    threading.Event().wait()  # Ray's processes end with the thread that has started them.
+
+with nodes.open_head("localhost", int(sys.argv[1]), 1, 60) as head, contextlib.ExitStack() as stack:
+    os.environ["RAY_ADDRESS"] = head.address
+    threading.Thread(target=add_host, args=[stack], daemon=True).start()
+    run_elastic(train, (1, 2), max_failures=0)
+"""
+
+
+@pytest.mark.release
+def test_a_new_host_and_a_preemption_repeat_no_step_and_are_no_failures(tmp_path, free_address):
+    pytest.importorskip("pandas")
+    command = [sys.executable, "-c", GROWING, free_address().rpartition(":")[2]]
+    variables = os.environ | {"RAY_ADDRESS": "", "RAY_AUTH_TOKEN": secrets.token_hex(32)}
+    variables["JAX_NUM_CPU_DEVICES"] = "1"
+    subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=900)
+    steps, first_steps, num_hosts = np.loadtxt(tmp_path / "steps", int).T
+    assert steps.tolist() == list(range(len(steps)))
+    assert [num_hosts[step] for step in np.unique(first_steps)] == [1, 2, 2]
+
+
+WITHOUT_GPUS = """
+import os, sys
+import pytest
+from gossamer.core.asynchrony import _ray_nodes as nodes
+from gossamer.core.training import run_elastic
+
+with nodes.open_head("localhost", int(sys.argv[1]), 1, 60) as head:
+    os.environ["RAY_ADDRESS"] = head.address
+    with pytest.raises(ValueError, match="would train on CPUs instead of the requested GPUs"):
+        run_elastic(lambda: "trained", 1, gpus_per_worker=1)
+"""
+
+
+@pytest.mark.release
+def test_gpu_workers_do_not_fall_back_to_cpus(tmp_path, free_address):
+    pytest.importorskip("pandas")
+    command = [sys.executable, "-c", WITHOUT_GPUS, free_address().rpartition(":")[2]]
+    variables = os.environ | {"RAY_ADDRESS": "", "RAY_AUTH_TOKEN": secrets.token_hex(32)}
+    variables |= {"RAY_OVERRIDE_RESOURCES": '{"GPU": 1}', "JAX_PLATFORMS": "cpu"}
+    subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=900)
