@@ -74,6 +74,8 @@ def offer_devices(config: Any, *engines: str) -> None:
     """Makes a CPU device for each learner where the engine, or one of `engines`, asks for it."""
     import jax
 
+    from ..core import simulated_devices
+
     asked = config.learners.engine in ("shard_map", "pmap", *engines)
     if asked and not jax.distributed.is_initialized():
-        jax.config.update("jax_num_cpu_devices", config.learners.number)
+        simulated_devices.request(config.learners.number)

@@ -23,7 +23,7 @@ import numpy as np
 from jax._src import distributed
 from jax.experimental import multihost_utils
 
-from . import jax_cache
+from . import jax_cache, simulated_devices
 from .guards import gloo_address
 from .guards.texts import show
 
@@ -90,6 +90,7 @@ def join(
         local_device_ids=local_device_ids,
     )
     gloo_address.use_coordinator_route()
+    simulated_devices.reserve_threads()
     if _have_only_cpus():
         jax_cache.turn_off("cached executables can hang in multi-process runs on CPUs")
 

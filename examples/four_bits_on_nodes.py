@@ -73,7 +73,7 @@ def train(model, data, mesh, num_steps, checkpoints):
         steps_done, (params, state) = checkpointer.restore((params, state))  # on any mesh
         for number in range(steps_done + 1, num_steps + 1):
             batch = load_batch(data, number, mesh)
-            params, state, loss = jax.block_until_ready(step(params, state, batch))
+            params, state, loss = step(params, state, batch)
             checkpointer.step(number, (params, state))
             if jax.process_index() == 0 and (number % LOG_EVERY == 0 or number == num_steps):
                 print(f"step {number}: loss {float(loss):.3f}", flush=True)

@@ -48,7 +48,7 @@ def train_linen(tx):
     state = tx.init(params)
     for seed in range(STEPS):
         # Simulated nodes share a few cores, so none may run ahead into later steps.
-        params, state = jax.block_until_ready(step(params, state, draw(seed)))
+        params, state = step(params, state, draw(seed))
     return model.bind(gossamer.mean_model(params, state))
 
 
@@ -65,7 +65,6 @@ def train_nnx(tx):
     optimizer = nnx.Optimizer(model, tx, wrt=nnx.Param)
     for seed in range(STEPS):
         step(model, optimizer, draw(seed))
-        jax.block_until_ready(optimizer)
     return gossamer.mean_model(model, optimizer)
 
 
@@ -81,7 +80,7 @@ def train_equinox(tx):
     step = eqx.filter_jit(gossamer.per_node(train_step, MESH, batch="batch"))
     state = tx.init(eqx.filter(model, eqx.is_array))
     for seed in range(STEPS):
-        model, state = jax.block_until_ready(step(model, state, draw(seed)))
+        model, state = step(model, state, draw(seed))
     return jax.vmap(gossamer.mean_model(model, state))
 
 

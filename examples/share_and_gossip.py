@@ -53,7 +53,7 @@ def main():
         for number in range(1, STEPS + 1):
             x = generator.normal(size=(128, SIZES[0][0])).astype(np.float32)
             batch = jax.device_put((x, predict(teacher, x)), jax.P(("data", "fsdp")))
-            params, state, value = jax.block_until_ready(step(params, state, batch))
+            params, state, value = step(params, state, batch)
             if number % 50 == 0:
                 print(f"step {number}: loss {float(value):.4f}")
         params = gossamer.mean_model(params, state)

@@ -151,7 +151,7 @@ for step in range(1, STEPS + 1):
     rows = np.random.default_rng(step).choice(len(labels), BATCH, replace=False)
     batch = features[rows], paddings[rows], labels[rows], nbest[rows]
     keys = jax.random.split(jax.random.key(step), WORKERS)
-    replicas, losses = jax.block_until_ready(train_step(replicas, keys, batch))
+    replicas, losses = train_step(replicas, keys, batch)
     if step % 100 == 0:
         print(f"step {step}: loss {losses.mean():.1f}", flush=True)
     if step == STEPS // 2:  # the half-trained model writes the n-best lists

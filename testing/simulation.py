@@ -1,16 +1,16 @@
 """Devices that the CPU simulates."""
 
-import os
-import re
-
 import jax
+
+from ..core import simulated_devices
 
 
 def simulate_devices(number: int = 8) -> None:
     """Makes JAX simulate at least `number` CPU devices.
 
     Call this function before creating any JAX array. A test suite can then build device meshes of
-    several sizes. JAX's default backend does not change.
+    several sizes. JAX's default backend does not change. XLA also gets two threads for each device,
+    without which a training loop can hang, unless you have set ``PJRT_NPROC`` or ``NPROC``.
 
     Example:
         >>> gossamer.testing.simulate_devices(8)
@@ -19,10 +19,11 @@ def simulate_devices(number: int = 8) -> None:
     """
     if number < 1:
         raise ValueError(f"`number` must be at least 1, got {number}.")
-    if _count_chosen() >= number:
+    if (simulated_devices.count_requested() or 1) >= number:
+        simulated_devices.reserve_threads()
         return
     try:
-        jax.config.update("jax_num_cpu_devices", number)
+        simulated_devices.request(number)
     except RuntimeError:  # JAX's answer once it has made its devices
         if (present := len(jax.devices("cpu"))) < number:
             raise ValueError(
@@ -31,11 +32,3 @@ def simulate_devices(number: int = 8) -> None:
                 "array, for example at the top of conftest.py, or start Python with "
                 f"JAX_NUM_CPU_DEVICES={number}."
             ) from None
-
-
-def _count_chosen() -> int:
-    """Returns how many devices the program has asked for; JAX's option overrides XLA's."""
-    if (configured := jax.config.values["jax_num_cpu_devices"]) >= 0:
-        return configured
-    in_flags = re.findall(r"host_platform_device_count=(\d+)", os.environ.get("XLA_FLAGS", ""))
-    return int(in_flags[-1]) if in_flags else 1

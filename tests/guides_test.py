@@ -4,6 +4,7 @@ A second CPU client stands in for them. As with a GPU, it is the default back en
 of simulated CPU devices does not change it.
 """
 
+import ast
 import contextlib
 import os
 import re
@@ -69,3 +70,44 @@ assert {*gossamer.make_mesh((2, 2), ("a", "b")).devices.flat} == {*jax.devices("
 gossamer.make_mesh((2, 4), ("a", "b"))"""
     said = run(program, 4, tmp_path, platforms="other").stderr
     assert said.endswith("start Python with JAX_PLATFORMS=other,cpu.\n")
+
+
+def with_long_loops(program):
+    """Makes each loop that calls a training step run 1,000 times, on two cores."""
+    tree, num_loops = ast.parse(program), 0
+    for node in ast.walk(tree):
+        if isinstance(node, ast.For) and "step(" in ast.unparse(node.body):
+            repeated = f"itertools.islice(itertools.cycle({ast.unparse(node.iter)}), 1000)"
+            node.iter, num_loops = ast.parse(repeated, mode="eval").body, num_loops + 1
+    assert num_loops
+    on_two_cores = "os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])"
+    return f"import itertools, os\n{on_two_cores}\n{ast.unparse(tree)}"
+
+
+LOOPS = {
+    f"{page.name}-{number}": block
+    for page in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    for number, block in enumerate(
+        re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
+    )
+    if "make_mesh(" in block and re.search(r"^ *for .*:$", block, re.M)
+}
+
+
+def test_no_guide_waits_for_its_steps():
+    assert len(LOOPS) >= 7
+    assert [name for name, block in LOOPS.items() if "block_until_ready" in block] == []
+
+
+@pytest.mark.release
+@pytest.mark.skipif(sys.platform != "linux", reason="It restricts the process to two cores.")
+@pytest.mark.parametrize("name", LOOPS)
+def test_a_loop_on_several_devices_runs_1000_steps(name, tmp_path, monkeypatch):
+    for of_the_suite in "XLA_FLAGS", "JAX_DISABLE_MOST_OPTIMIZATIONS":
+        monkeypatch.delenv(of_the_suite)
+    program = with_long_loops(LOOPS[name])
+    if name.startswith("two_machines"):  # which takes its length and devices from the environment
+        monkeypatch.setenv("NUM_STEPS", "1000")
+        program = "import gossamer; gossamer.testing.simulate_devices(4)\n" + program
+    done = run(program, 0, tmp_path)
+    assert done.returncode == 0, done.stderr

@@ -2,7 +2,6 @@
 
 import contextlib
 import math
-import os
 from collections.abc import Sequence
 from typing import Any
 
@@ -10,6 +9,7 @@ import jax
 import numpy as np
 from jax.experimental import mesh_utils
 
+from .. import simulated_devices
 from ..guards import user_warnings
 
 DEFAULT_AXIS = "learner"  # of all transforms; in a mesh without it, it stands for the slow axis
@@ -156,10 +156,11 @@ def _warn_of_idle_hosts(mesh: jax.sharding.Mesh, devices: Sequence[Any]) -> None
 
 def _ask_for_cpu_devices(number: int) -> None:
     """Lets the CPU simulate devices, unless the program has chosen a number or JAX has begun."""
-    is_in_flags = "xla_force_host_platform_device_count" in os.environ.get("XLA_FLAGS", "")
-    if jax.config.values["jax_num_cpu_devices"] < 0 and not is_in_flags:
-        with contextlib.suppress(RuntimeError):  # JAX's answer once it has made its devices
-            jax.config.update("jax_num_cpu_devices", number)
+    if simulated_devices.count_requested() is not None:
+        simulated_devices.reserve_threads()
+        return
+    with contextlib.suppress(RuntimeError):  # JAX's answer once it has made its devices
+        simulated_devices.request(number)
 
 
 def _enough_devices(number: int) -> list[Any]:
