@@ -19,6 +19,7 @@ learner differentiates its own loss, under every engine, whatever the function c
 """
 
 import functools
+import math
 import sys
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Literal, get_args
@@ -33,6 +34,7 @@ from .guards import user_warnings
 from .programs.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
+AxisName = str | tuple[str, ...]  # Several axes number the learners in row-major order.
 
 
 def parallelize(
@@ -40,7 +42,7 @@ def parallelize(
     num_learners: int,
     *,
     engine: Engine = "vmap",
-    axis_name: str = "learner",
+    axis_name: AxisName = "learner",
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
     donate_argnums: int | Sequence[int] = (),
@@ -62,11 +64,12 @@ def parallelize(
             "vmap" otherwise. If `function` cannot run with several replicas per device, "auto"
             warns and uses "vmap". "auto" also moves arguments that are committed to other devices,
             except inside an outer ``jax.jit``, where you must call `place` first.
-        axis_name: the name of the replica axis inside `function`.
+        axis_name: the name of the replica axis inside `function`. With a mesh, it may be a tuple of
+            the mesh's axes, such as ``("site", "host")``; the last one varies fastest.
         devices: the JAX devices to use, in replica order. Defaults to the first n of
             ``jax.devices()``. Must be None for "vmap".
-        mesh: a custom mesh for "shard_map", whose axis `axis_name` has size n. Defaults to the mesh
-            set by ``jax.set_mesh``, if any.
+        mesh: a custom mesh for "shard_map", whose axes `axis_name` have n devices. Defaults to the
+            mesh set by ``jax.set_mesh``, if any.
         donate_argnums: the positions of arguments whose buffers may be reused for the outputs.
         static_argnums: the positions of non-array arguments that are the same for all replicas,
             such as options. As in ``jax.jit``, each new value triggers a recompilation.
@@ -81,6 +84,7 @@ def parallelize(
         [2, 0, 1]
     """
     is_auto = engine == "auto"
+    mesh = _find_mesh_of_axes(axis_name, mesh, engine)
     engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
     placement = None
     vmap = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
@@ -93,7 +97,7 @@ def parallelize(
             mesh=placement.mesh,
             in_specs=placement.spec,
             out_specs=placement.spec,
-            axis_names={axis_name},
+            axis_names=set(annotations.as_axes(axis_name)),
             check_vma=False,  # The checks sum the gradients of shared values, see above.
         )
     else:
@@ -142,7 +146,7 @@ def place(
     num_learners: int,
     *,
     engine: Engine = "vmap",
-    axis_name: str = "learner",
+    axis_name: AxisName = "learner",
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
 ) -> Any:
@@ -158,11 +162,12 @@ def place(
         >>> state = gossamer.init_state(jnp.zeros(3), optax.sgd(0.1), key, num_learners=8)
         >>> state = place(state, 8, engine="auto")
     """
+    mesh = _find_mesh_of_axes(axis_name, mesh, engine)
     engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
     if engine != "shard_map":
         return tree
     sharding = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
-    others = tuple(axis for axis in sharding.mesh.axis_names if axis != axis_name)
+    others = _list_other_axes(sharding.mesh, axis_name)
 
     def put(leaf: Any) -> jax.Array:
         inside = annotations.restrict(_spec_of(leaf)[1:], others)
@@ -175,7 +180,7 @@ def place(
 def learner_sharding(
     num_learners: int,
     *,
-    axis_name: str = "learner",
+    axis_name: AxisName = "learner",
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
 ) -> jax.sharding.NamedSharding:
@@ -198,26 +203,57 @@ def learner_sharding(
         >>> batch.addressable_shards[0].data.shape  # what one device holds
         (1, 32, 3)
     """
-    # `get_mesh` raises under a transformation, even if no mesh is set.
-    is_mesh_set = not jax.sharding.get_abstract_mesh().empty
-    if mesh is None and devices is None and is_mesh_set and not jax.sharding.get_mesh().empty:
-        mesh = jax.sharding.get_mesh()
+    mesh = _find_mesh_of_axes(axis_name, mesh, "shard_map")
+    if mesh is None and devices is None:
+        mesh = _find_current_mesh()
     if mesh is None:
         mesh = jax.sharding.Mesh(
             np.asarray(_first_devices(num_learners, devices)),
-            (axis_name,),
+            annotations.as_axes(axis_name),
             axis_types=(jax.sharding.AxisType.Auto,),
         )
-    elif mesh.shape.get(axis_name) != num_learners:
+    elif _count_along(mesh, axis_name) != num_learners:
         raise ValueError(
             f"`mesh` must have an axis {axis_name!r} of {num_learners} learners, got the axes "
-            f"{dict(mesh.shape)}. Select the mesh axis by `axis_name`; its size must equal the "
-            "number of replicas (`num_learners`)."
+            f"{dict(mesh.shape)}. Select the mesh axis by `axis_name`, or several by a tuple; "
+            "their size must equal the number of replicas (`num_learners`)."
         )
     return jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec(axis_name))
 
 
-def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> Any:
+def _find_current_mesh() -> jax.sharding.Mesh | None:
+    """Returns the mesh of ``jax.set_mesh``, if there is one."""
+    # `get_mesh` raises under a transformation, even if no mesh is set.
+    if jax.sharding.get_abstract_mesh().empty or jax.sharding.get_mesh().empty:
+        return None
+    return jax.sharding.get_mesh()
+
+
+def _find_mesh_of_axes(
+    axis_name: AxisName, mesh: jax.sharding.Mesh | None, engine: Engine
+) -> jax.sharding.Mesh | None:
+    """Returns `mesh`; for a tuple of axes, whose sizes only a mesh knows, it must find one."""
+    if not isinstance(axis_name, tuple):
+        return mesh
+    mesh = _find_current_mesh() if mesh is None else mesh
+    if mesh is None or engine not in ("auto", "shard_map"):
+        raise ValueError(
+            f"`axis_name` may be a tuple only for the axes of a mesh, got {axis_name}. Pass "
+            '`mesh=gossamer.make_mesh(sizes, names)` and `engine="shard_map"`.'
+        )
+    return mesh
+
+
+def _count_along(mesh: Any, axis_name: AxisName) -> int:
+    """Returns the number of learners on some axes of a mesh; 0 if it lacks one of them."""
+    return math.prod(mesh.shape.get(axis, 0) for axis in annotations.as_axes(axis_name))
+
+
+def _list_other_axes(mesh: Any, axis_name: AxisName) -> tuple[str, ...]:
+    return tuple(axis for axis in mesh.axis_names if axis not in annotations.as_axes(axis_name))
+
+
+def replicate(tree: Any, num_learners: int, *, axis_name: AxisName = "learner") -> Any:
     """Copies a pytree to every replica, so that decentralized training starts from equal values.
 
     Typed PRNG keys are split instead of copied, so each replica draws different dropout masks.
@@ -248,7 +284,7 @@ def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> An
                 "`eqx.partition(module, eqx.is_array)`, and pass only the arrays."
             )
         mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
-        if mesh is None or mesh.shape.get(axis_name) != num_learners:
+        if mesh is None or _count_along(mesh, axis_name) != num_learners:
             return jnp.stack([x] * num_learners)
         return copy_to_learners(x, mesh, axis_name, _spec_of(x))
 
@@ -300,7 +336,7 @@ def average(params: Any) -> Any:
 
 
 def copy_to_learners(
-    array: jax.Array, mesh: jax.sharding.Mesh, axis_name: str, spec: Any
+    array: jax.Array, mesh: jax.sharding.Mesh, axis_name: AxisName, spec: Any
 ) -> jax.Array:
     """An array as [learners, ...] on a mesh, of which no device ever holds more than its shard.
 
@@ -310,7 +346,7 @@ def copy_to_learners(
         axis_name: the name of that axis.
         spec: how each learner's devices share the array.
     """
-    inside = annotations.restrict(spec, tuple(x for x in mesh.axis_names if x != axis_name))
+    inside = annotations.restrict(spec, _list_other_axes(mesh, axis_name))
     if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_on_devices(array):
         # Outside `jax.set_mesh` only an argument can bring the copying onto the mesh.
         array = processes.put(array, jax.NamedSharding(mesh, inside))
@@ -319,7 +355,7 @@ def copy_to_learners(
 
 @functools.partial(jax.jit, static_argnames="sharding")
 def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
-    copies = jnp.broadcast_to(array, (sharding.mesh.shape[sharding.spec[0]], *array.shape))
+    copies = jnp.broadcast_to(array, (_count_along(sharding.mesh, sharding.spec[0]), *array.shape))
     if sharding.mesh.explicit_axes:
         return jax.reshard(copies, sharding)
     return jax.lax.with_sharding_constraint(copies, sharding)
@@ -329,7 +365,8 @@ def _check_has_learners(arrays: list[Any]) -> None:
     """Refuses the weights of a single model, of which a mean would drop the first dimensions."""
     remedy = (
         "If the parameters were trained with `across_nodes`, call `mean_model(params, opt_state)` "
-        "instead"
+        "instead. If they come from `jax.shard_map`, return each replica's arrays with a leading "
+        "axis of size 1, and name the replicas' mesh axes in `out_specs`"
     )
     leading = {jnp.shape(array)[:1] for array in arrays}
     if len(leading) > 1 or () in leading:
@@ -455,7 +492,7 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
 def _lay_on_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
     """Shards the first axis of arrays over the learners, where a mesh has explicit axes."""
     (axis,) = placement.spec
-    if axis not in placement.mesh.explicit_axes:
+    if not set(annotations.as_axes(axis)) <= set(placement.mesh.explicit_axes):
         return tree
 
     def lay(x):
@@ -482,8 +519,9 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
         raise ValueError(
             "`num_learners` (the number of replicas) must not exceed the number of devices, got "
             f'{num_learners} learners on {len(available)} device(s). Use engine="vmap", or on CPU '
-            f'call jax.config.update("jax_num_cpu_devices", {num_learners}) before creating any '
-            "array."
+            f"call `gossamer.testing.simulate_devices({num_learners})` before creating any array. "
+            f'Unlike jax.config.update("jax_num_cpu_devices", {num_learners}), it also gives XLA '
+            "enough threads."
         )
     return list(available)[:num_learners]
 

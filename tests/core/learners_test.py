@@ -377,3 +377,25 @@ def test_replicate_and_place_gather_no_sharded_array(kind):
     for found in (copies, learners.place(on_all, 2, engine="shard_map", mesh=mesh)):
         assert found.addressable_shards[0].data.shape == (1, 4, 2)
         np.testing.assert_array_equal(found, [values, values])
+
+
+@pytest.mark.newest
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+def test_parallelize_numbers_replicas_over_several_axes(kind):
+    names = "site", "host"
+    mesh = jax.make_mesh((4, 2), names, (jax.sharding.AxisType[kind],) * 2)
+    options = {"engine": "shard_map", "mesh": mesh, "axis_name": names}
+
+    def sum_within_sites(x):
+        return jax.lax.psum(x, "host"), jax.lax.axis_index("site")
+
+    values = np.arange(8, dtype=np.float32)
+    for given in values, learners.place(values, 8, **options):
+        sums, sites = learners.parallelize(sum_within_sites, 8, **options)(given)
+        np.testing.assert_array_equal(sums, [1, 1, 5, 5, 9, 9, 13, 13])
+        np.testing.assert_array_equal(sites, [0, 0, 1, 1, 2, 2, 3, 3])
+    assert learners.average(sums) == 7
+    with pytest.raises(ValueError, match="their size must equal the number of replicas"):
+        learners.parallelize(sum_within_sites, 4, **options)
+    with pytest.raises(ValueError, match="Pass `mesh="):
+        learners.parallelize(sum_within_sites, 8, axis_name=names)
