@@ -187,7 +187,12 @@ class Rounding:
             lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x,
             states[0].float_params if states else opt_state,
         )
-        if self._like is None:
+        if self._like is None:  # No shape is known, but the step count shows a leading axis.
+            if states and getattr(states[0].step, "ndim", 0):
+                raise ValueError(
+                    "the optimizer state has a leading axis of replicas; average them with "
+                    "`gossamer.average(opt_state)`."
+                )
             return self.attach(floats)
         arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
         ranks = [like.ndim for like in jax.tree.leaves(self._like)]
@@ -267,8 +272,8 @@ class Rounding:
                 continue
             if array.shape[1:] == shape:
                 remedy = (
-                    "If the leading axis indexes replicas, select one or average them with "
-                    "`gossamer.average`; if it indexes shards, concatenate them"
+                    "If the leading axis indexes replicas, average them with `gossamer.average`; "
+                    "if it indexes shards, concatenate them"
                 )
             else:
                 remedy = (

@@ -393,8 +393,9 @@ class Plan(Opaque):
                 raise ValueError(
                     f"{name} has the shape {unused[name]}, but had the shape {shape} when the "
                     "model was called. If it is sharded across devices, concatenate the shards. "
-                    "Pack one replica if it is replicated. If you map or scan over its first axis, "
-                    "move the `vmap` or `scan` inside the model."
+                    "If its first axis indexes replicas, average them with `gossamer.average`. "
+                    "Pack one replica only if all are equal. If you map or scan over its first "
+                    "axis, move the `vmap` or `scan` inside the model."
                 )
         if names := [x for x in unused if self.constants.get(x) in (None, constants.SPARSE)]:
             user_warnings.warn(

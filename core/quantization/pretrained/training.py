@@ -7,13 +7,14 @@ import jax
 import jax.numpy as jnp
 
 from ...guards import user_warnings
+from ...replicas.copies import average_copies
 from ...trees import join
 from .. import rounded_updates
 from .._tracing import plan, weights
 from .._tracing.editions import CURRENT_EDITION, find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
-from .._tracing.trainable import is_trainable, of_stored, register_with_flax
+from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
 from ..any_network import QuantizedNetwork, find_function
 from ..dequantization import as_floats, warn_of_split_groups
 from ..modules import equinox_modules, frameworks, marks
@@ -98,6 +99,9 @@ def pack_model(
 ) -> PretrainedNetwork:
     """Packs weights into low-bit storage for inference, after quantization-aware training.
 
+    If the weights have a leading axis of replicas, call `average` first. If they have none, but
+    differ between this process's devices, their mean is packed.
+
     Args:
         model: the result of `quantize` or `straight_through`. For parameters from `trainable`, pass
             the `PretrainedNetwork` or its float function.
@@ -147,6 +151,7 @@ def pack_model(
     params = _restore_dtypes(model, params)
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
+        params = average_copies(params)  # such as batch statistics
     if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
         rounding.warn_of_unseen_arrays()
     packed = describe(function, params)
@@ -248,8 +253,24 @@ def _check_has_weights(params: Any) -> None:
         )
 
 
+def _check_is_one_replica(params: Any) -> None:
+    """Refuses stacked results of `trainable`; other weights' shapes are checked by their plan."""
+    for weight in filter(is_trainable, jax.tree.leaves(params, is_trainable)):
+        if isinstance(weight.rounding, Grid) and weight.weight_clips["scale"].ndim > 1:
+            raise ValueError(
+                "`params` has a leading axis that the result of `trainable` did not have. If it "
+                "indexes replicas, average them with `gossamer.average`."
+            )
+
+
 def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
-    """Returns a model's float function, and parameters whose weights carry their rounding."""
+    """Returns a model's float function, and the replicas' mean weights with their rounding."""
+    function, params = _attach_roundings(model, params, clips)
+    _check_is_one_replica(params)
+    return function, average_copies(params)
+
+
+def _attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
     if isinstance(model, QuantizedNetwork):
         quantized = find_function(model)
         return quantized.function, quantized.attach_roundings(params, clips)
