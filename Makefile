@@ -12,13 +12,14 @@ PYTEST := $(BIN)/python -m pytest -n 2 --dist worksteal
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
 export UV_PYTHON_DOWNLOADS := never
 
-.PHONY: help demo test test-slow test-release check accelerators docs sdist wheel data clean
+.PHONY: help demo test test-slow test-release test-transforms check accelerators docs sdist wheel data clean
 
 help:
 	@echo "make demo    train with sparse gradients, gossip and 4-bit QAT, and write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
 	@echo "make test-slow      run the second tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
+	@echo "make test-transforms   run all tiers of gossip, compression and straight_through"
 	@echo "make check   run ruff, pyright and import-linter"
 	@echo "make accelerators   compile for GPUs and lower for TPUs, without either (Linux)"
 	@echo "make docs    build the site into build/docs"
@@ -38,6 +39,11 @@ test-slow: .venv/.develop
 
 test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
 	@$(PYTEST) -m release --hypothesis-profile=random $(ARGS)
+
+test-transforms: .venv/.develop
+	@$(PYTEST) -m "" tests/core/conventions_test.py tests/core/gossip tests/core/gradient_compression \
+	  tests/core/replicas tests/core/mesh_nodes/exchange_bytes_test.py \
+	  tests/core/quantization/rounded_updates_test.py $(ARGS)
 
 check: .venv/.develop
 	$(BIN)/ruff check .

@@ -77,10 +77,16 @@ def keeps_imaginary_parts(build):
         np.testing.assert_allclose(imaginary, 1j * real, atol=1e-6)
 
 
-@pytest.mark.sampled(0, 6, newest=2)
+CONVENTIONS = maps_over_params, begins_from_shapes, leaks_no_tracer, keeps_imaginary_parts
+HEADLINE_CASES = [
+    f"{convention.__name__}-{name}"
+    for convention in CONVENTIONS
+    for name in ("sparse_adamw", "ring", "diloco", "straight_through")
+]
+
+
+@pytest.mark.sampled(0, 6, newest=2, always=HEADLINE_CASES)
 @pytest.mark.parametrize("name", OPTIMIZERS)
-@pytest.mark.parametrize(
-    "convention", [maps_over_params, begins_from_shapes, leaks_no_tracer, keeps_imaginary_parts]
-)
+@pytest.mark.parametrize("convention", CONVENTIONS)
 def test_conventions_of_optax_hold(convention, name):
     convention(lambda: OPTIMIZERS[name](2))

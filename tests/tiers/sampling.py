@@ -6,6 +6,7 @@
 
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
+``sampled(0, 6, always=["ring-pmap"])`` also puts the cases with those ids into the first tier.
 
 ``@pytest.mark.newest`` is `slow` for a test that `.ci/newest` runs too, as it does the first tier.
 ``sampled(0, newest=1)`` gives that mark to one case of a grid.
@@ -26,6 +27,8 @@ def mark_tiers(items):
     for cases in grids.values():
         sample = cases[0].get_closest_marker("sampled")
         first, second, *_ = *sample.args, len(cases)
+        always = sample.kwargs.get("always", ())
+        cases = [item for item in cases if item.name.partition("[")[2][:-1] not in always]
         cases.sort(key=lambda item: shuffle_key(item.name))
         for item in cases[: sample.kwargs.get("newest", 0)]:
             item.add_marker(pytest.mark.newest)

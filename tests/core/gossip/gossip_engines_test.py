@@ -37,7 +37,7 @@ GRAPHS = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.sampled(0, 1, always=["ring-3-vmap", "ring-3-pmap", "ring-3-shard_map"])
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("n", [1, 2, 3, 8])
 @pytest.mark.parametrize("family", FAMILIES)

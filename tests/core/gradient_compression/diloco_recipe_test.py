@@ -98,7 +98,6 @@ def test_programs_learn_with_a_hundredth_of_the_bytes(build, sizes, kind):
     assert history[-1]["loss"] < history[0]["loss"] / 2
 
 
-@pytest.mark.release
 def test_all_engines_agree_with_injected_hyperparameters():
     build = optax.inject_hyperparams(gossamer.diloco, static_args=("sync_every", "bits"))
     optimizer = build(RATE, sync_every=2, bits=32, eps=EPS)

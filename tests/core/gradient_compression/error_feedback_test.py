@@ -52,7 +52,7 @@ def mean(tree):
     return jax.tree.map(lambda x: np.asarray(x, np.float64).mean(0), tree)
 
 
-@pytest.mark.release
+@pytest.mark.sampled(0, 0, always=["clt_k-shard_map", "clt_k-pmap"])
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 @pytest.mark.parametrize("name", COMPRESSORS)
 def test_battery(name, engine):

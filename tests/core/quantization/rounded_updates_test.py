@@ -90,7 +90,7 @@ def test_it_trains_and_packs_as_a_model_with_that_policy(kind):
     close(jax.jit(small.apply)(small.params, X), apply(params, X))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.sampled(0, 1, always=["shard_map"])
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
 def test_sparse_gradients_and_gossip_act_on_the_float_weights(engine):
     sparse = optax.chain(gossamer.scalecom(4, axis_name="node"), optax.sgd(1.0))
