@@ -86,7 +86,7 @@ def install_colabs_versions(environment):
 
 def run_first_cell(path, python):
     folder_of_wheel = python.parents[2]
-    said = run(python, "-c", read_first_cell(path), cwd=folder_of_wheel).stderr
+    said = succeed(python, "-c", read_first_cell(path), cwd=folder_of_wheel).stdout
     assert "Restart session" in said, said
 
 
@@ -120,6 +120,11 @@ def test_the_plugin_fits(python, tmp_path):
     with_gpu = os.environ | {"JAX_PLATFORMS": ""}
     succeed(python, "-W", "error", "-c", "import gossamer", cwd=tmp_path, env=with_gpu)
     succeed(python, "-c", FOR_A_T4, cwd=tmp_path)
+
+
+def test_colabs_numba_still_accepts_numpy(python, tmp_path):
+    code = "import numba; assert numba.__version__ == '0.61.2' and numba.njit(lambda: 1)() == 1"
+    succeed(python, "-c", code, cwd=tmp_path)
 
 
 def test_programs_compile_for_a_t4(python, tmp_path, monkeypatch):

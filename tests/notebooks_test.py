@@ -55,7 +55,9 @@ def test_first_cells_differ_only_in_extras_that_exist():
 @pytest.mark.parametrize(
     ("plugin", "extra"), [(None, "cpu"), ("jax_cuda12_plugin", "cuda12"), ("libtpu", "tpu")]
 )
-def test_the_first_cell_installs_what_the_runtime_needs(plugin, extra, tmp_path, monkeypatch):
+def test_the_first_cell_installs_what_the_runtime_needs(
+    plugin, extra, tmp_path, monkeypatch, capsys
+):
     """pip is a stand-in here; `colab_test` runs the real one."""
     cell, pip = read_first_cell(WHISPER), mock.Mock()
     monkeypatch.chdir(tmp_path)
@@ -67,10 +69,12 @@ def test_the_first_cell_installs_what_the_runtime_needs(plugin, extra, tmp_path,
     pip.assert_not_called()
 
     Path("gossamer-7-py3-none-any.whl").touch()
-    for status, said in [(1, "pip's reason"), (0, "Restart")]:
-        pip.return_value = subprocess.CompletedProcess([], status, stderr="pip's reason")
-        with pytest.raises(SystemExit, match=said):
-            exec(cell, {})
+    pip.return_value = subprocess.CompletedProcess([], 1, stderr="pip's reason")
+    with pytest.raises(SystemExit, match="pip's reason"):
+        exec(cell, {})
+    pip.return_value = subprocess.CompletedProcess([], 0)
+    exec(cell, {})  # A notebook would show any exception as a failure.
+    assert "Restart session" in capsys.readouterr().out
     assert pip.call_args.args[0][-2:] == ["gossamer-7-py3-none-any.whl", f"jax[{extra}]"]
     assert extra in importlib.metadata.metadata("jax").get_all("Provides-Extra")
 
@@ -92,6 +96,16 @@ def test_the_first_cell_installs_sources_uncompiled(url, file, package, tmp_path
     with pytest.raises(SystemExit):
         exec(cell, {})
     assert pip.call_args.args[0][-3:-1] == ["-Ckernels=none", package]
+
+
+def test_the_first_cell_keeps_the_installed_numba(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(subprocess, "run", pip := mock.Mock(return_value=mock.Mock(returncode=0)))
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: name == "numba")
+    monkeypatch.setattr(importlib.metadata, "version", {"numba": "0.61.2"}.get)
+    Path("gossamer.zip").touch()
+    exec(read_first_cell(WHISPER), {})
+    assert "numba==0.61.2" in pip.call_args.args[0]
 
 
 def provide_for(path, request):
