@@ -3,10 +3,14 @@
 import ast
 import contextlib
 import csv
+import os
 import re
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
+import jax
 import pytest
 
 from gossamer.core import hub
@@ -153,16 +157,84 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, opti
     assert names["losses"][-1] < names["losses"][0] / 2
 
 
+README = (ROOT / "README.md").read_text(encoding="utf-8")
+SAVED_PROGRAMS = re.findall(
+    r"Save \w+ as `(\S+)`, and run `(.+?)`:\n\n```python\n(.*?)^```", README, re.M | re.S
+)
+COMMANDS = [
+    line.partition("#")[0].strip()
+    for line in re.findall(
+        r"^    (\S.*)", re.sub(r"^```.*?^```", "", README, flags=re.M | re.S), re.M
+    )
+]
+NUMBER_OF_BYTES = """
+traffic = gossamer.measure_traffic(step, replicas, x[batch], y[batch], mesh=mesh, axis_name="site")
+sent, dense = round(traffic.num_bytes), round(traffic.dense_bytes)
+print(f"{sent:,} bytes per step, where dense training sends {dense:,}")
+"""
+
+
+def run_as_typed(command, folder):
+    """Runs a command in a shell, with this environment activated, and returns its output."""
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    options = {"cwd": folder, "env": os.environ | {"PATH": path}, "text": True}
+    return subprocess.check_output(command, shell=True, timeout=1500, **options)
+
+
+def test_the_front_page_says_how_to_run_each_program_and_activates_the_environment():
+    assert len(SAVED_PROGRAMS) == README.count("```python") == 2
+    assert COMMANDS[:3] == ["make demo", "make test", "source .venv/bin/activate"]
+
+
 @pytest.mark.slow
-def test_the_front_page_prints_what_it_says_and_its_test_passes(capsys, simulated_mesh):
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    [(code, said)] = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
-    names = {"__name__": "example"}
-    exec(compile(code, "README.md", "exec"), names)
-    assert capsys.readouterr().out == said
-    _, test = re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)
-    exec(compile(test, "README.md", "exec"), names)
-    names["test_two_nodes_compute_the_dense_step"](simulated_mesh)
+def test_the_first_program_prints_what_the_front_page_says(tmp_path, monkeypatch):
+    monkeypatch.delenv("JAX_DISABLE_MOST_OPTIMIZATIONS")  # 500 steps are worth compiling well
+    name, command, program = SAVED_PROGRAMS[0]
+    (tmp_path / name).write_text(program + NUMBER_OF_BYTES, encoding="utf-8")
+    accuracy, traffic = run_as_typed(command, tmp_path).splitlines()
+    (promised,) = re.findall(r"```text\ntest accuracy: (\d+)%", README)
+    # The choice of sparse coordinates amplifies the rounding differences between processors.
+    assert abs(int(re.fullmatch(r"test accuracy: (\d+)%", accuracy)[1]) - int(promised)) <= 2
+    assert traffic in README
+
+
+@pytest.mark.slow
+def test_the_front_pages_test_passes_in_a_file_of_its_own(tmp_path):
+    name, command, program = SAVED_PROGRAMS[1]
+    (tmp_path / name).write_text(program, encoding="utf-8")
+    assert "1 passed" in run_as_typed(command, tmp_path)
+
+
+# CI runs `make test` itself, and the installations need a package index.
+NOT_RUN = "make test", "source ", "pip install", "gossamer transcribe --model parakeet"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("command", [x for x in COMMANDS if not x.startswith(NOT_RUN)])
+def test_a_command_of_the_front_page_runs(command, tmp_path, monkeypatch):
+    monkeypatch.delenv("JAX_DISABLE_MOST_OPTIMIZATIONS")
+    if command == "make demo":
+        assert "DiLoCo" in run_as_typed(f"{command} RUN={tmp_path}", ROOT)
+    else:
+        (tmp_path / "examples").symlink_to(ROOT / "examples")
+        assert run_as_typed(command, tmp_path)
+
+
+@pytest.mark.slow
+def test_the_gossip_guide_resumes_all_replicas_under_pmap(tmp_path, monkeypatch):
+    def train(folder, num_steps):
+        monkeypatch.chdir(folder)
+        names = {}
+        program = EXAMPLES["docs/gossip.md"].replace("(56, 64, 128)", "(0, 64, 128)")
+        exec(program.replace("first_step, 100", f"first_step, {num_steps}"), names)
+        return names["first_step"], jax.tree.leaves(names["replicas"])
+
+    (tmp_path / "whole").mkdir()
+    train(tmp_path, 5)
+    (first_step, resumed), (_, whole) = train(tmp_path, 10), train(tmp_path / "whole", 10)
+    assert first_step == 5
+    assert (whole[0][0] != whole[0][1]).any()
+    assert all((x == y).all() for x, y in zip(resumed, whole, strict=True))
 
 
 @pytest.mark.slow
