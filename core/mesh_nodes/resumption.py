@@ -59,7 +59,8 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
             entry that is ``...`` is not restored.
 
     Returns:
-        A pytree with the shapes, dtypes and shardings of `template`.
+        A pytree with the shapes, dtypes and shardings of `template`. Floats stay floats where
+        `template` has integers.
 
     Raises:
         FileNotFoundError: if the directory contains no checkpoint.
@@ -241,8 +242,10 @@ def _cast_like(stored: Any, leaf: Any) -> Any:
     if is_random_key(leaf):
         return stored if is_random_key(stored) else _as_keys(stored, leaf)
     if hasattr(leaf, "sharding"):
-        return jnp.asarray(stored, leaf.dtype)
-    return np.asarray(stored, leaf.dtype) if hasattr(leaf, "dtype") else np.asarray(stored).item()
+        return jnp.asarray(stored, state_parts.choose_dtype(stored, leaf))
+    if not hasattr(leaf, "dtype"):
+        return np.asarray(stored).item()
+    return np.asarray(stored, state_parts.choose_dtype(stored, leaf))
 
 
 def _as_keys(integers: Any, keys: Any) -> jax.Array:

@@ -78,7 +78,7 @@ def can_save(leaf: Any) -> bool:
 
 
 def find_plain_nodes(template: Any) -> PlainNodes:
-    """Finds the largest subtrees below the root that hold no array."""
+    """Finds the largest subtrees below the root that hold no array, except for scalars in lists."""
 
     def is_plain_node(keys: Any, node: Any) -> bool:
         return bool(keys) and _is_plain(node)
@@ -144,6 +144,13 @@ def fit_to_template(value: Any, like: Any, path: Path) -> Any:
     return value
 
 
+def choose_dtype(stored: Any, like: Any) -> Any:
+    """Returns the template's dtype, unless that would truncate floats, as in ``best = 0``."""
+    stored_dtype = stored.dtype if hasattr(stored, "dtype") else jnp.result_type(stored)
+    is_float = jnp.issubdtype(stored_dtype, jnp.inexact)
+    return stored_dtype if is_float and not jnp.issubdtype(like.dtype, jnp.inexact) else like.dtype
+
+
 def share_variables(restored: Any, template: Any) -> Any:
     """Ties the NNX variables that are one object in the template; a pytree has a copy of each."""
     places = collections.defaultdict(list)
@@ -176,8 +183,8 @@ def _fit_array(value: Any, like: Any, path: Path) -> Any:
         )
     if isinstance(like, np.ndarray | np.generic):
         # The width of a string type is no part of the model.
-        return np.asarray(value, None if like.dtype.kind in "SU" else like.dtype)
-    array = value if is_random_key(value) else jnp.asarray(value, like.dtype)
+        return np.asarray(value, None if like.dtype.kind in "SU" else choose_dtype(value, like))
+    array = value if is_random_key(value) else jnp.asarray(value, choose_dtype(value, like))
     # An uncommitted array must stay so, or it could not be combined with sharded ones.
     if like.sharding is None or not getattr(like, "committed", True):
         return array
@@ -187,7 +194,9 @@ def _fit_array(value: Any, like: Any, path: Path) -> Any:
 def _is_plain(node: Any) -> bool:
     if type(node) in host_values.DICTS:
         return all(map(_is_plain, node.values()))
-    if type(node) in (list, tuple):
+    if type(node) is list:  # A history may start with the loss of the initial weights.
+        return all(_is_plain(item) or getattr(item, "shape", None) == () for item in node)
+    if type(node) is tuple:
         return all(map(_is_plain, node))
     return node is ... or (isinstance(node, host_values.SCALARS) and not hasattr(node, "dtype"))
 

@@ -85,6 +85,20 @@ def test_host_values_resume(tmp_path):
     assert restored["history"] == [0.5, (1, "a")]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("zero", [0, np.int64(0), np.array(0), np.array(False), "jax"])
+def test_a_float_is_not_truncated_to_the_templates_integer(tmp_path, zero):
+    template = {"best": jnp.array(0) if zero == "jax" else zero}
+    assert resume(tmp_path, template, {"best": jnp.array(0.5)})["best"] == 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("length", [1, 3])
+def test_a_history_that_starts_with_an_array_grows(tmp_path, length):
+    history = list(jnp.arange(1.0, length + 1))
+    assert resume(tmp_path, {"losses": [jnp.zeros(())]}, {"losses": history})["losses"] == history
+
+
 @pytest.mark.newest
 def test_random_generators_continue_their_streams(tmp_path):
     def build(seed):
