@@ -25,7 +25,7 @@ PAGE = Path(__file__).parents[1] / "docs/two_machines.md"
 def launch(folder, cluster, num_steps, host=None, edit=lambda program: program, **settings):
     (program,) = re.findall(r"^```python\n(.*?)^```", PAGE.read_text("utf-8"), re.M | re.S)
     on_host = ["ip", "netns", "exec", host] if host else []
-    command = [*on_host, sys.executable, "-c", edit(program)]
+    command = [*on_host, sys.executable, "-c", edit(program.replace("step % 50", "step % 10"))]
     variables = os.environ | {"CLUSTER": cluster, "NUM_STEPS": str(num_steps)} | settings
     variables |= {"JAX_PLATFORMS": "cpu", "JAX_NUM_CPU_DEVICES": "1"}
     variables["PYTHONWARNINGS"] = "error::UserWarning"  # such as those of a wrong start

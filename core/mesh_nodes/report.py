@@ -42,6 +42,8 @@ class Traffic:
         causes: the reasons why the step saves little or no traffic. Empty if it saves as expected.
         machine_bytes: the bytes that leave one machine, if each machine hosts several nodes.
         dense_machine_bytes: the bytes that would leave such a machine in dense training.
+        ordinary_step_messages: the number of collectives in a step without a periodic
+            synchronization. A node waits about one round trip or more for each of them.
     """
 
     num_bytes: float
@@ -53,6 +55,7 @@ class Traffic:
     causes: tuple[str, ...] = ()
     machine_bytes: float | None = None
     dense_machine_bytes: float | None = None
+    ordinary_step_messages: float | None = None
 
     def __str__(self) -> str:
         lines = [f"a node sends {self.num_bytes:,.0f} bytes in {self.num_messages:.3g} messages"]
@@ -133,6 +136,7 @@ def measure_traffic(
     num_nodes = len(np.unique(node_of))
     messages = volume.list_messages(program, node_of)
     messages.sort(key=lambda message: -message.sent * message.times)
+    in_every_step = volume.list_messages(program, node_of, with_periodic=False)
 
     gradient_bytes = _count_gradients(noted)
     dense_bytes = volume.all_reduce_bytes(gradient_bytes, num_nodes)
@@ -157,6 +161,7 @@ def measure_traffic(
         causes=tuple(_find_causes(messages, dense_bytes, noted, gathered)) if dense_bytes else (),
         machine_bytes=machine_bytes,
         dense_machine_bytes=dense_machine_bytes,
+        ordinary_step_messages=sum(message.times for message in in_every_step),
     )
 
 

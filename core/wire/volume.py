@@ -43,12 +43,15 @@ class Message(NamedTuple):
     source: str  # the operation of JAX that it comes from
 
 
-def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
+def list_messages(
+    program: hlo.Program, node_of: np.ndarray, *, with_periodic: bool = True
+) -> list[Message]:
     """Lists the collectives that leave a node; of several branches, the one that sends most.
 
     Args:
         program: a compiled step.
         node_of: [devices], the node of each device, in the order of the program's mesh.
+        with_periodic: whether to include branches that run in only a share of the steps.
     """
 
     def inside(name: str, counted: set[float]) -> list[Message]:
@@ -78,7 +81,10 @@ def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
         # Compilers merge collectives and drop their names, so any operation may bear the mark.
         text = "".join(x.rest for x in program.computations[name].instructions)
         shares = notes.find_shares(text)
-        return _repeat(inside(name, counted | shares), math.prod(shares - counted))
+        share = math.prod(shares - counted)
+        if share < 1 and not with_periodic:
+            return []
+        return _repeat(inside(name, counted | shares), share)
 
     return inside(program.entry, set())
 
