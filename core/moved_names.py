@@ -1,17 +1,19 @@
 """Module paths of earlier releases that have moved: programs that import them keep working.
 
-An old path gives the very module that stands at the new one, with a `DeprecationWarning` at the
-line that imports it.
+An old path gives the very module that stands at the new one, both in an import and as an attribute
+of its old package. The new path is logged at level INFO; a warning would fail under ``-W error``.
 """
 
 import importlib
+import logging
 import os
-import warnings
+import sys
 from collections.abc import Sequence
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import spec_from_loader
 from types import ModuleType
+from typing import Any
 
 # Folders that are gone; their modules are in the table below.
 PACKAGES = [
@@ -211,6 +213,27 @@ MOVED = RENAMED | {
 BENCHMARKS = "GOSSAMER_BENCHMARKS"
 
 
+def keep_attributes(package_name: str) -> None:
+    """Makes the modules that have left a package its attributes, each imported at its first use.
+
+    Python binds a module to its package on import, so programs could write
+    ``core.gossip.collectives`` without importing it. Call this last in the package's `__init__`.
+    """
+    namespace = vars(sys.modules[package_name])
+    find_listed = namespace.get("__getattr__")  # loads the names of the package's stub
+
+    def find_attribute(name: str) -> Any:
+        path = f"{package_name}.{name}"
+        old = path.removeprefix("gossamer.")
+        if old in MOVED or old in PACKAGES:
+            return importlib.import_module(path)
+        if find_listed is None:
+            raise AttributeError(f"module {package_name!r} has no attribute {name!r}")
+        return find_listed(name)
+
+    namespace["__getattr__"] = find_attribute
+
+
 class MovedModules(MetaPathFinder, Loader):
     """Finds modules by their old paths."""
 
@@ -225,8 +248,7 @@ class MovedModules(MetaPathFinder, Loader):
             return None
         if old in PACKAGES:
             return spec_from_loader(fullname, self, is_package=True)
-        message = f"{fullname} has moved to gossamer.{MOVED[old]}"
-        warnings.warn(message, DeprecationWarning, stacklevel=2)
+        logging.getLogger("gossamer").info("%s has moved to gossamer.%s", fullname, MOVED[old])
         return spec_from_loader(fullname, self)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
@@ -240,5 +262,7 @@ class MovedModules(MetaPathFinder, Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         """Gives back to a module that is loaded already what the import has overwritten."""
-        if module.__spec__ is not None and module.__spec__.loader_state is not None:
+        if module.__name__.removeprefix("gossamer.") in PACKAGES:
+            keep_attributes(module.__name__)
+        elif module.__spec__ is not None and module.__spec__.loader_state is not None:
             module.__spec__ = module.__spec__.loader_state

@@ -74,7 +74,7 @@ def test_continuous_integration_names_tests_that_exist():
 def test_root_imports_two_small_modules_alone():
     code = "import sys, gossamer; print(*(name for name in sys.modules if 'gossamer.' in name))"
     run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert run.stdout.split() == [
+    assert sorted(run.stdout.split()) == [
         "gossamer.core",
         "gossamer.core.installation",
         "gossamer.core.moved_names",

@@ -9,8 +9,6 @@ import optax
 import orbax.checkpoint as ocp
 import pytest
 
-pytestmark = pytest.mark.filterwarnings(r"ignore:gossamer\.\S+ has moved to:DeprecationWarning")
-
 DRAWN = np.random.default_rng(0).normal(size=(4, 1104)).astype(np.float32)
 GRADIENTS = {"a": DRAWN[:, :64].reshape(4, 8, 8), "b": DRAWN[:, 64:80]}
 GRADIENTS |= {"c": DRAWN[:, 80:].reshape(4, 32, 32)}  # the only one that is not small

@@ -95,7 +95,6 @@ def find_faults(module_name: str, names: list[str]) -> list[str]:
     return faults
 
 
-@pytest.mark.filterwarnings(r"ignore:gossamer\.\S+ has moved to:DeprecationWarning")
 @pytest.mark.parametrize("release", RELEASES)
 def test_names_arguments_defaults_and_lengths(release):
     modules = interface.read(f"names-{release}.txt.gz")
