@@ -174,7 +174,7 @@ def quantize(
             separate sites: "a.b/input" for "a.b.weight".
         release: the gossamer release whose quantization rules apply, from "0.5.0" to "0.8.0". Pass
             the release that your checkpoint was trained with. The default uses the rules of
-            "0.8.0", and warns once if an earlier release quantized this model differently.
+            "0.8.0", and logs once if an earlier release quantized this model differently.
 
     Returns:
         For a module, a quantized copy that is an instance of the module's class, with the same

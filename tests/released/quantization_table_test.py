@@ -1,4 +1,4 @@
-"""`quantize` computes what each release computed, and warns exactly where releases differ.
+"""`quantize` computes what each release computed, and logs exactly where releases differ.
 
 If a test here fails, change the code and not the table: a new rule must be opt-in.
 """
@@ -18,10 +18,11 @@ RELEASES = sorted({release for _, release in TABLE})
 DEFAULT = "0.7.0"
 
 
-def check_entry(name, release, jit):
-    """Compares an idiom with its entry; returns the warnings that mention `release`."""
+def check_entry(name, release, jit, caplog):
+    """Compares an idiom with its entry; returns the log messages that mention `release`."""
     expected = TABLE[name, release or DEFAULT]
-    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+    caplog.clear()
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # of weights left in float
         arrays = idioms.draw_arrays(name, expected["seed"])
         found = idioms.run(name, *arrays, jit=jit, release=release)
     label = f"release={release}"
@@ -29,7 +30,7 @@ def check_entry(name, release, jit):
     np.testing.assert_allclose(
         found["outputs"], expected["outputs"], atol=idioms.TOLERANCE, err_msg=label
     )
-    return [str(warning.message) for warning in caught if "release=" in str(warning.message)]
+    return [message for message in caplog.messages if "release=" in message]
 
 
 @pytest.mark.parametrize(
@@ -40,11 +41,11 @@ def check_entry(name, release, jit):
     ],
 )
 @pytest.mark.parametrize("name", idioms.IDIOMS)
-def test_an_idiom_is_quantized_as_each_release_did(name, jit):
+def test_an_idiom_is_quantized_as_each_release_did(name, jit, caplog):
     for release in RELEASES:
-        assert check_entry(name, release, jit) == []
+        assert check_entry(name, release, jit, caplog) == []
 
-    messages = check_entry(name, None, jit)
+    messages = check_entry(name, None, jit, caplog)
     differing = [x for x in RELEASES if not idioms.are_equal(TABLE[name, x], TABLE[name, DEFAULT])]
     assert len(messages) == bool(differing), messages
     if differing:

@@ -55,7 +55,6 @@ def upgrade(name, path, like):
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_a_checkpoint_resumes(name, release, unpack):
     unpack(f"quantized-{release}", odd=False)  # orbax itself is called
     program, path = quantized_programs.create(name), Path("quantized", name, "checkpoint")
@@ -67,7 +66,6 @@ def test_a_checkpoint_resumes(name, release, unpack):
 @pytest.mark.sampled(1, 1)
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize("name", UPGRADED)
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_an_upgraded_checkpoint_of_0_5_0_resumes_also_when_saved_anew(name, unpack):
     unpack("quantized-0.5.0")
     program = quantized_programs.create(name)

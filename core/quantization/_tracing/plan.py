@@ -285,7 +285,7 @@ class Plan(Opaque):
             self.release_check.report(Difference(*pair, OTHER_INPUTS) for pair in changed)
 
     def compare_joined_shards(self, weights: Iterable[tuple[str, Shape]]) -> None:
-        """Warns of whole weights that are quantized differently because their shards came first."""
+        """Reports whole weights that are quantized differently because their shards came first."""
         if self.release_check is None or not self._shards:
             return
         names = []

@@ -1,19 +1,20 @@
-"""Warns once if an earlier release would have quantized a model differently.
+"""Logs once if an earlier release would have quantized a model differently.
 
 A checkpoint does not record the release that trained it, and loses accuracy under other rules.
+A new model looks the same to this check and is correct, so the message is not a Python warning.
 The check needs no pass for each release. The reader labels every use of a weight with the editions
 that would not have followed it that far, so one survey gives the decisions of all editions.
 """
 
 import collections
 import dataclasses
+import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from jax.extend.core import Var
 
 from ... import jaxprs
-from ...guards import user_warnings
 from .._gpu_formats import Int4, Mxfp4, Nvfp4
 from .._q4_0 import Q4Zero
 from .._stepped import SingleStep
@@ -52,7 +53,7 @@ class ReleaseCheck:
             default=self._current,
         )
         self.editions = [x for x in Edition if max(first, oldest) <= x < self._current]
-        """The earlier editions that can run the model; empty after the warning."""
+        """The earlier editions that can run the model; empty after the message."""
         self._programs: set[int] = set()
 
     def is_new(self, jaxpr: Any, num_parameters: int, constants: Collection[str]) -> bool:
@@ -94,7 +95,7 @@ class ReleaseCheck:
         self.report(differences)
 
     def report(self, differences: Iterable[Difference]) -> None:
-        """Warns of the first differences that are found."""
+        """Logs the first differences that are found."""
         found = sorted(x for x in differences if x.edition in self.editions)
         if not found:
             return
@@ -106,11 +107,11 @@ class ReleaseCheck:
         # All of them, since later calls may show further differences.
         choices = " or ".join(f'release="{edition.release}"' for edition in self.editions)
         self.editions = []
-        user_warnings.warn(
-            f"This model was quantized differently by gossamer {releases}. {details} If your "
-            "checkpoint was trained with an earlier release, pass that release to `quantize`: "
-            f'{choices}. Otherwise pass release="{self._current.release}", which keeps the current '
-            "results and silences this warning."
+        newest = max(Edition).release
+        logging.getLogger("gossamer").warning(
+            "gossamer: new models are unaffected, but this model was quantized differently by "
+            f"gossamer {releases}. {details} For an older checkpoint, pass its release to "
+            f'`quantize`: {choices}. Otherwise, release="{newest}" hides this message.'
         )
 
 

@@ -69,7 +69,6 @@ def test_outside_of_jit_a_function_may_branch_on_values():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("encodes_first", [False, True])
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_the_first_call_decides(encodes_first):
     params, network = draw_autoencoder(), gossamer.quantize(autoencoder, activation_bits=8)
     for only_encode in encodes_first, not encodes_first, True:
@@ -89,7 +88,6 @@ def test_replicas_are_not_packed():
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_a_weight_behind_a_custom_derivative_meets_rounded_inputs():
     reverse_gradient = jax.custom_gradient(lambda w: (w, lambda g: -g))
 

@@ -117,7 +117,6 @@ LOOKUPS = {
 
 @pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("name", [*PROGRAMS, *LOOKUPS])
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_whole_numbers_give_what_they_gave(name):
     function, *shapes = (PROGRAMS | LOOKUPS)[name]
     params, x = {"w": whole(*shapes[0])}, whole(*shapes[1], seed=1)
@@ -147,7 +146,6 @@ def test_whole_numbers_give_what_they_gave(name):
         "sharded rows",
     ],
 )
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_gradients_are_those_of_the_program(name):
     function, *shapes = (PROGRAMS | LOOKUPS)[name]
     w, x = whole(*shapes[0]), whole(*shapes[1], seed=1)

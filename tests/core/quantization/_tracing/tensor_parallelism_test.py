@@ -49,7 +49,6 @@ def draw_params(weights):
 
 @pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", LAYERS)
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_the_whole_weights_give_the_outputs_of_their_shards(name, tmp_path):
     function, weights = LAYERS[name]
     params, network = draw_params(weights), gossamer.quantize(function)

@@ -87,7 +87,6 @@ def test_a_model_that_is_rounded_as_it_was_gets_plain_weights():
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_earlier_weights_outlast_boxes_masks_and_mutable_parameters():
     model = gossamer.quantize(Gated())
     variables = model.init(jax.random.key(0), X)

@@ -115,7 +115,6 @@ def draw_steps(random, is_eager):
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
 @pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(36))
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_a_model_is_the_float_one_on_rounded_weights(seed):
     random = np.random.default_rng(seed)
     library, is_eager = (Linen(), Nnx(), Equinox())[seed % 3], seed % 2 == 1
@@ -184,7 +183,6 @@ def draw_checkpoint(random, like, bits, oracle):
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
 @pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", [10, *range(10), 11])  # 10 has a mask within `nnx.jit`
-@pytest.mark.filterwarnings("ignore:This model was quantized differently")
 def test_a_model_is_the_float_one_on_rounded_weights_and_inputs(seed):
     random = np.random.default_rng(100 + seed)
     library, is_eager = (Linen(), Nnx(), Equinox())[seed % 3], seed % 4 == 3
