@@ -33,7 +33,6 @@ KNOWN_FAILURES = {known_failures!r}
 
 def pytest_collection_modifyitems(items):
     for item in items:
-        item.add_marker(pytest.mark.filterwarnings("ignore:beam search reached this model's limit"))
         if item.get_closest_marker("checkout"):
             item.add_marker(pytest.mark.skip("it reads the source tree of its release"))
         for name in item.nodeid, item.nodeid.partition("[")[0]:

@@ -16,7 +16,6 @@ import cattrs
 import jax
 import numpy as np
 
-from ...core.guards import user_warnings
 from ...core.quantization.files import packing
 from ..audio import pauses, waveform_batches
 from ..config import private_paths, stored_paths
@@ -36,7 +35,7 @@ from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
-from ..transcriber.beam import LIMIT_REACHED
+from ..transcriber.beam import LIMIT_REACHED, log_notice
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
 from . import ensemble
@@ -347,7 +346,7 @@ def _read(
     num_labels = (sequences.label_paddings[:, 0] == 0).sum(axis=1)
     is_at_limit = (num_labels == num_frames) & (num_frames > 0)
     if beam > 1 and is_at_limit[: len(waveforms)].any():  # further rows only fill the batch
-        user_warnings.warn(LIMIT_REACHED)
+        log_notice(LIMIT_REACHED)
     return sequences
 
 

@@ -2,11 +2,12 @@
 
 Python's warnings belong to the whole process, and each is shown only once. A server has to tell
 every client of its own. So while `route_warnings` is active, a warning goes to the list that
-`collect` has opened in the same task or thread.
+`collect` has opened in the same task or thread. So does a message of the logger `gossamer.speech`.
 """
 
 import contextlib
 import contextvars
+import logging
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,7 +41,18 @@ def route_warnings() -> Iterator[None]:
                 show_in_log(message, category, filename, *others)
 
         warnings.showwarning = show
-        yield
+        logger = logging.getLogger("gossamer.speech")
+        logger.addFilter(_tell_instead_of_logging)
+        try:
+            yield
+        finally:
+            logger.removeFilter(_tell_instead_of_logging)
+
+
+def _tell_instead_of_logging(record: logging.LogRecord) -> bool:
+    """Tells the current request's client; returns whether there is none, so that it is logged."""
+    tell(record.getMessage().removeprefix("gossamer: "))
+    return _collected.get(None) is None
 
 
 @contextlib.contextmanager

@@ -10,13 +10,13 @@ With `prune`, paths that far below the best hypothesis are dropped, which the se
 do; infinity gives its results.
 """
 
+import logging
 import math
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
-from ...core.guards import user_warnings
 from . import durations as timing
 from .durations import Emission
 from .greedy import Hypothesis
@@ -30,6 +30,11 @@ LIMIT_REACHED = (
     "beam search reached this model's limit of one label per encoder frame, so the transcript may "
     "be incomplete. Decode this recording with a beam of 1, which has no such limit."
 )
+
+
+def log_notice(message: str) -> None:
+    """Logs what a correct program may meet, as any untrained model does; a server passes it on."""
+    logging.getLogger("gossamer.speech").warning("gossamer: %s", message)
 
 
 class _Text(NamedTuple):
@@ -151,7 +156,7 @@ class BeamSearch:
             self._advance(length)
         best_length = self._complete[0].text.prefix.length if self._complete else 0
         if self._limit_to_frames and length and best_length == length:
-            user_warnings.warn(LIMIT_REACHED)
+            log_notice(LIMIT_REACHED)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """Returns the best sequences; before the end, those that the beam holds."""

@@ -271,9 +271,10 @@ def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
 
 
 @pytest.mark.release
-@pytest.mark.filterwarnings("error:beam search reached")
 @pytest.mark.parametrize("in_jax", [False, True])
-def test_a_transcript_at_the_limit_of_labels_warns(make_recognizer, waveforms, tmp_path, in_jax):
+def test_a_transcript_at_the_limit_of_labels_is_logged(
+    make_recognizer, waveforms, tmp_path, in_jax, caplog
+):
     def transcribe(blank_bias, beam):
         model = make_recognizer(blank_bias=blank_bias)
         if in_jax:
@@ -282,7 +283,7 @@ def test_a_transcript_at_the_limit_of_labels_warns(make_recognizer, waveforms, t
         on_host = packed_transducer.read(tmp_path / "model.safetensors")
         return on_host.transcribe(waveforms[0], Search(beam))[0].text
 
-    with pytest.warns(UserWarning, match="may be incomplete"):
-        limited = transcribe(blank_bias=-30.0, beam=2)
-    assert len(transcribe(blank_bias=-30.0, beam=1)) > len(limited)  # the warning's remedy
+    limited = transcribe(blank_bias=-30.0, beam=2)
+    assert len(transcribe(blank_bias=-30.0, beam=1)) > len(limited)  # the message's remedy
     assert transcribe(blank_bias=30.0, beam=2) == ""
+    assert caplog.text.count("may be incomplete") == 1

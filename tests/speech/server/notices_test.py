@@ -5,6 +5,7 @@ import warnings
 import pytest
 
 from gossamer.speech.server import notices
+from gossamer.speech.transcriber import beam
 
 
 def warn_from(filename, message):
@@ -20,3 +21,12 @@ def test_only_a_warning_about_speech_within_a_request_leaves_the_log():
         warn_from(notices.__file__, "nobody asked")
     assert told == ["unsure"]
     assert len(logged) == 2
+
+
+def test_a_logged_limit_of_beam_search_reaches_the_client(caplog):
+    with notices.route_warnings():
+        with notices.collect() as told:
+            beam.log_notice(beam.LIMIT_REACHED)
+        assert not caplog.messages
+        beam.log_notice(beam.LIMIT_REACHED)
+    assert caplog.messages == [f"gossamer: {message}" for message in told] != []
