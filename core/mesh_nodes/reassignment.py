@@ -4,7 +4,12 @@ A node's weights are the parameters plus its offset. The mean model already incl
 offset, which the next step would add a second time. So a compact state keeps a fingerprint of the
 parameters that the last step returned. It is linear, and so shows whether they have since moved by
 just the mean offset. If so, the offsets give that mean up, and no node's weights change.
+
+Offsets near the fingerprint's unit are lost in its rounding. Then the mean offset is taken off the
+parameters, element by element, to see whether that restores the fingerprint.
 """
+
+import math
 
 import jax
 import jax.numpy as jnp
@@ -19,11 +24,18 @@ from .weight_trees import Weight
 
 SIZE = 16  # sums in a fingerprint; another change of the weights is unlikely to match them all
 _NUM_ARRAYS = 4  # that are read for it, from the largest to small ones
-# Fixed point, since integer sums are the same in any order and on every node. The unit of 1e-6 is
-# far below a round's change of a weight.
+# Fixed point, since integer sums are the same in any order and on every node. Stored states have
+# this unit of 1e-6.
 _UNITS = 2**20
+_MODULUS = 2.0**32  # at which the sums wrap around
 # Of the mean offset's fingerprint. Rounding a mean to bfloat16 can add half as much again.
 _TOLERANCES = {2: 0.75, 4: 0.1}  # by the bytes of a weight
+# In units. Rounding n elements twice adds up to 0.41 sqrt(n), of which this allows five times as
+# much. In small arrays of equal elements, all may round the same way.
+_NOISE_PER_ROOT, _LEAST_NOISE = 2.0, 4096.0
+# Of the change, what may remain once the mean offset is taken off: a mean of a few last bits does
+# not round back exactly. An unrelated change remains whole.
+_REMAINDER = 0.75
 
 
 def fingerprint(weights: list[Weight], arrays: Arrays) -> jax.Array:
@@ -36,15 +48,27 @@ def is_mean(root: Path, weights: list[Weight], arrays: Arrays) -> jax.Array:
     change = fingerprint(weights, arrays) - arrays[*root, FINGERPRINT]
     sample = _sample(weights, arrays)
     tolerance = max(_TOLERANCES[4 if arrays[x.path].dtype.itemsize > 2 else 2] for x in sample)
+    num_elements = sum(arrays[weight.path].size for weight in sample)
+    noise = _NOISE_PER_ROOT * math.sqrt(num_elements) + _LEAST_NOISE
 
     @notes.at_the_start()
-    def compare() -> jax.Array:
-        of_nodes = jax.vmap(_sum_columns)([arrays[weight.offset] for weight in sample])
-        expected = of_nodes.astype(jnp.float32).mean(axis=0)
-        error = change.astype(jnp.float32) - expected
-        return jnp.linalg.norm(error) < tolerance * jnp.linalg.norm(expected)
+    def compare_elements() -> jax.Array:
+        """Sends the offsets of the sample."""
+        before = [arrays[x.path] - mean_of_nodes(arrays[x.offset]) for x in sample]
+        remainder = _sum_columns(before) - arrays[*root, FINGERPRINT]
+        return _norm(remainder) < _REMAINDER * _norm(change)
 
-    return jax.lax.cond(change.any(), compare, lambda: jnp.zeros((), bool))
+    @notes.at_the_start()
+    def compare_sums() -> jax.Array:
+        """Sends `SIZE` numbers, unless their rounding leaves the answer open."""
+        offsets = [_in_units(arrays[weight.offset]) for weight in sample]
+        expected = jax.vmap(_add_up)(offsets).mean(axis=0)
+        error = _norm(_wrap(change.astype(jnp.float32) - expected))
+        # Capped, since any change comes within half of the modulus.
+        matches = error < jnp.minimum(tolerance * _norm(expected), _MODULUS / 4)
+        return jax.lax.cond(~matches & (error < noise), compare_elements, lambda: matches)
+
+    return jax.lax.cond(change.any(), compare_sums, lambda: jnp.zeros((), bool))
 
 
 def absorb(root: Path, weights: list[Weight], arguments: Arrays) -> Arrays:
@@ -75,14 +99,32 @@ def _sample(weights: list[Weight], arrays: Arrays) -> list[Weight]:
 
 
 def _sum_columns(arrays: list[jax.Array]) -> jax.Array:
+    """Returns [SIZE] int32: the sums of `_add_up`, in whole units."""
+    return _add_up([jnp.round(_wrap(_in_units(x))).astype(jnp.int32) for x in arrays])
+
+
+def _add_up(arrays: list[jax.Array]) -> jax.Array:
     """Adds up every `SIZE`-th column of all arrays, without a reshape that would unshard them."""
-    total = jnp.zeros(SIZE, jnp.int32)
+    dtype = arrays[0].dtype
+    total = jnp.zeros(SIZE, dtype)
     for array in map(jnp.atleast_1d, arrays):
-        units = jnp.round(jnp.real(array).astype(jnp.float32) * _UNITS).astype(jnp.int32)
-        columns = units.sum(range(units.ndim - 1), jnp.int32)
+        columns = array.sum(range(array.ndim - 1), dtype)
         belongs = jnp.arange(len(columns))[:, None] % SIZE == jnp.arange(SIZE)[None]
-        total += jnp.sum(columns[:, None] * belongs, axis=0, dtype=jnp.int32)
+        total += jnp.sum(columns[:, None] * belongs, axis=0, dtype=dtype)
     return total
+
+
+def _in_units(array: jax.Array) -> jax.Array:
+    return jnp.real(array).astype(jnp.float32) * _UNITS
+
+
+def _wrap(units: jax.Array) -> jax.Array:
+    """Brings floats into the range of int32, as its sums wrap; a conversion would clip them."""
+    return units - _MODULUS * jnp.round(units / _MODULUS)
+
+
+def _norm(sums: jax.Array) -> jax.Array:
+    return jnp.linalg.norm(sums.astype(jnp.float32))
 
 
 def _find_inertia(root: Path, arrays: Arrays) -> dict[Path, Path]:

@@ -2,13 +2,15 @@
 
 import chex
 import jax
+import numpy as np
 import optax
 import pytest
 
 import gossamer
-from gossamer.core.mesh_nodes import mean_weights
+from gossamer.core.mesh_nodes import mean_weights, reassignment
+from gossamer.core.mesh_nodes.weight_trees import Weight
 
-from .small_steps import BATCHES, SGD, Training
+from .small_steps import BATCHES, SGD, START, Training
 
 OPTIMIZERS = {
     "diloco": gossamer.diloco(0.01, inner="adamw", sync_every=4, bits=32, eps=1e-3),
@@ -47,3 +49,50 @@ def test_without_a_compact_state_the_mean_model_comes_with_a_note(caplog):
     mean_weights._tell_not_to_continue.cache_clear()
     gossamer.mean_model(*Training(OPTIMIZERS["gossip"], compact=False).first[:2])
     assert "updates twice" in caplog.text
+
+
+@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+@pytest.mark.parametrize("rate", [2e-6, 1e-7])
+def test_assigning_the_mean_model_applies_small_updates_once(rate, kind):
+    training = Training(gossamer.diloco(rate, inner="adamw", bits=32), kind=kind)
+    start = START | {"kernel": START["base"][:, :32] / 8}  # whose last bits are far below the rate
+    start = jax.device_put(start, jax.NamedSharding(training.mesh, jax.P()))
+    params, state = start, training.tx.init(start)
+    expected = gossamer.mean_model(*training.run(carry=(params, state, None))[-1][:2])
+    for rows in BATCHES:
+        ((params, state, _),) = training.run([rows], (params, state, None))
+        params = jax.block_until_ready(gossamer.mean_model(params, state))
+    movement = np.linalg.norm(expected["kernel"] - start["kernel"])
+    # Each assignment rounds weights of 0.01 by 3e-10, against steps of at least 5e-8.
+    assert np.linalg.norm(params["kernel"] - expected["kernel"]) < 0.01 * movement
+
+
+@pytest.mark.sampled(0, 6)
+@pytest.mark.parametrize(
+    ("magnitude", "move", "drift"),
+    [
+        (0.02, 1e-8, 0),
+        (0.02, 1e-6, 0),
+        (0.02, 1e-3, 0),
+        (1.0, 1e-6, 0),
+        (5000.0, 1.0, 0),  # beyond int32, in the units of the fingerprint
+        (1.0, 1.0, 10.0),  # the sums of the offsets wrap around
+    ],
+)
+def test_is_mean_accepts_the_mean_model_and_no_other_change(magnitude, move, drift):
+    draw = np.random.default_rng(0).normal
+    old, offsets = draw(0, magnitude, (64, 64)), draw(drift, move, (2, 64, 64))
+    old, offsets = old.astype("f4"), offsets.astype("f4")
+    weights = [Weight(("w",), ("w",), ("offset",))]
+    stored = jax.jit(lambda x: reassignment.fingerprint(weights, {("w",): x}))(old)
+
+    @jax.jit
+    def is_mean(new):
+        arrays = {("w",): new, ("offset",): offsets, ("node_fingerprint",): stored}
+        return reassignment.is_mean((), weights, arrays)
+
+    mean = offsets.mean(axis=0)
+    assert is_mean(old + mean)
+    for other in old, old - mean, old + np.float32(draw(0, move, old.shape)), old / 2:
+        assert not is_mean(other)
