@@ -7,7 +7,7 @@ from typing import Any
 import jax
 
 from ..core.learners import parallelize
-from . import results
+from . import movement, results
 
 
 def assert_same_on_devices(
@@ -19,6 +19,8 @@ def assert_same_on_devices(
     atol: float = results.ATOL,
 ) -> None:
     """Asserts that training has the same results under ``vmap``, ``shard_map`` and ``pmap``.
+
+    The returned weights must also agree to within 5% of the distance that training moved them.
 
     Args:
         train: a function ``train(wrap)`` that runs ``wrap(step)`` for a few training steps and
@@ -43,11 +45,13 @@ def assert_same_on_devices(
         >>> gossamer.testing.assert_same_on_devices(train, 2)
     """
     __tracebackhide__ = True
+    start = movement.Start(num_replica_axes=1)
 
     def observe(engine: Any) -> results.Results:
         @functools.cache
         def wrap(step: Callable[..., Any]) -> Callable[..., Any]:
-            return parallelize(step, num_workers, engine=engine, axis_name=axis_name)
+            mapped = parallelize(step, num_workers, engine=engine, axis_name=axis_name)
+            return start.record(mapped) if engine == "vmap" else mapped
 
         with jax.default_matmul_precision("highest"):
             observed = results.collect(train(wrap))
@@ -59,7 +63,9 @@ def assert_same_on_devices(
         return observed
 
     expected = observe("vmap")
-    rtol, atol = results.choose_tolerances(expected, rtol, atol)
+    relative, absolute = results.choose_tolerances(expected, rtol, atol)
     for engine in "shard_map", "pmap":
         complaint = f"the run under {engine} differs from the one under vmap"
-        results.assert_close(observe(engine), expected, complaint, rtol=rtol, atol=atol)
+        actual = observe(engine)
+        results.assert_close(actual, expected, complaint, rtol=relative, atol=absolute)
+        movement.assert_same_movement(actual, expected, start, complaint, rtol=rtol, atol=atol)

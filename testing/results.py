@@ -57,10 +57,17 @@ def assert_close(
     for path in (path for path in expected if path in actual):
         if difference := _describe_difference(actual[path], expected[path], rtol, atol):
             lines.append(f"{path or 'the result'}: {difference}")
-    if len(lines) > _SHOWN:
-        lines[_SHOWN:] = [f"and {len(lines) - _SHOWN} more"]
+    fail_if_any(lines, f"{complaint} ({rtol=}, {atol=})")
+
+
+def fail_if_any(differences: list[str], complaint: str) -> None:
+    """Raises `AssertionError` with the first few differences, if there are any."""
+    __tracebackhide__ = True
+    lines = differences[:_SHOWN]
+    if len(differences) > _SHOWN:
+        lines.append(f"and {len(differences) - _SHOWN} more")
     if lines:
-        raise AssertionError("\n  ".join([f"{complaint} ({rtol=}, {atol=}):", *lines]))
+        raise AssertionError("\n  ".join([f"{complaint}:", *lines]))
 
 
 def _describe_difference(actual: np.ndarray, expected: np.ndarray, rtol: float, atol: float) -> str:

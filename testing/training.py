@@ -15,7 +15,7 @@ from ..core.mesh_nodes.optimizer import across_nodes
 from ..core.mesh_nodes.report import Traffic
 from ..core.mesh_nodes.state import STEPS
 from ..core.mesh_nodes.step import per_node
-from . import results
+from . import movement, results
 
 Step = Callable[..., Any]
 Wrap = Callable[[Step], Step]
@@ -41,7 +41,8 @@ def assert_same_training(
 
     `train` runs twice: with the `plain` optimizer and an unmodified training step, and with the
     `replacement` optimizer under `per_node`. Both runs use the highest matmul precision. The
-    default tolerances allow for differences in summation order over a few float32 updates.
+    default tolerances allow for differences in summation order over a few float32 updates. The
+    returned weights must also agree to within 5% of the distance that training moved them.
 
     Args:
         train: a function ``train(optimizer, wrap)`` that creates a new model, trains it for a few
@@ -82,10 +83,11 @@ def assert_same_training(
         return old if new is None else across_nodes(new, mesh, axis_name)
 
     changed = jax.tree.map(replace, plain, replacement, is_leaf=lambda x: hasattr(x, "init"))
-    expected = _observe(train, plain, lambda step: step)
+    start = movement.Start()
+    expected = _observe(train, plain, start.record)
     actual = _observe_on_nodes(train, changed, on_nodes)
     complaint = "training under `per_node` differs from training with the `plain` optimizer"
-    _compare(actual, expected, complaint, rtol, atol)
+    _compare(actual, expected, start, complaint, rtol, atol)
 
 
 def assert_same_first_step(
@@ -105,7 +107,7 @@ def assert_same_first_step(
     parameters, a case that `assert_same_training` with ``rate=1`` does not cover. The copies are
     still equal when the first step begins. The loss and all other results of that step must
     therefore match the original training code, and with SGD the parameters averaged over the nodes
-    must receive the same update as in the original code.
+    must receive the same update as in the original code, to within 5% of that update.
 
     Args:
         train: a function ``train(optimizer, wrap)`` that creates a new model, runs exactly one
@@ -146,7 +148,8 @@ def assert_same_first_step(
     on_nodes = functools.partial(
         per_node, mesh=mesh, batch=batch, batch_axis=batch_axis, **options | {"mean_every": 1}
     )
-    expected = _observe(train, sgd, lambda step: step)
+    start = movement.Start()
+    expected = _observe(train, sgd, start.record)
     for name, method in methods.items():
         actual = _observe_on_nodes(train, across_nodes(method, mesh, axis_name), on_nodes)
         for path, num_updates in actual.items():
@@ -157,7 +160,7 @@ def assert_same_first_step(
                     "cannot match those of standard data-parallel training."
                 )
         complaint = f"the first step with {name} differs from the first step with plain SGD"
-        _compare(actual, expected, complaint, rtol, atol)
+        _compare(actual, expected, start, complaint, rtol, atol)
 
 
 def assert_sends_at_most(
@@ -236,7 +239,12 @@ def _observe_on_nodes(train: Train, optimizer: Any, on_nodes: Wrap) -> results.R
 
 
 def _compare(
-    actual: results.Results, expected: results.Results, complaint: str, rtol: float, atol: float
+    actual: results.Results,
+    expected: results.Results,
+    start: movement.Start,
+    complaint: str,
+    rtol: float,
+    atol: float,
 ) -> None:
     """Compares all results but the states of the optimizers that `actual` has on nodes."""
     __tracebackhide__ = True
@@ -252,5 +260,6 @@ def _compare(
             "`train` must return the results to compare, such as parameters and losses. The state "
             "of a replaced optimizer is not compared."
         )
-    rtol, atol = results.choose_tolerances(expected, rtol, atol)
-    results.assert_close(actual, expected, complaint, rtol=rtol, atol=atol)
+    relative, absolute = results.choose_tolerances(expected, rtol, atol)
+    results.assert_close(actual, expected, complaint, rtol=relative, atol=absolute)
+    movement.assert_same_movement(actual, expected, start, complaint, rtol=rtol, atol=atol)
