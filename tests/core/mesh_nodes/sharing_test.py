@@ -1,5 +1,7 @@
 """Frozen arrays are neither sent nor stored for each node, however the mask is written."""
 
+import functools
+
 import chex
 import jax
 import numpy as np
@@ -86,3 +88,20 @@ def test_a_stopped_gradient_is_no_part_of_the_baseline():
         return optax.apply_updates(params, updates), opt_state, other
 
     assert Training(gossamer.local_steps(SGD, 2), step).traffic().dense_bytes == KERNEL_BYTES
+
+
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.parametrize("name", ["local_steps", "muloco"])
+def test_under_a_mask_the_step_returns_the_weights_of_the_last_synchronization(name, compact):
+    local = {"local_steps": gossamer.local_steps(SGD, 5), "muloco": gossamer.muloco(0.01, rate=35)}
+    masked = optax.selective_transform(local[name], freeze_mask={"base": True, "kernel": False})
+    history = Training(masked, compact=compact).run(BATCHES[:5])
+
+    # The oracle: two replicas of the bare optimizer, which the outer step makes equal.
+    step = gossamer.parallelize(functools.partial(update, masked), 2, engine="vmap")
+    params, states = gossamer.replicate((START, masked.init(START)), 2)
+    for rows in BATCHES[:5]:
+        params, states, _ = step(params, states, rows.reshape(2, 8, 64))
+    np.testing.assert_allclose(*params["kernel"], atol=1e-6)
+    np.testing.assert_allclose(history[-1][0]["kernel"], params["kernel"][0], atol=1e-6)
