@@ -6,8 +6,10 @@ while JAX traces the program.
 
 import contextlib
 import contextvars
+import functools
 import inspect
-from collections.abc import Callable, Iterator, Sequence
+import operator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType
 from typing import Any
 
@@ -17,7 +19,19 @@ import optax
 from ..guards import user_warnings
 from ..programs import collective_order
 
-RULES = ("scale", "add_", "clip", "trace", "ema", "normalize")  # how names of optax begin
+# How the names of optax's transforms begin that change the updates. The others pass them on, set
+# them to zero, project the weights, or run a function of the user's.
+RULES = (
+    *("scale", "add_", "clip", "trace", "ema", "normalize", "centralize", "adaptive_grad_clip"),
+    *("reduce_on_plateau", "apply_every", "differentially_private_aggregate"),
+    *("lookahead", "mechanize", "sam", "schedule_free", "dadapt_adamw", "momo", "prodigy"),
+    "optimistic_adam",
+)
+# Wrappers that pass on what their `inner` transform returns. All but `flatten` nest its state.
+_WRAPPERS = (
+    *("apply_if_finite", "conditionally_mask", "conditionally_transform"),
+    *("flatten", "split_real_and_imaginary"),
+)
 Link = tuple[Callable[..., Any], Any]  # of a chain: an update function and its state
 # While `across_nodes` traces an optimizer: its name for the axis of learners, and the mesh's.
 _ALIAS = contextvars.ContextVar[tuple[str, str] | None]("axis_alias", default=None)
@@ -119,10 +133,23 @@ def check_average(params: Any) -> Any:
                 raise ValueError(
                     "a transform that averages parameters across replicas, such as gossip, must be "
                     f"the last link of an optax chain, got optax.{name} after it. That would "
-                    f"distort the averaged parameters. Move optax.{name} before the averaging "
-                    "transform."
+                    f"distort the averaged parameters. {_describe_remedy(name)}"
                 )
     return params
+
+
+def _describe_remedy(name: str) -> str:
+    if name == "contrib.reduce_on_plateau":  # Before Adam or Muon, its factor would have no effect.
+        return (
+            "Take it out of the chain, and scale the learning rate by its `state.scale` through "
+            "`optax.inject_hyperparams`, as docs/real_steps.md shows."
+        )
+    if name in ("MultiSteps", "apply_every"):
+        return "To accumulate gradients, wrap the whole chain in `optax.MultiSteps` instead."
+    return (
+        f"Move optax.{name} before the averaging transform, or into the inner optimizer of "
+        "`local_steps` or `dpsgd` if it must act on the optimizer's updates."
+    )
 
 
 def callers() -> Iterator[FrameType]:
@@ -156,7 +183,7 @@ def _name_links(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link
 
 
 def _find_rule(update: Any, state: Any, updates: Any, averaged: set[Any]) -> str | None:
-    """Finds a transform of optax that scales or adds inside an update function.
+    """Finds a transform of optax that changes the updates inside an update function.
 
     Args:
         update: the function.
@@ -167,6 +194,8 @@ def _find_rule(update: Any, state: Any, updates: Any, averaged: set[Any]) -> str
     Returns:
         The name of the transform, or None.
     """
+    if isinstance(getattr(update, "__self__", None), optax.MultiSteps):
+        return "MultiSteps"
     if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
         return None
     name, _, _ = update.__qualname__.partition(".")
@@ -184,11 +213,29 @@ def _find_rule(update: Any, state: Any, updates: Any, averaged: set[Any]) -> str
         updates = _apply_mask(inside["mask"], updates)
         is_harmless = averaged.isdisjoint(_list_paths(updates))
         links = [] if is_harmless else [(inside["inner"].update, state.inner_state)]
+    elif name == "partition":
+        labels = inside["param_labels"]
+        labels = labels(updates) if callable(labels) else labels
+        links = []
+        for group, transform in inside["transforms"].items():
+            mask = jax.tree.map(functools.partial(operator.eq, group), labels)
+            links.append((optax.masked(transform, mask).update, state.inner_states[group]))
+    elif name in _WRAPPERS:
+        links = [(inside["inner"].update, state if name == "flatten" else state.inner_state)]
+    elif not name.startswith(RULES) or _is_neutral(name, inside):
+        return None
     else:
-        factor = inside.get("step_size") if name == "scale" else None
-        freezes_or_keeps = isinstance(factor, int | float) and factor in (0, 1)
-        return name if name.startswith(RULES) and not freezes_or_keeps else None
+        return f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
     return next(filter(None, (_find_rule(*link, updates, averaged) for link in links)), None)
+
+
+def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
+    """Tells whether the options of a transform make it keep the updates, or freeze the weights."""
+    if name == "scale":
+        factor = options.get("step_size")
+        return isinstance(factor, int | float) and factor in (0, 1)
+    period = options.get("k")
+    return name == "apply_every" and isinstance(period, int) and period == 1
 
 
 def _apply_mask(mask: Any, updates: Any) -> Any:

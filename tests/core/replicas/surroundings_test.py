@@ -1,11 +1,15 @@
 """Exchanges in wrong places are refused, with the right one."""
 
+import inspect
+import warnings
+
 import chex
 import jax
 import numpy as np
 import optax
 import pytest
 
+import gossamer
 from gossamer.core import learners
 from gossamer.core.gossip import (
     bias_correction,
@@ -16,6 +20,7 @@ from gossamer.core.gossip import (
     topology_algebra,
 )
 from gossamer.core.gradient_compression import compressed_gossip, sparsification
+from gossamer.core.replicas import surroundings
 from gossamer.core.training.moving_average import moving_average
 
 from ..gossip.gossip_cases import one_update, random_tree
@@ -89,6 +94,12 @@ WRONG_ORDERS = {
     "named": optax.named_chain(("mix", MIX), ("sgd", SGD)),
     "named inside": optax.chain(MIX, optax.named_chain(("sgd", SGD))),
     "masked": optax.chain(gossip.dpsgd(SGD, RING), optax.masked(optax.scale(-1), True)),
+    "partitioned": optax.chain(MIX, optax.partition({"all": SGD}, "all")),
+    "selective": optax.chain(MIX, optax.selective_transform(SGD, freeze_mask=False)),
+    "flattened": optax.chain(MIX, optax.flatten(SGD)),
+    "if finite": optax.chain(MIX, optax.apply_if_finite(SGD, 3)),
+    "at some steps": optax.chain(MIX, optax.conditionally_transform(SGD, lambda step: step > 3)),
+    "accumulated": optax.chain(MIX, optax.MultiSteps(SGD, 2)),
     "masks that overlap": optax.chain(
         optax.masked(MIX, only_matrices), optax.masked(SGD, only_matrices)
     ),
@@ -113,6 +124,12 @@ RIGHT_ORDERS = {
     "frozen by a function": optax.chain(
         SGD, MIX, optax.masked(optax.set_to_zero(), all_but_matrices)
     ),
+    "another partition": optax.chain(
+        optax.masked(optax.chain(SGD, MIX), only_matrices),
+        optax.partition({True: optax.identity(), False: SGD}, only_matrices),
+    ),
+    "a guard alone": optax.chain(SGD, MIX, optax.apply_if_finite(optax.identity(), 3)),
+    "no accumulation": optax.chain(SGD, MIX, optax.apply_every(1)),
     "frozen by a factor": optax.chain(SGD, MIX, optax.masked(optax.scale(0), all_but_matrices)),
 }
 
@@ -122,3 +139,60 @@ RIGHT_ORDERS = {
 def test_what_leaves_the_average_alone_is_accepted(name):
     (found, _), (expected, _) = update(RIGHT_ORDERS[name]), update(optax.chain(SGD, MIX))
     chex.assert_trees_all_close(found["matrix"], expected["matrix"], atol=1e-6)
+
+
+def test_reduce_on_plateau_after_diloco_is_refused_with_a_way_that_works():
+    chain = optax.chain(gossamer.diloco(1e-2, bits=32), optax.contrib.reduce_on_plateau())
+    with pytest.raises(ValueError, match=r"optax\.contrib\.reduce_on_plateau.*inject_hyperparams"):
+        update(chain)
+
+
+# Values for the arguments of optax's transforms that have no default; any other gets 0.5.
+ARGUMENTS = {
+    **dict.fromkeys(["inner", "fast_optimizer", "base_optimizer", "optimizer"], SGD),
+    **dict.fromkeys(["should_transform_fn", "step_size_fn"], lambda step: step + 2),
+    **dict.fromkeys(["sync_period", "max_linesearch_steps", "key", "k"], 2),
+    **{"tx": SGD, "adv_optimizer": SGD, "mask": True, "freeze_mask": False},
+    **{"transforms": {"all": SGD}, "param_labels": "all"},
+}
+KEEP_THE_AVERAGE = {"identity", "zero_nans", "set_to_zero", "freeze", "keep_params_nonnegative"}
+# These only run other transforms, or a function of the user's.
+NO_RULES = {"chain", "named_chain", "stateless", "stateless_with_tree_map"}
+NO_RULES |= {"inject_hyperparams", "inject_stateful_hyperparams"}
+NO_RULES |= {"snapshot", "monitor", "measure_with_ema"}
+
+
+def list_transforms_of_optax():
+    for module in optax, optax.contrib:
+        for name, factory in vars(module).items():
+            if inspect.isfunction(factory) and not name.startswith("_") and name not in NO_RULES:
+                returns = str(inspect.signature(factory).return_annotation)
+                if "GradientTransformation" in returns or name in ("dog", "dowg"):
+                    yield name, factory
+
+
+@pytest.mark.newest
+def test_each_transform_of_optax_is_refused_after_an_average_unless_it_keeps_it():
+    params = {"matrix": jax.ShapeDtypeStruct((4, 4), np.float32)}
+
+    def report(updates, state, params):
+        surroundings.check_average(params)
+        raise LookupError("accepted")
+
+    average = optax.GradientTransformation(optax.init_empty_state, report)
+    accepted, transforms = set(), dict(list_transforms_of_optax())
+    for name, factory in transforms.items():
+        required = {
+            x.name: ARGUMENTS.get(x.name, 0.5)
+            for x in inspect.signature(factory).parameters.values()
+            if x.default is x.empty or x.name in ("k", "key", "learning_rate")
+        }
+        with warnings.catch_warnings(action="ignore"):  # of those that optax has deprecated
+            chain = optax.chain(average, factory(**required))
+            state = jax.eval_shape(chain.init, params)
+        with pytest.raises((ValueError, LookupError), match=r"last link|accepted") as caught:
+            chain.update(params, state, params)
+        if caught.type is LookupError:
+            accepted.add(name)
+    assert len(transforms) > 100
+    assert accepted == KEEP_THE_AVERAGE
