@@ -229,10 +229,17 @@ def _fit_names(named: Any, spec: jax.P) -> Any:
 
 
 def _unmark(tree: Any) -> Any:
-    """Returns a part of the state with the structure that the optimizer gave it."""
+    """Returns a part of the state with the structure that the optimizer gave it.
+
+    A subtree without per-node arrays is returned itself, not rebuilt, so that an assignment such as
+    ``state.hyperparams["learning_rate"] = x`` changes the state.
+    """
 
     def is_marked(node: Any) -> bool:
         return isinstance(node, dict) and PER_NODE in node
+
+    def is_shared(node: Any) -> bool:
+        return not any(map(is_marked, jax.tree.leaves(node, is_leaf=is_marked)))
 
     def unmark(node: Any) -> Any:
         stacked = node[PER_NODE] if is_marked(node) else node
@@ -241,7 +248,7 @@ def _unmark(tree: Any) -> Any:
         box = stacked.linen_box
         return stacked.value if box is None else box.unflatten([stacked.value])
 
-    return jax.tree.map(unmark, tree, is_leaf=is_marked)
+    return jax.tree.map(unmark, tree, is_leaf=lambda node: is_marked(node) or is_shared(node))
 
 
 def _introduce_to_flax() -> None:

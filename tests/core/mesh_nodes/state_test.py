@@ -17,6 +17,7 @@ from gossamer.core.mesh_nodes import paths, state
 
 from . import named_arrays
 from .programs import make_mesh
+from .small_steps import BATCHES, Training
 
 KERNEL = np.eye(64, dtype=np.float32)
 NAMES, RULES = ("width", None), (("width", "fsdp"),)
@@ -115,3 +116,67 @@ def test_a_named_array_has_a_name_for_each_dimension_of_all_nodes_and_of_one(mon
     flags = jax.tree.map(lambda _: True, residual)
     for tree in flags, jax.tree.map(lambda x: jnp.stack([x, x]), of_one):
         assert jax.tree.structure(tree) == jax.tree.structure(residual)
+
+
+def injected_diloco():
+    return optax.inject_hyperparams(gossamer.diloco, static_args=("sync_every", "bits"))(1e-2)
+
+
+HYPERPARAMS = {  # an optimizer, and the way from its state to the injected one
+    "outermost": (injected_diloco(), lambda x: x),
+    "accumulated": (optax.MultiSteps(injected_diloco(), 1), lambda x: x.inner_opt_state),
+    "partitioned": (
+        optax.partition({"all": injected_diloco()}, "all"),
+        lambda x: x.inner_states["all"].inner_state,
+    ),
+    "inside local steps": (
+        gossamer.local_steps(optax.inject_hyperparams(optax.adam)(1e-2), 4),
+        lambda x: x.inner,
+    ),
+}
+
+
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("name", HYPERPARAMS)
+def test_an_assigned_learning_rate_takes_effect(name):
+    optimizer, find_injected = HYPERPARAMS[name]
+    training = Training(optimizer)
+    params, opt_state, _ = training.first
+
+    def largest_move(rate):
+        find_injected(opt_state).hyperparams["learning_rate"] = jnp.float32(rate)
+        ((new_params, new_state, _),) = training.run(BATCHES[:1], (params, opt_state, None))
+        return float(abs(gossamer.mean_model(new_params, new_state)["kernel"]).max())
+
+    assert largest_move(0) == 0
+    assert largest_move(0.5) == pytest.approx(2 * largest_move(0.25)) != 0
+
+
+@pytest.mark.slow
+def test_reduce_on_plateau_sets_the_rate_of_diloco_and_the_nodes_still_synchronize():
+    make = optax.inject_hyperparams(gossamer.diloco, static_args=("sync_every", "bits"))
+    training = Training(make(1e-2, inner="adamw", sync_every=4, bits=32))
+    plateau = optax.contrib.reduce_on_plateau(factor=0.5, patience=1)
+    carry, plateau_state = training.first, plateau.init({})
+    for rows in BATCHES[:4]:
+        _, plateau_state = plateau.update({}, plateau_state, value=1.0)
+        carry[1].hyperparams["learning_rate"] = 1e-2 * plateau_state.scale
+        (carry,) = training.run([rows], carry)
+    assert carry[1].hyperparams["learning_rate"] == pytest.approx(1e-2 / 8)
+    assert max(abs(x).max() for x in jax.tree.leaves(carry[1].node_offsets)) < 1e-6
+
+
+@pytest.mark.sampled(0, 2)
+@pytest.mark.parametrize("name", ["diloco", "muloco", "local_steps"])
+@pytest.mark.parametrize("wrapper", ["schedule_free", "mechanize"])
+def test_a_wrapper_that_rescales_outer_steps_is_refused(wrapper, name):
+    def wrap(optimizer):
+        options = {"learning_rate": 0.1} if wrapper == "schedule_free" else {}
+        return getattr(optax.contrib, wrapper)(optimizer, **options)
+
+    arguments = (optax.sgd(0.1), 4) if name == "local_steps" else (0.1,)
+    with pytest.raises(ValueError, match=f"{wrapper}` must not wrap"):
+        Training(wrap(getattr(gossamer, name)(*arguments)))
+    remedy = Training(gossamer.local_steps(wrap(optax.sgd(0.1)), 2))
+    _, opt_state, _ = remedy.run(BATCHES[:2])[-1]
+    assert max(abs(x).max() for x in jax.tree.leaves(opt_state.node_offsets)) < 1e-6
