@@ -214,7 +214,8 @@ def outer_step(
             step = state.step
         else:
             surroundings.check(axis)
-            if num_steps > 1:
+            if num_steps > 1:  # Otherwise, the replicas' weights never differ.
+                surroundings.check_average(params)
                 unmapped.check(axis, state, own_weights=params)
             step = outer_loop.begin_step(updates, state.step, axis)
         state = state._replace(anchor=first_weights.adopt(state.anchor, params, step == 0, axis))

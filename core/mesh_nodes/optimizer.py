@@ -12,11 +12,8 @@ import numpy as np
 import optax
 
 from .. import annotations, trees
-from ..gossip.local_sgd import OuterState
-from ..gradient_compression.outer_steps import FourBitOuterState
 from ..guards import user_warnings
 from ..replicas import frozen, savings, surroundings
-from ..replicas.lean_steps import LeanState
 from ..wire import notes
 from . import anchors, paths, reassignment, sharing, skips, stray_arrays
 from .exchange import Exchange
@@ -27,11 +24,6 @@ from .state import CompactState, NodesState, State, actual_spec, find_placements
 from .survey import Survey, choose_layout, shapes_of, survey, trace_update
 
 _ALONE = "gossamer.alone"  # an axis of one learner
-_OUTER_STEP_STATES = LeanState, OuterState, FourBitOuterState
-_RESCALING_WRAPPERS = {
-    "schedule_free": optax.contrib.ScheduleFreeState,
-    "mechanize": optax.contrib.MechanicState,
-}
 
 
 def across_nodes(
@@ -100,7 +92,6 @@ def across_nodes(
     def init(params: Any) -> Any:
         params = trees.materialize(params)
         first_state = inner.init(params)  # before any trace: `straight_through` reads the values
-        _check_wrappers(first_state)
         if trees.is_placeholder(params):
             is_compact = choose_layout(first_state, compact_state)
             fields = first_state, jnp.zeros([], jnp.int32), params
@@ -353,18 +344,6 @@ def _check_weights(params: Any, axis_name: str) -> None:
                 f"{axis_name!r}, so every step would fetch it over the low-bandwidth links. Use "
                 "one mesh axis for the nodes and a different axis for sharding the parameters."
             )
-
-
-def _check_wrappers(state: Any) -> None:
-    """Refuses the wrappers of optax that rescale an outer step, which their states reveal."""
-    for name, wrapper in _RESCALING_WRAPPERS.items():
-        for wrapped in trees.find(state, wrapper):
-            if any(trees.find(wrapped, kind) for kind in _OUTER_STEP_STATES):
-                raise ValueError(
-                    f"`optax.contrib.{name}` must not wrap `diloco`, `muloco` or `local_steps`, "
-                    "because it would rescale the updates that synchronize the nodes. Wrap the "
-                    f"inner optimizer instead: `local_steps(optax.contrib.{name}(...), num_steps)`."
-                )
 
 
 def _check_accumulation(is_own: Any) -> None:

@@ -32,6 +32,9 @@ _WRAPPERS = (
     *("apply_if_finite", "conditionally_mask", "conditionally_transform"),
     *("flatten", "split_real_and_imaginary"),
 )
+# Wrappers that rescale what their inner optimizer returns. Around `diloco`, they leave most of the
+# distance between the replicas in place.
+_RESCALING_WRAPPERS = "schedule_free", "mechanize"
 Link = tuple[Callable[..., Any], Any]  # of a chain: an update function and its state
 # While `across_nodes` traces an optimizer: its name for the axis of learners, and the mesh's.
 _ALIAS = contextvars.ContextVar[tuple[str, str] | None]("axis_alias", default=None)
@@ -128,6 +131,13 @@ def check_average(params: Any) -> Any:
         )
     averaged = _list_paths(params)
     for frame in callers():
+        for wrapper in _RESCALING_WRAPPERS:
+            if _is_in(frame, wrapper):
+                raise ValueError(
+                    f"`optax.contrib.{wrapper}` must not wrap a transform that averages parameters "
+                    "across replicas, because it would rescale the averaging. Wrap the inner "
+                    f"optimizer instead, as in `local_steps(optax.contrib.{wrapper}(...), 100)`."
+                )
         for update, state in list_later_links(frame):
             if name := _find_rule(update, state, frame.f_locals["updates"], averaged):
                 raise ValueError(

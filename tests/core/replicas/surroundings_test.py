@@ -141,8 +141,20 @@ def test_what_leaves_the_average_alone_is_accepted(name):
     chex.assert_trees_all_close(found["matrix"], expected["matrix"], atol=1e-6)
 
 
-def test_reduce_on_plateau_after_diloco_is_refused_with_a_way_that_works():
-    chain = optax.chain(gossamer.diloco(1e-2, bits=32), optax.contrib.reduce_on_plateau())
+AVERAGES = {
+    "diloco": gossamer.diloco(1e-2, bits=32),
+    "muloco": gossamer.muloco(1e-2),
+    "local_steps": gossamer.local_steps(SGD, 4),
+    "lean local_steps": gossamer.local_steps(SGD, 4, lean=True),
+    "dpsgd": gossamer.dpsgd(SGD, RING),
+    "delay_by_one": gossamer.delay_by_one(SGD, 4),
+}
+
+
+@pytest.mark.sampled(0, always=["diloco"])
+@pytest.mark.parametrize("name", AVERAGES)
+def test_reduce_on_plateau_after_an_average_is_refused_with_a_way_that_works(name):
+    chain = optax.chain(AVERAGES[name], optax.contrib.reduce_on_plateau())
     with pytest.raises(ValueError, match=r"optax\.contrib\.reduce_on_plateau.*inject_hyperparams"):
         update(chain)
 
