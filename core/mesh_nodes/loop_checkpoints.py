@@ -5,7 +5,7 @@
 <step>/_gossamer_manifest.json  the checksums, see `runs.manifest`
 """
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 
@@ -13,7 +13,7 @@ from .. import processes
 from ..runs import divergence, host_values, manifest, orbax_errors
 from ..runs.checkpoint_folder import Layout, Location, Owner, is_own_file
 from ..runs.checkpoint_store import Exchange, Store
-from . import resumption, shared_state, state_parts, stored_arrays
+from . import replica_axes, resumption, shared_state, state_parts, stored_arrays
 from .stored_arrays import Shardings, StoredArrays, is_complete, open_checkpoint
 
 _ITEM = "default"  # the name that a `CheckpointManager` gives to its only tree
@@ -39,21 +39,34 @@ def start_saving(store: Store, step: int, parts: state_parts.Parts, shared_only:
     elif _has_mixed_keys(tree):
         tree = stored_arrays.as_nested_dicts(stored_arrays.leaves_by_path(tree))
 
+    values = parts.values
+    if sizes := replica_axes.find_sizes(parts.tree):
+        values = values | {replica_axes.PATH: host_values.encode(sizes)}
+
     def add_host_values(draft: Location, exchange: Exchange) -> None:
-        host_values.write(draft, parts.values, parts.stored_by_orbax, exchange)
+        host_values.write(draft, values, parts.stored_by_orbax, exchange)
 
     items = {_ITEM: orbax.args.StandardSave(tree)}
     store.start_saving(step, items, divergence.start_scan(parts.arrays), add_host_values)
 
 
-def restore(store: Store, template: Any) -> tuple[int, Any] | None:
+class Restored(NamedTuple):
+    """The contents of a checkpoint."""
+
+    state: Any
+    replica_sizes: list[int]  # see `replica_axes`
+
+
+def restore(store: Store, template: Any) -> tuple[int, Restored] | None:
     """Loads the newest good checkpoint into a template; all processes must call it."""
 
-    def read(checkpoint: Location) -> Any:
+    def read(checkpoint: Location) -> Restored:
         if manifest.read(checkpoint) is None:
-            return resumption.restore(_open_unverified(checkpoint), template)
+            return Restored(resumption.restore(_open_unverified(checkpoint), template), [])
         # Its files are intact, so an error has another cause, and is no reason to go back.
-        return resumption.restore(open_checkpoint(checkpoint), template, checkpoint)
+        state = resumption.restore(open_checkpoint(checkpoint), template, checkpoint)
+        notes = host_values.read(checkpoint, lambda path: path == replica_axes.PATH)
+        return Restored(state, notes.get(replica_axes.PATH, []))
 
     return store.restore(read, initial=state_parts.name_leaves(template))
 

@@ -24,7 +24,7 @@ import numpy as np
 
 from ..replicas import shards
 from ..runs import checkpoint_folder, host_values, manifest
-from . import paths, shared_state, state_parts
+from . import paths, replica_axes, shared_state, state_parts
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, without_mark
 from .stored_arrays import (
@@ -93,6 +93,7 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
 def restore(stored: StoredArrays, template: Any, folder: checkpoint_folder.Location = None) -> Any:
     """Fills a template with stored arrays, and with the host values in a checkpoint's folder."""
     skipped = {path for path, leaf in state_parts.flatten(template)[0].items() if leaf is ...}
+    skipped.add(replica_axes.PATH)
     values = {} if folder is None else host_values.read(folder, lambda x: not _is_below(x, skipped))
     nodes, structure = state_parts.flatten(template, whole=values)
     if unmatched := values.keys() - nodes.keys():
@@ -205,7 +206,8 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
                 f"`template` must have the same array shapes as the checkpoint, got {new_shape} "
                 f"for {old_shape} at {paths.show(_name(path))} (template and checkpoint, "
                 "respectively). Use the same model and compression ratio (`rate`) as in the saved "
-                "run."
+                "run. If the first axis indexes replicas, use the same number of them; only the "
+                "state of `across_nodes` adapts to another number."
             )
     return sources
 

@@ -174,7 +174,7 @@ def _find_tree(folder: Any) -> Any:
         return folder / trees[0]
     remedy = (
         "for a `CheckpointManager`, the path must also name the step and the item (if any), as in "
-        "checkpoints/1000/state"
+        "checkpoints/1000/state, and for a `Checkpointer` the step, as in checkpoints/1000"
     )
     if trees:
         remedy = (

@@ -20,7 +20,7 @@ from jax.experimental import multihost_utils
 from .. import interruption, processes
 from ..files import locks
 from ..guards.texts import show
-from ..mesh_nodes import loop_checkpoints, shared_state, state_parts
+from ..mesh_nodes import loop_checkpoints, replica_axes, shared_state, state_parts
 from ..runs import checkpoint_folder, folder_lock, shared_folder
 from ..runs.checkpoint_store import Store
 from ..runs.watchdog import Watchdog
@@ -157,7 +157,7 @@ class Checkpointer:
             self._contexts.close()
 
     def restore(self, template: Any) -> tuple[int, Any]:
-        """Loads the newest good checkpoint, whatever number of nodes saved it.
+        """Loads the newest good checkpoint; a state of `across_nodes` fits any number of nodes.
 
         It warns and goes back to an earlier checkpoint if the newest is damaged or has diverged.
 
@@ -179,7 +179,8 @@ class Checkpointer:
         if self._shared_only:
             shared_state.select(template)  # raises now, rather than at the first checkpoint
         self._store.wait()
-        self._step, state = loop_checkpoints.restore(self._store, template) or (0, template)
+        found = loop_checkpoints.restore(self._store, template)
+        self._step, (state, self._saved_replica_sizes) = found or (0, (template, []))
         self._plain_nodes, self._unsaved = state_parts.find_plain_nodes(template), None
         self._schedule = SaveSchedule(self._every_seconds, self._stride, self._step)
         return self._step, state
@@ -203,6 +204,9 @@ class Checkpointer:
                 "step that `restore` returns, and pass `step + 1`."
             )
         self._unsaved, self._step = Snapshot(steps_done, state), steps_done
+        if self._saved_replica_sizes:  # only in the first step
+            replica_axes.report_change(self._saved_replica_sizes, state)
+            self._saved_replica_sizes = []
         if received := self._poll_signals():
             self._schedule = None  # so that leaving the block does not try again
             self._save_and_wait()
