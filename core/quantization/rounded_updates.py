@@ -326,7 +326,7 @@ class _Transform(NamedTuple):
 
 def find_rounding(model: Any) -> Rounding | None:
     """Returns the rounding of a result of `straight_through`; None for anything else."""
-    if not isinstance(model, optax.GradientTransformation):
+    if not isinstance(model, optax.GradientTransformation | optax.MultiSteps):
         return None
     transform = getattr(model.update, "__self__", None)
     if not isinstance(transform, _Transform):

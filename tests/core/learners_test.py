@@ -14,6 +14,7 @@ import numpy as np
 import optax
 import pytest
 
+import gossamer
 from gossamer.core import gossip, learners
 from gossamer.core.gossip import topology
 
@@ -399,3 +400,28 @@ def test_parallelize_numbers_replicas_over_several_axes(kind):
         learners.parallelize(sum_within_sites, 4, **options)
     with pytest.raises(ValueError, match="Pass `mesh="):
         learners.parallelize(sum_within_sites, 8, axis_name=names)
+
+
+@pytest.mark.slow
+def test_gossip_over_several_axes_is_refused_and_nesting_works():
+    mesh = gossamer.make_mesh((2, 2), ("site", "host"))
+    options = {"engine": "shard_map", "mesh": mesh, "axis_name": mesh.axis_names}
+    weights = np.arange(4, dtype=np.float32)[:, None]
+
+    def train(tx):
+        def step(weights, state):
+            updates, state = tx.update(0 * weights, state, weights)
+            return weights + updates, state
+
+        carry = weights, gossamer.replicate(tx.init(weights[0]), 4)
+        step = learners.parallelize(step, 4, **options)
+        for _ in range(20):
+            carry = step(*carry)
+        return carry[0]
+
+    with pytest.raises(ValueError, match="gossip runs over one axis"):
+        train(gossamer.dpsgd(optax.sgd(1), gossamer.topology.ring(4), axis_name=mesh.axis_names))
+    tx = optax.sgd(1)
+    for axis in mesh.axis_names:
+        tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name=axis, order="atc")
+    np.testing.assert_allclose(train(tx), 1.5, rtol=1e-6)

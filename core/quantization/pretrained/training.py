@@ -8,7 +8,7 @@ import jax.numpy as jnp
 
 from ...guards import user_warnings
 from ...replicas.copies import average_copies
-from ...trees import join
+from ...trees import join, named_leaves
 from .. import rounded_updates
 from .._tracing import plan, weights
 from .._tracing.editions import CURRENT_EDITION, find_edition
@@ -152,6 +152,7 @@ def pack_model(
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
         params = average_copies(params)  # such as batch statistics
+    _check_statistics(params)
     if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
         rounding.warn_of_unseen_arrays()
     packed = describe(function, params)
@@ -260,6 +261,19 @@ def _check_is_one_replica(params: Any) -> None:
             raise ValueError(
                 "`params` has a leading axis that the result of `trainable` did not have. If it "
                 "indexes replicas, average them with `gossamer.average`."
+            )
+
+
+def _check_statistics(params: Any) -> None:
+    """Refuses the means of Flax's batch norm if they have one more axis than its scale or bias."""
+    shapes = {name: getattr(x, "shape", ()) for name, x in named_leaves(params, is_weight)}
+    for name, shape in shapes.items():
+        layer, _, field = name.removeprefix("batch_stats/").rpartition("/")
+        siblings = (f"{root}{layer}/{x}" for root in ("params/", "") for x in ("scale", "bias"))
+        if field == "mean" and len(shape) > 1 and shape[1:] in map(shapes.get, siblings):
+            raise ValueError(
+                f"{name} has the shape {shape}, but its layer's parameters have {shape[1:]}. If "
+                "the leading axis indexes replicas, average them with `gossamer.average`."
             )
 
 

@@ -251,7 +251,8 @@ def load_pretrained(
 
     Raises:
         ValueError: if the file is corrupt, has an unsupported format, or belongs to a different
-            model.
+            NNX or Equinox model. A Linen module or a function is not compared with the file: like
+            Flax's ``apply``, it ignores weights that it does not use.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]

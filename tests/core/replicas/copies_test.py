@@ -83,3 +83,28 @@ def test_a_leading_axis_of_replicas_is_refused_with_a_remedy_that_works(method):
         gossamer.pack_model(model, replicas)
     packed = gossamer.pack_model(model, gossamer.average(replicas))
     np.testing.assert_allclose(packed(X), expected(X), rtol=1e-5, atol=1e-5)  # sums of 64 terms
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("framework", ["linen", "nnx"])
+def test_batch_statistics_with_a_leading_axis_of_replicas_are_refused(framework, nnx):
+    if framework == "linen":
+        model = gossamer.quantize(nn.Sequential([nn.Dense(32), nn.BatchNorm(True)]))
+        variables = jax.jit(model.init)(jax.random.key(0), X)
+        stacked = gossamer.replicate(variables["batch_stats"], 4)
+        arguments = model, variables | {"batch_stats": stacked}
+    else:
+        rngs = nnx.Rngs(0)
+        layers = nnx.Linear(64, 32, rngs=rngs), nnx.BatchNorm(32, rngs=rngs)
+        model = gossamer.quantize(nnx.Sequential(*layers))
+        model(X)
+        nnx.update(model, gossamer.replicate(nnx.state(model, nnx.BatchStat), 4))
+        arguments = (model,)
+    with pytest.raises(ValueError, match=r"mean has the shape \(4, 32\).* `gossamer.average`"):
+        gossamer.pack_model(*arguments)
+
+
+def test_an_accumulating_wrapper_is_refused_with_the_optimizer_to_pass():
+    tx = gossamer.straight_through(optax.sgd(1), apply, X)
+    with pytest.raises(TypeError, match="result of `straight_through` itself"):
+        gossamer.pack_model(optax.MultiSteps(tx, 2), MEAN)
