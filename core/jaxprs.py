@@ -7,6 +7,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import jax
+import jax.numpy as jnp
 from jax.extend import source_info_util
 from jax.extend.core import JaxprEqn, Literal, jaxprs_in_params
 from jax.interpreters import mlir
@@ -21,6 +23,13 @@ CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP}
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
 KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
 WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
+WEIGHT_MATRICES = "weight_matrices"  # the scope of the copy that `mark_matrices` makes
+
+
+def mark_matrices(matrices: jax.Array) -> jax.Array:
+    """Shows in a jaxpr that a weight is multiplied as these matrices [..., in, out]; at no cost."""
+    with jax.named_scope(WEIGHT_MATRICES):
+        return jnp.copy(matrices)
 
 
 def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:

@@ -6,6 +6,7 @@ rate and weight decay of dense training can stay. docs/experiments/slow_links.md
 
 import math
 import numbers
+from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple
 
 import jax
@@ -84,8 +85,9 @@ def diloco(
             `inner`.
         matrix_axes: a function that maps a parameter's name and shape to
             ``optax.contrib.MuonDimensionNumbers`` for hidden-layer weight matrices, and to None for
-            other parameters. By default, matrices, stacked layers and experts are recognized by
-            their names and shapes. `find_matrices` can identify them by tracing the model instead.
+            other parameters. By default, hidden matrices are recognized by their names and shapes.
+            Their rows, columns, stacked layers and experts are read from Flax's annotations and,
+            under `per_node`, from the step's matmuls. If the names mislead, use `find_matrices`.
         axis_name: the name of the data-parallel axis.
 
     Returns:
@@ -125,9 +127,11 @@ def diloco(
         options = b1**_B1_EXPONENT, b2, eps, eps_root, mu_dtype
         return optax.chain(optax.scale_by_adam(*options, nesterov=nesterov), optax.scale(scale))
 
-    def build(params: Any) -> optax.GradientTransformationExtraArgs:
-        """Builds the optimizer for one tree; stacked layers are recognized by their siblings."""
-        axes = matrix_axes or matrices.guess_matrices(params)
+    # NNX and many trainers take the boxes off between `init` and `update`.
+    annotated: dict[str, matrices.Evidence] = {}
+    doubts = matrices.Doubts()
+
+    def build(axes: muon.MatrixAxes) -> optax.GradientTransformationExtraArgs:
         if inner == "muon":
             direction = muon.scale_by_muon_or_adam(
                 adam(recipe.other_scale),
@@ -154,11 +158,24 @@ def diloco(
         )
 
     def init(params: Any) -> lean_steps.DilocoState:
-        state: Any = build(params).init(params)
+        annotated.update(matrices.list_annotations(params))
+        state: Any = build(matrix_axes or matrices.read_defaults(params, {})).init(params)
         return lean_steps.DilocoState(*state)
 
-    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
-        return build(updates).update(updates, state, params, **extra_args)
+    def update(
+        updates: Any,
+        state: Any,
+        params: Any = None,
+        *,
+        evidence: Mapping[str, matrices.Evidence] | None = None,
+        **extra_args: Any,
+    ) -> Any:
+        # `across_nodes` passes the evidence of the traced step; none while it only surveys.
+        is_for_training = inner == "muon" and evidence != {}
+        axes = matrix_axes or matrices.read_defaults(
+            updates, evidence or annotated, doubts if is_for_training else None
+        )
+        return build(axes).update(updates, state, params, **extra_args)
 
     return optax.GradientTransformationExtraArgs(init, update)
 

@@ -1,33 +1,61 @@
 """Tells Muon which arrays of a model are matrices, and along which axes these are stacked.
 
 Scanned layers and experts put many matrices into one array, and make vectors look like matrices.
-The model itself knows best: `matrix_uses` reads its products. Where there is no model to trace, or
-a weight goes into a kernel, flax's annotations and the names of the arrays tell what they can.
+One rule reads an array, from the best evidence that there is:
+
+    1. The trace: `matrix_uses` finds the sides that the model multiplies with.
+    2. The annotations of flax or haliax: layers and experts are never part of a side.
+    3. The names and shapes, from which the stacking axes are guessed.
+
+`find_matrices` also lets that evidence choose between Muon and AdamW. `diloco` cannot: the choice
+lays out its state, which exists before any trace and must match stored checkpoints. So it chooses
+by names and shapes alone, and `Doubts` tells the user where the rule disagrees.
 """
 
+import logging
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 import jax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import annotations, trees
+from ..guards import user_warnings
+from ..guards.texts import one_line
 from . import matrix_uses, muon, stacked_layers
+from .matrix_uses import Role, Use
 
-_STACKING = re.compile(r"layers?|stage|exp|experts?")  # annotations of an axis
-# What holds stacked layers, unless the number of a single one follows.
+# Annotations of an axis. A stack of another name, such as "moe_layers", is read as layers too, but
+# `find_matrices` does not choose the optimizer by it, which would change stored states.
+_STACKING = re.compile(r"layers?|stage|exp|experts?")
+_LAYERS = re.compile(r"(\w+_)?layers?")
+_WIDTH, _HEADS = re.compile(r"embed\w*"), re.compile(r"(\w+_)?heads")
+# Names of arrays. The first is of what holds stacked layers, unless the number of one follows.
 _STACK = re.compile(r"(.*\b(layers|blocks|stacked)/)(?!(layers?|blocks?)?_?\d)")
+_EXPERTS = re.compile(r"experts?(\b|_)|moe(_?block)?(_\d+)?\b")
 _VECTOR = re.compile(r"bias$|(norm|\bln)[\d_]*/(w|weight|gain|gamma)\b")
 _TABLE = re.compile(r"emb(ed\w*)?(\b|_)|\b(wte|wpe)\b")  # which a product of one-hot rows may read
+_USUAL_SIDES = re.compile(r"conv|\b(query|key|value|out)/kernel$")  # convolutions, flax's attention
+_UNBOUND_AXIS = re.compile(r"unbound axis name: ([^\s.]+)")  # in JAX's error
+_REMEDY = "`matrix_axes=gossamer.find_matrices(params, loss, batch)`"
+_MAX_NAMES = 5  # that a message lists
+
+
+class Evidence(NamedTuple):
+    """What a program states about one of its arrays, besides its name and shape."""
+
+    annotation: annotations.Names = ()
+    use: Use | None = None
 
 
 class _Weight(NamedTuple):
-    """What a tree tells about one of its arrays."""
+    """All that is known about an array."""
 
     name: str  # without the key of a box
     shape: tuple[int, ...]
-    annotation: annotations.Names
+    annotation: annotations.Names = ()
+    use: Use | None = None
 
 
 def find_matrices(
@@ -35,19 +63,21 @@ def find_matrices(
 ) -> muon.MatrixAxes:
     """Identifies the hidden-layer weight matrices that `diloco` should optimize with Muon.
 
-    You need this only if the model's structure cannot be inferred from its parameter names and
-    shapes. In arrays that stack several layers or experts, each layer or expert is treated as a
-    separate matrix. Embedding tables, the output layer, vectors, per-channel filters and matrices
-    with fewer than 8 rows or columns use AdamW.
+    Under `per_node`, `diloco` finds the axes of its matrices by the same rule, so you need this
+    only if `diloco` asks for it in a warning, or in a step without `per_node`. In arrays that stack
+    several layers or experts, each layer or expert is treated as a separate matrix. Embedding
+    tables, the output layer, vectors, per-channel filters and matrices with fewer than 8 rows or
+    columns use AdamW.
 
     Args:
         params: the parameter pytree that you pass to the optimizer, with arrays or abstract shapes
             as leaves. Keep any Flax metadata boxes, such as ``nn.Partitioned``.
         model: an optional function ``model(params, *examples)``, such as the loss. It is traced,
-            but not run, to determine how each parameter is used. If it is omitted, an axis is
-            assumed to index stacked matrices if it is annotated as "layers", "stage" or "experts",
-            or if it is shared by all arrays under a key named "layers", "blocks" or "stacked".
-            Embedding tables and output layers are then recognized by their conventional names.
+            but not run, to determine how each parameter is used. It may contain collectives such
+            as ``pmean``. An axis that is annotated as "layers", "stage" or "experts" always indexes
+            stacked matrices. If `model` is omitted, so does an axis that is shared by all arrays
+            under a key named "layers", "blocks" or "stacked", and embedding tables and output
+            layers are recognized by their conventional names.
         *examples: the remaining arguments of `model`, such as a batch or its abstract shapes.
 
     Returns:
@@ -65,31 +95,169 @@ def find_matrices(
         >>> optimizer = gossamer.diloco(1e-3, matrix_axes=matrix_axes)
     """
     weights = _list_weights(params)
-    uses = (
-        {}
-        if model is None
-        else matrix_uses.find_uses(_trace(model, params, examples), len(weights))
-    )
-    found = {}
-    for position, weight in enumerate(weights):
-        axes = uses[position] if position in uses else _read_description(weight, weights)
-        is_table = "vocab" in weight.annotation or _TABLE.search(weight.name.lower())
-        is_hidden = axes is not None and not is_table and not muon.is_narrow(weight.shape, axes)
-        found[weight.name, weight.shape] = axes if is_hidden else None
-    return _as_function(found)
+    if model is not None:
+        jaxpr = _trace(model, params, examples)
+        positions = range(len(jaxpr.in_avals))
+        reader = matrix_uses.Reader(jaxpr, positions[: len(weights)], positions[len(weights) :])
+        uses = reader.list_uses()
+        weights = [weight._replace(use=uses.get(i)) for i, weight in enumerate(weights)]
 
-
-def guess_matrices(params: Any) -> muon.MatrixAxes:
-    """Finds hidden matrices by names and shapes alone, so that boxes make no difference."""
-    weights = _list_weights(params)
-    shapes = {x.name: x.shape for x in weights if not _TABLE.search(x.name.lower())}
-    stacking = stacked_layers.find_stacking_axes(shapes)
-    found = {}
+    guessed, found = _guess_stacking(weights), {}
     for weight in weights:
-        is_table = weight.name not in stacking
-        axes = None if is_table else _read_unstacked(weight, stacking[weight.name])
-        found[weight.name, weight.shape] = axes
+        of_container = _find_container_axis(weight, weights)
+        hidden = _read_hidden(weight, of_container)
+        stacking = of_container or guessed.get(weight.name, ())
+        found[weight.name, weight.shape] = hidden and (_find_axes(weight, stacking) or hidden)
     return _as_function(found)
+
+
+class Doubts:
+    """Tells the user of one `diloco`, once, where its default matrices may be wrong."""
+
+    def __init__(self) -> None:
+        self._told: set[str] = set()
+
+    def tell_of_roles(self, roles: Mapping[str, Role], tell: Callable[[str], None]) -> None:
+        """Tells of arrays that get Muon, although they certainly are no hidden matrices."""
+        described = [f"{name} ({role.value})" for name, role in roles.items()]
+        self._tell(
+            tell,
+            described,
+            "`diloco` uses Muon for {}, where AdamW is meant: the name does not show what the "
+            f"array is. For a new run, pass {_REMEDY} to `diloco`. That changes the optimizer "
+            "state, so leave a run as it is if it must resume from existing checkpoints.",
+        )
+
+    def log_guesses(self, names: list[str]) -> None:
+        """Logs the arrays whose axes are a guess; the guess may well be right."""
+        self._tell(
+            _log,
+            names,
+            "`diloco` has guessed the rows and columns of {} from shapes alone, and may "
+            f"join layers or experts into one matrix. To be sure, pass {_REMEDY} to `diloco`.",
+        )
+
+    def _tell(self, tell: Callable[[str], None], names: list[str], template: str) -> None:
+        if new := [name for name in names if name not in self._told]:
+            more = f" and {len(new) - _MAX_NAMES} more" if new[_MAX_NAMES:] else ""
+            tell(template.format(one_line(", ".join(new[:_MAX_NAMES])) + more))
+            self._told.update(new)
+
+
+def _log(message: str) -> None:
+    logging.getLogger("gossamer").warning("gossamer: %s", message)
+
+
+def list_annotations(params: Any) -> dict[str, Evidence]:
+    """Returns the annotations of a tree, by name, for a time when it has lost its boxes."""
+    return {x.name: Evidence(x.annotation) for x in _list_weights(params) if x.annotation}
+
+
+def read_defaults(
+    params: Any, evidence: Mapping[str, Evidence], doubts: Doubts | None = None
+) -> muon.MatrixAxes:
+    """Returns the default of `diloco`. Which arrays get Muon depends on names and shapes alone."""
+    weights = _list_weights(params)
+    guessed = _guess_stacking(weights)
+    found, misplaced, small_heads, ambiguous = {}, {}, {}, []
+    for weight in weights:
+        known = evidence.get(weight.name, Evidence())
+        weight = weight._replace(annotation=weight.annotation or known.annotation, use=known.use)
+        stacking = guessed.get(weight.name)
+        guess = None if stacking is None else _read_unstacked(weight, stacking)
+        if stacking is None or guess is None:
+            found[weight.name, weight.shape] = None
+            continue
+        found[weight.name, weight.shape] = _find_axes(weight, stacking) or guess
+        if role := _find_certain_role(weight):
+            (small_heads if _is_small_head(weight) else misplaced)[weight.name] = role
+        elif _is_ambiguous(weight, stacking):
+            ambiguous.append(weight.name)
+    if doubts is not None:
+        doubts.tell_of_roles(misplaced, user_warnings.warn)
+        doubts.tell_of_roles(small_heads, _log)
+        doubts.log_guesses(ambiguous)
+    return _as_function(found)
+
+
+def _find_axes(weight: _Weight, guessed: Collection[int]) -> MuonDimensionNumbers | None:
+    """Applies the rule to an array, given a guess of its stacking axes; None if it finds none."""
+    if weight.use is not None and weight.use.axes is not None:
+        # One einsum over all experts looks like one over all heads, so the trace would join them.
+        is_of_experts = _EXPERTS.search(weight.name.lower())
+        stacking = _find_stacking(weight, guessed if is_of_experts else ())
+        sides = (tuple(jax.tree.leaves(side)) for side in weight.use.axes)
+        # A router has one column for each expert, and nothing else on that side.
+        separated = (tuple(x for x in side if x not in stacking) or side for side in sides)
+        return MuonDimensionNumbers(*separated)
+
+    stacking = _find_stacking(weight, guessed)
+    others = set(range(len(weight.shape))) - stacking
+    width, heads = (_find_annotated(weight, pattern) for pattern in (_WIDTH, _HEADS))
+    if len(others) == 3 and len(width & others) == 1 and heads & others:
+        # In attention, the width is one side wherever it stands.
+        rest = tuple(sorted(others - width))
+        return MuonDimensionNumbers(*sorted([tuple(width & others), rest], key=max))
+    return _read_unstacked(weight, stacking)
+
+
+def _read_hidden(weight: _Weight, of_container: Collection[int]) -> MuonDimensionNumbers | None:
+    """Returns a first reading of an array if `find_matrices` gives it to Muon, and else None."""
+    if "vocab" in weight.annotation or _TABLE.search(weight.name.lower()):
+        return None
+    if weight.use is None:
+        return _read_unstacked(weight, _find_annotated(weight, _STACKING).union(of_container))
+    role, axes, _ = weight.use
+    is_hidden = role == Role.HIDDEN and axes and not muon.is_narrow(weight.shape, axes)
+    return axes if is_hidden else None
+
+
+def _find_certain_role(weight: _Weight) -> Role | None:
+    """Returns what an array is, if the program leaves no doubt that it is no hidden matrix."""
+    if weight.use is not None and weight.use.is_certain:
+        return None if weight.use.role == Role.HIDDEN else weight.use.role
+    if "vocab" in weight.annotation:
+        return Role.TABLE
+    layers = _find_annotated(weight, _LAYERS)
+    return Role.VECTOR if layers and len(weight.shape) - len(layers) < 2 else None
+
+
+def _is_small_head(weight: _Weight) -> bool:
+    """Tells whether an array is an output layer with no more outputs than inputs.
+
+    Such a classifier trains with Muon too, so it merits a notice and no warning.
+    """
+    if weight.use is None or weight.use.role != Role.OUTPUT or weight.use.axes is None:
+        return False
+    num_inputs, num_outputs = muon.count_sides(weight.shape, weight.use.axes)
+    return num_outputs <= num_inputs
+
+
+def _is_ambiguous(weight: _Weight, guessed: Collection[int]) -> bool:
+    """Tells whether nothing but its shape says how an array's axes form a matrix."""
+    is_traced = weight.use is not None and weight.use.axes is not None
+    if is_traced or _find_annotated(weight, _HEADS) or _USUAL_SIDES.search(weight.name.lower()):
+        return False
+    stacking = _find_stacking(weight, guessed)
+    return sum(length > 1 for axis, length in enumerate(weight.shape) if axis not in stacking) > 2
+
+
+def _find_stacking(weight: _Weight, guessed: Collection[int]) -> set[int]:
+    """Returns the annotated stacking axes, and the guessed ones unless layers are annotated."""
+    layers = _find_annotated(weight, _LAYERS)
+    return _find_annotated(weight, _STACKING).union(layers or guessed)
+
+
+def _find_annotated(weight: _Weight, pattern: re.Pattern[str]) -> set[int]:
+    """Returns the axes whose annotations match a pattern."""
+    names = enumerate(weight.annotation[: len(weight.shape)])
+    return {axis for axis, name in names if isinstance(name, str) and pattern.fullmatch(name)}
+
+
+def _guess_stacking(weights: list[_Weight]) -> dict[str, set[int]]:
+    """Guesses the stacking axes of all arrays but tables, from names and shapes."""
+    shapes = {x.name: x.shape for x in weights if not _TABLE.search(x.name.lower())}
+    return stacked_layers.find_stacking_axes(shapes)
 
 
 def _list_weights(params: Any) -> list[_Weight]:
@@ -131,26 +299,19 @@ def _trace(model: Callable[..., Any], params: Any, examples: tuple[Any, ...]) ->
     def run(arrays: dict[int, Any]) -> None:
         model(*structure.unflatten(arrays.get(i, leaf) for i, leaf in enumerate(leaves)))
 
-    return jax.make_jaxpr(run)(arrays)
+    # A model that was written for `pmap` names its axis, which shows only in JAX's error.
+    axis_names: list[str] = []
+    while True:
+        try:
+            return jax.make_jaxpr(run, axis_env=[(name, 1) for name in axis_names])(arrays)
+        except NameError as error:
+            unbound = _UNBOUND_AXIS.search(str(error))
+            if unbound is None or unbound[1] in axis_names:
+                raise
+            axis_names.append(unbound[1])
 
 
-def _read_description(weight: _Weight, weights: list[_Weight]) -> MuonDimensionNumbers | None:
-    """Reads an array by its annotation, and by the name of its container."""
-    stacking: set[int | None] = {
-        axis
-        for axis, name in enumerate(weight.annotation)
-        if isinstance(name, str) and _STACKING.fullmatch(name)
-    }
-    if stack := _STACK.match(weight.name):
-        shapes = [other.shape for other in weights if other.name.startswith(stack[1])]
-        if not {"layer", "layers"} & set(weight.annotation):
-            stacking.add(_find_common_axis(shapes))
-    return _read_unstacked(weight, stacking)
-
-
-def _read_unstacked(
-    weight: _Weight, stacking: Collection[int | None]
-) -> MuonDimensionNumbers | None:
+def _read_unstacked(weight: _Weight, stacking: Collection[int]) -> MuonDimensionNumbers | None:
     """Reads an array without its stacking axes as `muon.hidden_matrix_axes` does."""
     is_depthwise = "conv" in weight.name.lower() and weight.shape[-2:-1] == (1,)
     if is_depthwise or _VECTOR.search(weight.name.lower()):
@@ -162,8 +323,12 @@ def _read_unstacked(
     return MuonDimensionNumbers(*(tuple(others[i] for i in jax.tree.leaves(x)) for x in axes))
 
 
-def _find_common_axis(shapes: list[tuple[int, ...]]) -> int | None:
-    """Finds the shortest axis on which all arrays agree, if any."""
+def _find_container_axis(weight: _Weight, weights: list[_Weight]) -> list[int]:
+    """Finds the shortest axis that all arrays in a container of layers share; at most one."""
+    stack = _STACK.match(weight.name)
+    if not stack or {"layer", "layers"} & set(weight.annotation):
+        return []
+    shapes = [other.shape for other in weights if other.name.startswith(stack[1])]
     lengths = [set(each) for each in zip(*shapes, strict=False)]
     common = [axis for axis, each in enumerate(lengths) if len(each) == 1]
-    return min(common, key=shapes[0].__getitem__, default=None)
+    return sorted(common, key=shapes[0].__getitem__)[:1]

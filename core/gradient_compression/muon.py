@@ -58,10 +58,10 @@ def hidden_matrix_axes(name: str, shape: tuple[int, ...]) -> MuonDimensionNumber
 
 def is_narrow(shape: tuple[int, ...], axes: MuonDimensionNumbers) -> bool:
     """Tells whether an array's matrices are only a few vectors each."""
-    return min(_count_sides(shape, axes)) < _NARROWEST
+    return min(count_sides(shape, axes)) < _NARROWEST
 
 
-def _count_sides(shape: tuple[int, ...], axes: MuonDimensionNumbers) -> list[int]:
+def count_sides(shape: tuple[int, ...], axes: MuonDimensionNumbers) -> list[int]:
     """Counts the rows and the columns of an array's matrices."""
     return [math.prod(shape[axis] for axis in jax.tree.leaves(side)) for side in axes]
 
@@ -95,7 +95,7 @@ def scale_by_muon_or_adam(
 
     def rescale(path: Any, direction: jax.Array) -> jax.Array:
         # An orthonormal matrix has an RMS of 1 / sqrt(its longer side).
-        longer = max(_count_sides(direction.shape, axes_of(path, direction)))
+        longer = max(count_sides(direction.shape, axes_of(path, direction)))
         return scale * _RMS * math.sqrt(longer) * direction
 
     muon = optax.chain(
@@ -120,7 +120,7 @@ def _describe(tree: Any, axes_of: Callable[[Any, Any], Any]) -> list[notes.Fact]
     for path, array in jax.tree.leaves_with_path(tree):
         rule = "AdamW takes"
         if (axes := axes_of(path, array)) is not None:
-            rows, columns = _count_sides(array.shape, axes)
+            rows, columns = count_sides(array.shape, axes)
             number = array.size // (rows * columns)
             rule = f"Muon takes matrices of {rows} x {columns}, {number} in each of"
         # Numbered layers share a name, or a deep model would fill a screen.

@@ -5,7 +5,7 @@ There the transforms are those of any other learner. Their collectives are the o
 nodes, while the compiler still shards the arrays inside a node.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -13,6 +13,8 @@ import jax.numpy as jnp
 import optax
 
 from .. import annotations, trees
+from ..gradient_compression.matrices import Evidence
+from ..gradient_compression.matrix_uses import Use
 from ..replicas import frozen, in_place, non_finite, reductions, savings, shards, surroundings
 from . import paths
 from .mapping import Nodes, on_each_node
@@ -67,10 +69,16 @@ class Exchange:
         state_arrays, weights = paths.flatten(state.node_optimizer), paths.flatten(params)
         self._is_own = list(map(is_per_node, state_arrays))
         self._is_follower = [path in found.sharing.followers for path in state_arrays]
-        self._names = list(weights)
+        self._names, self._is_diloco = list(weights), found.is_diloco
+        stacked = _find_stacked(state, weights)
+        # The state has kept the annotations, also where a trainer has unboxed the weights.
+        self._annotations = {
+            paths.show(name): tuple(stacked[name].spec[1:]) if name in stacked else ()
+            for name in weights
+        }
         # nnx swaps and strips the boxes of a state, so the optimizer is asked for its structure.
         self._structure = jax.tree.structure(jax.eval_shape(optimizer.init, params))
-        layouts = _find_layouts(params, state, nodes, placements or {})
+        layouts = _find_layouts(params, stacked, nodes, placements or {})
         self._weight_layouts = [layouts.get(name, _Layout()) for name in weights]
         # An array of the state is laid out as the weight whose name and shape it has, if any.
         names = (
@@ -79,10 +87,13 @@ class Exchange:
         )
         self._state_layouts = [_Layout() if x is None else layouts.get(x, _Layout()) for x in names]
 
-    def batching_rule(self, size: int, is_batched: list[Any], node: Any, *operands: Any) -> Any:
+    def batching_rule(
+        self, uses: Mapping[str, Use], size: int, is_batched: list[Any], node: Any, *operands: Any
+    ) -> Any:
         """Updates all nodes, for ``jax.custom_batching.custom_vmap``.
 
         Args:
+            uses: how the step uses the weights, by name, as far as that is known.
             size: of the mapped axis.
             is_batched: for `node` and each array of `operands`, whether it is [nodes, ...].
             node: is batched, and only that matters.
@@ -95,6 +106,8 @@ class Exchange:
         differs = tuple(is_batched[1:])
         self._check(differs[1])
         gradients = operands[0]
+        evidence = {x: Evidence(names, uses.get(x)) for x, names in self._annotations.items()}
+        options = {"evidence": evidence} if self._is_diloco else {}
         # Which results are [nodes, ...]: updates if the weights differ, and the nodes' own state.
         is_own = jax.tree.structure(gradients).unflatten(self._sharing.differs), self._is_own
 
@@ -106,7 +119,7 @@ class Exchange:
             gradients = _shard(own[0], [None if varies else x.divided for x, varies in layouts])
             alias = surroundings.axis_alias(self._optimizer_axis, self._nodes.axis_name)
             with alias, jax.named_scope(SCOPE):
-                results = self._update_in_place(gradients, *own[1:])
+                results = self._update_in_place(gradients, own[1], own[2], own[3] | options)
             return jax.tree.map(lambda is_stacked, x: x[None] if is_stacked else x, is_own, results)
 
         mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
@@ -215,7 +228,7 @@ def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> t
 
 
 def _find_layouts(
-    params: Any, state: State, nodes: Nodes, placements: dict[Path, Placement]
+    params: Any, stacked: dict[Path, Stacked], nodes: Nodes, placements: dict[Path, Placement]
 ) -> dict[Path, _Layout]:
     """Finds the layouts of the weights, but for small ones of which the nodes keep nothing."""
     axes = {axis: nodes.mesh.shape[axis] for axis in nodes.inner_axes if nodes.mesh.shape[axis] > 1}
@@ -226,13 +239,20 @@ def _find_layouts(
             known = annotations.restrict(placed or (), tuple(axes))
             layouts[name] = _Layout(shards.complete(known, weights[name].shape, axes), placed)
     # What a compressor chooses depends on the shards, so these follow the annotations alone.
-    for keys, node in jax.tree.leaves_with_path(state, is_leaf=lambda x: isinstance(x, Stacked)):
-        if not axes or not isinstance(node, Stacked):
-            continue
-        (array,) = jax.tree.leaves(node)
-        name = paths.find_counterpart(without_mark(paths.as_path(keys)), array, weights)
-        if name is not None:
-            annotated = annotations.restrict(node.spec[1:], tuple(axes))
-            divided = shards.complete(annotated, array.shape, axes)
-            layouts[name] = _Layout(divided, node.placement.spec)
+    for name, node in stacked.items() if axes else ():
+        annotated = annotations.restrict(node.spec[1:], tuple(axes))
+        divided = shards.complete(annotated, weights[name].shape, axes)
+        layouts[name] = _Layout(divided, node.placement.spec)
     return layouts
+
+
+def _find_stacked(state: State, weights: Arrays) -> dict[Path, Stacked]:
+    """Finds for each weight an array of the nodes' own state that has its name and shape."""
+    found = {}
+    for keys, node in jax.tree.leaves_with_path(state, is_leaf=lambda x: isinstance(x, Stacked)):
+        if isinstance(node, Stacked):
+            (array,) = jax.tree.leaves(node)
+            name = paths.find_counterpart(without_mark(paths.as_path(keys)), array, weights)
+            if name is not None:
+                found[name] = node
+    return found

@@ -3,7 +3,7 @@
 import functools
 import itertools
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -12,6 +12,7 @@ import numpy as np
 import optax
 
 from .. import annotations, trees
+from ..gradient_compression.matrix_uses import Use
 from ..guards import user_warnings
 from ..replicas import frozen, savings, surroundings
 from ..wire import notes
@@ -209,13 +210,13 @@ def _as_call(
     structure = jax.tree.structure(operands)
     is_frozen = [name in found.sharing.frozen for name in frozen.list_names(operands[0])]
 
-    def run(arrays: Sequence[jax.Array]) -> list[jax.Array]:
+    def run(arrays: Sequence[jax.Array], uses: Mapping[str, Use]) -> list[jax.Array]:
         # Traced for the types of the results alone: `node` is batched, which leads to the rule.
         @jax.custom_batching.custom_vmap
         def on_nodes(node: jax.Array, gradients: Any, state: Any, *others: Any) -> Any:
             return gradients, state
 
-        on_nodes.def_vmap(exchange.batching_rule)
+        on_nodes.def_vmap(functools.partial(exchange.batching_rule, uses))
         node = jax.lax.axis_index(MAPPED)
         gradients, own_state, counts, *others = structure.unflatten(arrays[:-1])
         trained = [None if flag else x for flag, x in zip(is_frozen, arrays, strict=False)]
@@ -243,7 +244,7 @@ def _as_call(
         results_vary=(*found.sharing.differs, *state_varies),
         weights=range(num_gradients + num_state, num_gradients + num_state + num_weights),
         period=found.period,
-        has_early_means=not found.is_diloco,
+        is_diloco=found.is_diloco,
         inertia=inertia,
         followers=found.sharing.followers,
     )

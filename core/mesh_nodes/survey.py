@@ -138,8 +138,11 @@ def _list_axes(nodes: Nodes) -> dict[str, int]:
 def _trace(
     optimizer: optax.GradientTransformationExtraArgs, arguments: Any, axes: dict[str, int]
 ) -> Any:
+    # No step has been traced yet, so `diloco` is not to report what it had to guess.
+    options = {"evidence": {}} if trees.find(arguments[1], DilocoState) else {}
+
     def update(*arguments: Any) -> Any:
-        return optimizer.update(*arguments, **_ANY_LOSS)
+        return optimizer.update(*arguments, **_ANY_LOSS, **options)
 
     return jax.make_jaxpr(update, axis_env=list(axes.items()))(*arguments)
 

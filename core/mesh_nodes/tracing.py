@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import jax
 
 from .. import annotations
-from . import paths
+from . import paths, weight_uses
 from .arguments import Call
 from .mapping import MAPPED, Nodes
 from .partitioning.distributions import Distribution, Kind
@@ -55,7 +55,8 @@ def trace(
         dealt = {path: x for path, x in (parts or {}).items() if x.kind == Kind.SHARDED}
         types = {path: _one_nodes(arrays[path]) for path in stacked}
         types |= {path: _one_part(arrays[path], held) for path, held in dealt.items()}
-        return _trace(call, arrays | types)
+        traced = _trace(call, arrays | types)
+        return traced._replace(jaxpr=weight_uses.attach(traced.jaxpr, [*traced.inputs], examples))
 
     try:
         return trace_with(call.arrays)

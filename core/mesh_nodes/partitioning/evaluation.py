@@ -51,7 +51,8 @@ def _execute(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Seq
     if instruction.run is not None:
         return instruction.run(operands, nodes)
     if equation.primitive is update_p:
-        results = equation.params["call"].run(operands)
+        call = equation.params["call"]
+        results = call.run(operands, call.uses)
         return shardings.follow_types(equation, results, nodes)
     if instruction.bodies:
         rule = {"cond": _branch, "scan": _scan, "while": _while}.get(equation.primitive.name, _call)

@@ -2,13 +2,14 @@
 
 import dataclasses
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
 from jax.extend.core import Primitive, jaxprs_in_params
 from jax.interpreters import ad, batching
 
+from ...gradient_compression.matrix_uses import Use
 from ..mapping import Nodes
 from ..paths import Arrays, Path
 
@@ -23,7 +24,8 @@ class UpdateCall:
     """
 
     nodes: Nodes
-    run: Callable[[Sequence[jax.Array]], list[jax.Array]]  # on one node, inside `jax.vmap`
+    # From the operands and `uses` to the results, on one node, inside `jax.vmap`.
+    run: Callable[[Sequence[jax.Array], Mapping[str, Use]], list[jax.Array]]
     average: Callable[[Arrays], Arrays]  # see `Exchange.average`
     trace: Callable[[], Any]  # see `survey.trace_update`
     names: tuple[Path, ...]  # of the weights
@@ -32,9 +34,15 @@ class UpdateCall:
     results_vary: tuple[bool, ...]
     weights: range  # their positions among the operands
     period: int  # updates from one exchange to the next
-    has_early_means: bool  # whether the nodes' weights are also averaged before the first exchange
+    is_diloco: bool  # see `Survey`
     inertia: dict[Path, Path]  # see `anchors.find_inertia`
     followers: frozenset[Path]  # see `Sharing`
+    uses: Mapping[str, Use] = dataclasses.field(default_factory=dict)  # see `weight_uses`
+
+    @property
+    def has_early_means(self) -> bool:
+        """Tells whether the nodes' weights are also averaged before the first exchange."""
+        return not self.is_diloco
 
     @property
     def num_gradients(self) -> int:

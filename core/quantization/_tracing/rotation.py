@@ -9,7 +9,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...jaxprs import WEIGHT_BASIS
+from ...jaxprs import WEIGHT_BASIS, mark_matrices
 from .._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import with_gradients_of
@@ -55,7 +55,7 @@ def round_rotated(
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
     # [..., in]. The root makes the Hadamard transform orthonormal.
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
-    matrices = layout.arrange(parameter).astype(jnp.float32)  # [..., in, out]
+    matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
 
     rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)

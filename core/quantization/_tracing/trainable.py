@@ -17,6 +17,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...jaxprs import mark_matrices
 from .._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import Params, Quantizer, round_clip
@@ -218,7 +219,8 @@ def _round_to_grid(
     packs: bool,
 ) -> Stored:
     assert start.layout is not None
-    matrices = jnp.concatenate([start.layout.arrange(weight), padding_rows], axis=-2)
+    own_rows = mark_matrices(start.layout.arrange(weight))
+    matrices = jnp.concatenate([own_rows, padding_rows], axis=-2)
     # The distance of two levels at each element, [..., in, out]: its group's step times its scale.
     units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)

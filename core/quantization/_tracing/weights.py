@@ -12,6 +12,7 @@ import numpy as np
 from jax.core import Tracer
 
 from ...guards import user_warnings
+from ...jaxprs import mark_matrices
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
 from ..policy import deploy
@@ -61,7 +62,7 @@ def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantize
 
 def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> jax.Array:
     """The matrices to quantize; a short last group is padded by repeats, which multiply zeros."""
-    matrices = layout.arrange(parameter)
+    matrices = mark_matrices(layout.arrange(parameter))
     size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
     if remainder := matrices.shape[-2] % size:
         last = matrices[..., -remainder:, :][..., np.arange(size) % remainder, :]

@@ -142,3 +142,63 @@ def test_on_nodes_each_layer_moves_as_a_matrix_of_its_own_and_the_report_says_so
         "AdamW takes layers/gain",
         "Muon takes matrices of 32 x 16, 3 in each of layers/up",
     )
+
+
+def test_find_matrices_separates_annotated_experts_in_a_model_for_pmap():
+    def mixture(weights, x):
+        w = nn.unbox(weights)
+        x -= jax.lax.pmean(x.mean(0, keepdims=True), ("batch", "model"))
+        gates = jax.nn.softmax(x @ w["router"])
+        hidden = jnp.einsum("td,edf->tef", x, w["wi"]) * gates[..., None]
+        return jnp.einsum("tef,efd->td", hidden, w["wo"]) @ w["last"]
+
+    shapes = {"wi": (EXPERTS, WIDTH, WIDE), "wo": (EXPERTS, WIDE, WIDTH)}
+    weights = {x: nn.Partitioned(y, ("exp", None, None)) for x, y in describe(shapes).items()}
+    others = describe({"router": (WIDTH, EXPERTS), "last": (WIDTH, VOCABULARY)})
+    weights |= others | {"router": nn.Partitioned(others["router"], ("embed", "exp"))}
+    assert read(weights, mixture, np.ones((4, WIDTH), "f4")) == {
+        "router/value": ((0,), (1,)),
+        "wi/value": ((1,), (2,)),
+        "wo/value": ((1,), (2,)),
+    }
+    with pytest.raises(NameError, match="undefined"):
+        read(weights, lambda weights: undefined)  # noqa: F821
+
+
+ANNOTATED = {  # shapes that mislead, with the annotation and the matrices
+    "wi": ((WIDE, 3, 64), ("embed", "moe_layers", "mlp"), ((0,), (2,))),
+    "query": ((4, WIDE, 8), ("heads", "embed", "kv"), ((1,), (0, 2))),
+}
+
+
+def update_without_a_trace(optimizer, params):
+    """Returns the first update of one replica, whose trainer unboxes the parameters."""
+    state, plain = nn.unbox(optimizer.init(params)), nn.unbox(params)
+    update = jax.vmap(lambda: optimizer.update(plain, state, plain)[0], 0, 0, "learner", 1)
+    return jax.jit(update)()
+
+
+@pytest.mark.slow
+def test_without_a_trace_diloco_reads_annotations_or_logs_its_guess(caplog):
+    draw = np.random.default_rng(0).normal
+    plain = {name: draw(size=shape).astype("f4") for name, (shape, _, _) in ANNOTATED.items()}
+    boxed = {name: nn.Partitioned(plain[name], names) for name, (_, names, _) in ANNOTATED.items()}
+    axes = {name: optax.contrib.MuonDimensionNumbers(*x) for name, (_, _, x) in ANNOTATED.items()}
+    explicit = gossamer.diloco(1.0, matrix_axes=lambda name, _: axes[name])
+    found = update_without_a_trace(gossamer.diloco(1.0), boxed)
+    chex.assert_trees_all_close(found, update_without_a_trace(explicit, plain), atol=1e-6)
+    assert not caplog.text
+
+    guessing = gossamer.diloco(1.0)
+    for _ in range(2):
+        jax.eval_shape(lambda: update_without_a_trace(guessing, plain))
+    assert caplog.text.count("has guessed the rows and columns of query, wi") == 1
+
+
+@pytest.mark.slow
+def test_an_annotated_stack_of_vectors_keeps_its_state_and_gets_a_warning():
+    sinks = {"sinks": nn.Partitioned(np.ones((64, LAYERS), "f4"), (None, "layers"))}
+    optimizer = gossamer.diloco(1.0)
+    chex.assert_trees_all_equal(nn.unbox(optimizer.init(sinks)), optimizer.init(nn.unbox(sinks)))
+    with pytest.warns(gossamer.GossamerUserWarning, match=r"sinks \(a stack of vectors\)"):
+        jax.eval_shape(lambda: update_without_a_trace(optimizer, sinks))
