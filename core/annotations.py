@@ -113,6 +113,22 @@ def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
     return restrict(names if any(names) else names_of(node), axis_names)
 
 
+def apply_rules(names: Names) -> Names:
+    """Turns logical names into mesh axes, by the rules of flax that are active; others stay."""
+    spmd = sys.modules.get("flax.core.spmd")
+    rules = spmd.get_logical_axis_rules() if spmd else ()
+    logical = {name for name, _ in rules or ()}
+    entries = [None if name in logical else name for name in names]
+    is_open = [name in logical for name in names]
+    # As in flax, an earlier rule goes first, and a mesh axis shards only one dimension.
+    for name, axes in rules or ():
+        for dimension in range(len(names)):
+            used = {axis for entry in entries for axis in as_axes(entry)}
+            if is_open[dimension] and names[dimension] == name and used.isdisjoint(as_axes(axes)):
+                entries[dimension], is_open[dimension] = as_axes(axes) or None, False
+    return tuple(entries)
+
+
 def restrict(names: Names | jax.P, axis_names: tuple[str, ...]) -> jax.P:
     """Returns a sharding without all axes but some."""
     kept = (tuple(axis for axis in as_axes(name) if axis in axis_names) for name in names)

@@ -5,6 +5,7 @@ There the transforms are those of any other learner. Their collectives are the o
 nodes, while the compiler still shards the arrays inside a node.
 """
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -38,7 +39,7 @@ class _Layout(NamedTuple):
     """How a node's devices share a weight and its like. None leaves it to the compiler."""
 
     # During the exchange, over all devices, so that no two send the same. It extends the weight's
-    # annotation. Any other would cost messages inside the node, but none between nodes.
+    # sharding. Any other would cost messages inside the node, but none between nodes.
     divided: jax.P | None = None
     placed: jax.P | None = None  # afterwards: as the program had it
 
@@ -78,7 +79,8 @@ class Exchange:
         }
         # nnx swaps and strips the boxes of a state, so the optimizer is asked for its structure.
         self._structure = jax.tree.structure(jax.eval_shape(optimizer.init, params))
-        layouts = _find_layouts(params, stacked, nodes, placements or {})
+        has_own_weights = state.node_offsets is not None
+        layouts = _find_layouts(params, stacked, nodes, placements or {}, has_own_weights)
         self._weight_layouts = [layouts.get(name, _Layout()) for name in weights]
         # An array of the state is laid out as the weight whose name and shape it has, if any.
         names = (
@@ -228,22 +230,52 @@ def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> t
 
 
 def _find_layouts(
-    params: Any, stacked: dict[Path, Stacked], nodes: Nodes, placements: dict[Path, Placement]
+    params: Any,
+    stacked: dict[Path, Stacked],
+    nodes: Nodes,
+    placements: dict[Path, Placement],
+    has_own_weights: bool,
 ) -> dict[Path, _Layout]:
     """Finds the layouts of the weights, but for small ones of which the nodes keep nothing."""
     axes = {axis: nodes.mesh.shape[axis] for axis in nodes.inner_axes if nodes.mesh.shape[axis] > 1}
     weights, layouts = paths.flatten(params), {}
+    boxes = jax.tree.leaves_with_path(params, is_leaf=annotations.is_box)
+    names_of = {paths.as_path(keys): annotations.names_of(node) for keys, node in boxes}
     for name, traced in find_placements(params, nodes.inner_axes).items():
         if name in weights and shards.is_divided_alone(weights[name], axes):
-            placed = placements.get(name, traced).spec
+            by_rules = _follow_rules(names_of[name], weights[name].shape, axes)
+            placed = _first_known(placements.get(name, traced).spec, by_rules)
             known = annotations.restrict(placed or (), tuple(axes))
             layouts[name] = _Layout(shards.complete(known, weights[name].shape, axes), placed)
-    # What a compressor chooses depends on the shards, so these follow the annotations alone.
     for name, node in stacked.items() if axes else ():
-        annotated = annotations.restrict(node.spec[1:], tuple(axes))
-        divided = shards.complete(annotated, weights[name].shape, axes)
-        layouts[name] = _Layout(divided, node.placement.spec)
+        names, shape = tuple(node.spec[1:]), weights[name].shape
+        by_rules = _follow_rules(names, shape, axes)
+        placed = _first_known(node.placement.spec, by_rules)
+        known = by_rules or annotations.restrict(names, tuple(axes))
+        # What a gradient compressor selects depends on the shards. It must not depend on whether
+        # `init` was traced, which hides the placements.
+        if has_own_weights and not any(known):
+            known = annotations.restrict(placed or (), tuple(axes))
+        layouts[name] = _Layout(shards.complete(known, shape, axes), placed)
     return layouts
+
+
+def _follow_rules(
+    names: annotations.Names, shape: tuple[int, ...], axes: dict[str, int]
+) -> jax.P | None:
+    """Returns the sharding that logical axis rules give an array; None if they give it none."""
+    spec = annotations.restrict(annotations.apply_rules(names), tuple(axes))
+    if spec == annotations.restrict(names, tuple(axes)):
+        return None
+    # A rule may ask for more devices than a dimension has elements, as for a few heads.
+    counts = [math.prod(axes[axis] for axis in annotations.as_axes(entry)) for entry in spec]
+    fitting = zip(spec, shape, counts, strict=False)
+    entries = [entry if length % count == 0 else None for entry, length, count in fitting]
+    return jax.P(*entries) if any(entries) else None
+
+
+def _first_known(*specs: jax.P | None) -> jax.P | None:
+    return next((spec for spec in specs if spec is not None), None)
 
 
 def _find_stacked(state: State, weights: Arrays) -> dict[Path, Stacked]:
