@@ -28,6 +28,7 @@ CONSTANT = "a mask or a sinusoidal table"
 FILTER = "frozen and sparse, as a filter bank is"
 ADAPTER = "a LoRA adapter matrix"
 COMPLEX = "complex"
+GAIN = "used in an einsum that contracts nothing, like the gain of a normalization"
 _NOT_MULTIPLIED = (
     "not multiplied as it stands in a matmul, but added, scaled, normalized or otherwise "
     "transformed"
@@ -103,6 +104,10 @@ def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None)
         sign := _find_sign(name, survey, constant)
     ):
         return sign
+    # This needs no edition: a matrix of one row has a scale for each element, so its codes are
+    # exact, and floats give the same outputs up to the rounding of that scale.
+    if is_multiplied and all(map(_contracts_nothing, products)):
+        return GAIN
     layout = weights.layout_of(shape, uses)
     if not is_multiplied:
         if layout is None:
@@ -128,6 +133,11 @@ def picks_rows(view: View) -> bool:
     """Tells whether a view is chosen by an array of indices, or is one row by a traced index."""
     is_one_row = sum(offsets.any() for offsets in view.offsets) <= 1
     return bool(view.picked_axes or (view.picks and is_one_row))
+
+
+def _contracts_nothing(use: Use) -> bool:
+    """Tells whether a product is elementwise or an outer product, which is no matmul."""
+    return use.contraction is not None and not use.contraction[1]
 
 
 def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:

@@ -29,6 +29,7 @@ NOTHING_TO_ROUND = (
 )
 # With a fifth of the weights in 32 bits, a file of four bits is more than twice its size.
 _MAX_FLOAT_SHARE = 0.2
+_NO_WEIGHTS = candidates.CONSTANT, candidates.FILTER, candidates.ADAPTER, candidates.GAIN
 _MAX_NAMES = 3  # that a warning lists for each reason
 
 
@@ -131,7 +132,7 @@ def warn_of_floats(
     sizes = {
         name: math.prod(shape)
         for name, shape in shapes.items()
-        if decisions.get(name) not in (candidates.CONSTANT, candidates.FILTER, candidates.ADAPTER)
+        if decisions.get(name) not in _NO_WEIGHTS
     }
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):

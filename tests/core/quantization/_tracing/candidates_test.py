@@ -5,6 +5,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+import gossamer
+from gossamer.core.quantization._tracing import candidates
 from gossamer.core.quantization._tracing.candidates import find_candidates
 
 from ....arrays import draw
@@ -39,3 +41,58 @@ def test_weights_are_told_from_constants(name):
     array, use = (CONSTANTS | WEIGHTS)[name]
     found = find_candidates(lambda params, i: use(params["w"], i), {"w": array}, (np.arange(4),))
     assert bool(found) == (name in WEIGHTS)
+
+
+def by_einsum(x, gain):
+    return jnp.einsum("...k,k->...k", x, gain)
+
+
+def with_gains(apply_gain):
+    def model(params, x):
+        def layer(x, weights):
+            return x + apply_gain(x, weights[0]) @ weights[1], None
+
+        return jax.lax.scan(layer, x, (params["gains"], params["kernels"]))[0]
+
+    return model
+
+
+GAINS = {"gains": 1 + draw(8, 128) / 4, "kernels": draw(8, 128, 128) / 32}
+
+
+@pytest.mark.parametrize("layers_first", [True, False])
+def test_a_gain_in_an_einsum_is_no_candidate(layers_first):
+    def model(params, x):
+        gains = params["gains"] if layers_first else params["gains"].T
+        return with_gains(by_einsum)(params | {"gains": gains}, x)
+
+    # With the layers last, the array has enough rows to be taken for an embedding table.
+    params = GAINS if layers_first else GAINS | {"gains": GAINS["gains"].T}
+    assert list(find_candidates(model, params, (LEARNED,))) == ["kernels"]
+
+
+@pytest.mark.slow
+def test_a_gain_in_an_einsum_costs_what_a_multiplication_costs(optimized_code):
+    def run(apply_gain):
+        quantized = gossamer.quantize(with_gains(apply_gain), activation_bits=8)
+        compiled = jax.jit(quantized).lower(GAINS, LEARNED).compile()
+        return compiled(GAINS, LEARNED), compiled.memory_analysis().temp_size_in_bytes
+
+    (found, num_bytes), (expected, plain_bytes) = run(by_einsum), run(lambda x, g: x * g[None])
+    np.testing.assert_allclose(found, expected, atol=1e-6)
+    assert num_bytes <= 1.2 * plain_bytes
+
+
+@pytest.mark.slow
+def test_a_file_with_quantized_gains_keeps_its_outputs(monkeypatch, tmp_path):
+    model, path = with_gains(by_einsum), tmp_path / "model.safetensors"
+    with monkeypatch.context() as of_release_0_8:
+        of_release_0_8.setattr(candidates, "_contracts_nothing", lambda use: False)
+        quantized = gossamer.quantize(model, activation_bits=8)
+        jax.eval_shape(quantized, GAINS, LEARNED)
+        packed = gossamer.pack_model(quantized, GAINS)
+        packed.save(path)
+        expected = packed.apply(packed.params, LEARNED)
+    loaded = gossamer.load_pretrained(path, model)
+    assert not isinstance(loaded.params["gains"], jax.Array | np.ndarray)
+    np.testing.assert_array_equal(loaded.apply(loaded.params, LEARNED), expected)
