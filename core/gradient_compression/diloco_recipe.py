@@ -56,9 +56,10 @@ def diloco(
 
     Each replica runs `sync_every` local steps without communicating. The replicas then average
     their parameter changes, quantized to 4 bits, and apply the mean with Nesterov momentum (the
-    outer step). With the defaults, this sends 1/105 as many bytes as dense training, which
-    all-reduces float32 gradients in every step. DiLoCo with Muon as the inner optimizer is also
-    known as MuLoCo. To use a custom inner optimizer, see the building block `local_steps`.
+    outer step). With the defaults, this sends 1/105 as many bytes as dense training that
+    all-reduces float32 gradients in every step, and 1/53 as many as with bfloat16 gradients. DiLoCo
+    with Muon as the inner optimizer is also known as MuLoCo. To use a custom inner optimizer, see
+    the building block `local_steps`.
 
     Keep the learning rate and weight decay that you use for ordinary data-parallel training, and
     remove any ``pmean`` of the gradients. In an ``optax.chain``, put this optimizer last, after

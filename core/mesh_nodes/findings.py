@@ -3,13 +3,15 @@
 import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from jax.extend.core import JaxprEqn
+
 from ..guards import user_warnings
 from ..wire import notes, volume
-from . import paths, state
+from . import dense_dtypes, paths, state
 from .division import DividedStep, is_summed
 from .local_batch import deviations
 from .partitioning import messages
-from .partitioning.distributions import PARTIAL, REPLICATED, VARYING
+from .partitioning.distributions import PARTIAL, REPLICATED, VARYING, type_of
 from .partitioning.plans import Plan
 from .partitioning.update_call import UpdateCall, find_calls, update_p
 
@@ -34,8 +36,10 @@ _OWN_EXAMPLES = (
 def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collection[str]) -> None:
     """Leaves notes for `measure_traffic`, and warns if the step undoes the compression."""
     num_nodes = step.nodes.number
-    gradient_bytes = _count_dense_gradients(step)
-    notes.note(notes.SlowAxis(step.nodes.axis_name), notes.Gradients(gradient_bytes))
+    platform = dense_dtypes.find_platform(step.nodes.mesh)
+    itemsizes = dense_dtypes.find_itemsizes(step.traced.jaxpr, platform)
+    baseline = notes.Gradients(_count_dense_gradients(step, itemsizes))
+    notes.note(notes.SlowAxis(step.nodes.axis_name), baseline)
     if num_nodes == 1:
         return
     notes.note(*map(notes.Difference, step.planned.differences))
@@ -52,7 +56,8 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collect
     sent = list(messages.list_sent(step.planned.plan, step.nodes))
     notes.note(*sent)
     sent += _list_averaged(step).values()
-    dense_bytes = volume.all_reduce_bytes(gradient_bytes, num_nodes)
+    # By the gradients' own dtypes, so that a step gets the same warnings on all platforms.
+    dense_bytes = volume.all_reduce_bytes(_count_dense_gradients(step, {}), num_nodes)
     _warn_if_much(sent, dense_bytes, "" if step.is_local else _OWN_EXAMPLES)
 
 
@@ -80,8 +85,21 @@ def _list_averaged(step: DividedStep) -> dict[paths.Path, notes.Miss]:
     return misses
 
 
-def _count_dense_gradients(step: DividedStep) -> int:
-    """Counts the bytes of the gradients that the unchanged program would average."""
+def _count_dense_gradients(
+    step: DividedStep, itemsizes: Mapping[UpdateCall, Sequence[dense_dtypes.Itemsize]]
+) -> int:
+    """Counts the bytes of the gradients that the unchanged program would average.
+
+    A gradient for which `itemsizes` has no entry counts in its own dtype.
+    """
+
+    def list_bytes(update: JaxprEqn) -> list[int]:
+        call = update.params["call"]
+        sizes = list(call.gradient_bytes)
+        for index, itemsize in enumerate(itemsizes.get(call, ())):
+            own_itemsize = type_of(update.invars[index]).dtype.itemsize
+            sizes[index] = sizes[index] // own_itemsize * (itemsize or own_itemsize)
+        return sizes
 
     def count(plan: Plan) -> Iterator[tuple[UpdateCall, int]]:
         for instruction in plan.instructions:
@@ -91,12 +109,10 @@ def _count_dense_gradients(step: DividedStep) -> int:
                 call = instruction.equation.params["call"]
                 # Behind `stop_gradient`, all nodes have the same zeros. But a step that compresses
                 # nothing may have averaged its gradients already.
-                pairs = zip(call.gradient_bytes, instruction.operands, strict=False)
+                sizes = list_bytes(instruction.equation)
+                pairs = zip(sizes, instruction.operands, strict=False)
                 differing = sum(size for size, route in pairs if route[0] != REPLICATED)
-                yield (
-                    call,
-                    differing if differing and call.operands_vary[0] else sum(call.gradient_bytes),
-                )
+                yield call, differing if differing and call.operands_vary[0] else sum(sizes)
 
     of_call = dict(count(step.planned.plan))
     calls = find_calls(step.planned.plan.jaxpr)

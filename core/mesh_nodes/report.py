@@ -31,8 +31,9 @@ class Traffic:
         num_bytes: the average number of bytes sent, assuming ring all-reduces.
         num_messages: the average number of collectives. Each costs at least the one-way latency of
             the inter-node link.
-        dense_bytes: the bytes that an all-reduce of the gradients would send. None if the step uses
-            no gossamer optimizer, and is therefore dense training itself.
+        dense_bytes: the bytes that an all-reduce of the gradients would send. On accelerators, a
+            gradient that is computed in bfloat16 counts as such, even if it is then converted. None
+            if the step uses no gossamer optimizer, and is therefore dense training itself.
         misses: the `name`, `num_bytes` and `reason` of each array that is sent uncompressed or
             falls short of the requested compression ratio, largest first.
         messages: the `kind`, bytes `sent`, `times` per step and `source` of each collective,
