@@ -142,8 +142,12 @@ def _scan(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequen
 def _while(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:
     condition, body = instruction.bodies
     of_condition, of_body, carry = jaxprs.split_while(instruction.equation.params, operands)
-    return jax.lax.while_loop(
+    results = jax.lax.while_loop(
         lambda carry: evaluate(condition, of_condition + carry, nodes)[0],
         lambda carry: evaluate(body, of_body + carry, nodes),
         carry,
     )
+    is_whole = all(route[0] == REPLICATED for route in instruction.results)
+    if is_whole and any(x.primitive.name == "random_bits" for x in jaxprs.walk(body.jaxpr)):
+        return shardings.keep_whole(results, nodes)  # as of `jax.random.poisson`
+    return results

@@ -56,11 +56,24 @@ def bind(
         results = conversions.apart(run, operands, nodes)
     elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
         results = _on_every_node(run, operands, nodes)
+    elif name == "random_gamma":
+        results = keep_whole(run(operands), nodes)
     else:
         results = run(operands)
     # A whole array may yet be dealt to the nodes, which a constraint inside them would hinder.
     is_typed = any(isinstance(option, jax.NamedSharding) for option in options.values())
     return follow_types(equation, results, nodes) if is_typed and not is_whole else results
+
+
+def keep_whole(draws: Sequence[Any], nodes: Nodes) -> Sequence[Any]:
+    """Makes each node run all of the rejection loop that gave these replicated draws.
+
+    If they are dealt to the nodes later, XLA would divide the loop too. The nodes would then ask
+    each other in every turn whether it has ended.
+    """
+    if nodes.number == 1 or nodes.mesh.manual_axes:
+        return draws
+    return _on_every_node(list, draws, nodes)
 
 
 def without_types(equation: JaxprEqn) -> JaxprEqn:

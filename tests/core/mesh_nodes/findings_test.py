@@ -12,6 +12,7 @@ import optax
 import pytest
 
 import gossamer
+from gossamer.core.wire import volume
 
 from .programs import make_mesh
 
@@ -254,3 +255,24 @@ def test_a_batch_whose_rows_alternate_between_the_nodes_is_named():
     rows = jax.device_put(ROWS, jax.NamedSharding(mesh, jax.P(("fsdp", "learner"))))
     _, traffic = build(squares, SPARSE, mesh, rows=rows)
     assert "arguments/2: is dealt to the nodes anew; put 'learner' first" in str(traffic)
+
+
+SAMPLERS = {  # with a rejection loop
+    "beta": lambda key, size: jax.random.beta(key, 1.5, 1, (size,)),
+    "t": lambda key, size: jax.random.t(key, 5.0, (size,)),
+    "poisson": lambda key, size: jax.random.poisson(key, 3.0, (size,)),
+    "binomial": lambda key, size: jax.random.binomial(key, 20, 0.3, (size,)),
+}
+
+
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("name", SAMPLERS)
+def test_a_draw_for_each_example_sends_nothing(name):
+    def loss(weights, rows):
+        times = SAMPLERS[name](jax.random.key(0), len(rows))
+        return squares(weights, times[:, None] * rows)
+
+    (_, _, value, _), traffic = build(loss, SPARSE, make_mesh(2, 2))
+    # The sums are taken in another order.
+    assert value == pytest.approx(float(jax.jit(loss)(WEIGHTS, ROWS)), rel=1e-5)
+    assert not [x for x in traffic.messages if x.source.startswith(volume.IN_OPEN_LOOP)]
