@@ -7,6 +7,7 @@ step does not enter.
 
 import functools
 import logging
+import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -87,6 +88,9 @@ def advance(counts: jax.Array, gradients: Sequence[jax.Array | None]) -> jax.Arr
 
 def callback_is_free(nodes: Nodes) -> bool:
     """Tells whether a host callback takes nothing away. JAX stores no program that has one."""
+    # Nothing in a trace shows that its executable will be serialized, but this import does.
+    if "jax.experimental.serialize_executable" in sys.modules:
+        return False
     options, device = jax.config.values, nodes.mesh.devices.flat[0]
     if options["jax_enable_compilation_cache"] and options["jax_compilation_cache_dir"]:
         return False

@@ -86,8 +86,9 @@ def per_node(
             node. Inside the step, each node sees only its entry.
         warn_if_stalled: whether to log a warning when a node has skipped 20 consecutive non-finite
             gradients. It applies only to the compact state layout of `across_nodes`. The warning
-            needs a host callback, which keeps the step out of JAX's persistent compilation cache,
-            so None means True unless that cache is enabled.
+            needs a host callback, which JAX can neither cache nor serialize. So None means True,
+            unless the persistent compilation cache is enabled, or the program has imported
+            ``jax.experimental.serialize_executable`` by the time the step is traced.
 
     Returns:
         A function with the same arguments as `step`.

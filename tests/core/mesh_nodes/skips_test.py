@@ -1,5 +1,8 @@
 """Gradients that are not finite are counted, and a stalled node says so."""
 
+import importlib
+import sys
+
 import jax
 import numpy as np
 import optax
@@ -57,3 +60,31 @@ def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
     found = training.run([np.nan * GOOD] * 2 + [GOOD] * 2)[-1][0]
     assert np.isfinite(found["kernel"]).all()
     assert np.any(found["kernel"])
+
+
+@pytest.fixture
+def without_cache():
+    """Turns off the persistent compilation cache, as in a plain program."""
+    was_enabled = jax.config.jax_enable_compilation_cache
+    jax.config.update("jax_enable_compilation_cache", False)
+    yield
+    jax.config.update("jax_enable_compilation_cache", was_enabled)
+
+
+@pytest.mark.newest
+def test_a_default_step_can_be_serialized(without_cache):
+    name, optimizer = "jax.experimental.serialize_executable", gossamer.diloco(0.1)
+    executables = importlib.import_module(name)
+    training = Training(optimizer)
+    compiled = training.step.lower(*training.first, GOOD).compile()
+    devices = list(training.mesh.devices.flat)
+    loaded = executables.deserialize_and_load(
+        *executables.serialize(compiled), execution_devices=devices
+    )
+    found, expected = (jax.device_get(x(*training.first, GOOD)) for x in (loaded, compiled))
+    jax.tree.map(np.testing.assert_array_equal, found, expected)
+
+    # Other programs keep the warning.
+    del sys.modules[name]
+    training = Training(optimizer)
+    assert "warn_of_skipped_gradients" in str(training.step.trace(*training.first, GOOD).jaxpr)
