@@ -36,6 +36,7 @@ _STACK = re.compile(r"(.*\b(layers|blocks|stacked)/)(?!(layers?|blocks?)?_?\d)")
 _EXPERTS = re.compile(r"experts?(\b|_)|moe(_?block)?(_\d+)?\b")
 _VECTOR = re.compile(r"bias$|(norm|\bln)[\d_]*/(w|weight|gain|gamma)\b")
 _TABLE = re.compile(r"emb(ed\w*)?(\b|_)|\b(wte|wpe)\b")  # which a product of one-hot rows may read
+_KERNEL = re.compile(r"/(kernel|weight|w)$")
 _USUAL_SIDES = re.compile(r"conv|\b(query|key|value|out)/kernel$")  # convolutions, flax's attention
 _UNBOUND_AXIS = re.compile(r"unbound axis name: ([^\s.]+)")  # in JAX's error
 _REMEDY = "`matrix_axes=gossamer.find_matrices(params, loss, batch)`"
@@ -56,6 +57,7 @@ class _Weight(NamedTuple):
     shape: tuple[int, ...]
     annotation: annotations.Names = ()
     use: Use | None = None
+    is_in_stack: bool = False  # whether the trace confirms the guessed stacking of a sibling
 
 
 def find_matrices(
@@ -103,10 +105,12 @@ def find_matrices(
         weights = [weight._replace(use=uses.get(i)) for i, weight in enumerate(weights)]
 
     guessed, found = _guess_stacking(weights), {}
-    for weight in weights:
+    for weight in _mark_stacks(weights, guessed):
         of_container = _find_container_axis(weight, weights)
         hidden = _read_hidden(weight, of_container)
-        stacking = of_container or guessed.get(weight.name, ())
+        stacking = guessed.get(weight.name, ())
+        if of_container and not (weight.use and weight.use.axes):
+            stacking = of_container
         found[weight.name, weight.shape] = hidden and (_find_axes(weight, stacking) or hidden)
     return _as_function(found)
 
@@ -157,18 +161,21 @@ def read_defaults(
     params: Any, evidence: Mapping[str, Evidence], doubts: Doubts | None = None
 ) -> muon.MatrixAxes:
     """Returns the default of `diloco`. Which arrays get Muon depends on names and shapes alone."""
-    weights = _list_weights(params)
+    weights = []
+    for weight in _list_weights(params):
+        annotation, use = evidence.get(weight.name, Evidence())
+        weights.append(weight._replace(annotation=weight.annotation or annotation, use=use))
     guessed = _guess_stacking(weights)
     found, misplaced, small_heads, ambiguous = {}, {}, {}, []
-    for weight in weights:
-        known = evidence.get(weight.name, Evidence())
-        weight = weight._replace(annotation=weight.annotation or known.annotation, use=known.use)
+    for weight in _mark_stacks(weights, guessed):
         stacking = guessed.get(weight.name)
         guess = None if stacking is None else _read_unstacked(weight, stacking)
         if stacking is None or guess is None:
             found[weight.name, weight.shape] = None
             continue
-        found[weight.name, weight.shape] = _find_axes(weight, stacking) or guess
+        axes = _find_axes(weight, stacking) or guess
+        # Muon commutes with transposition only up to rounding, so a right guess stays as it is.
+        found[weight.name, weight.shape] = guess if set(axes) == set(guess) else axes
         if role := _find_certain_role(weight):
             (small_heads if _is_small_head(weight) else misplaced)[weight.name] = role
         elif _is_ambiguous(weight, stacking):
@@ -184,7 +191,7 @@ def _find_axes(weight: _Weight, guessed: Collection[int]) -> MuonDimensionNumber
     """Applies the rule to an array, given a guess of its stacking axes; None if it finds none."""
     if weight.use is not None and weight.use.axes is not None:
         # One einsum over all experts looks like one over all heads, so the trace would join them.
-        is_of_experts = _EXPERTS.search(weight.name.lower())
+        is_of_experts = weight.is_in_stack or _EXPERTS.search(weight.name.lower())
         stacking = _find_stacking(weight, guessed if is_of_experts else ())
         sides = (tuple(jax.tree.leaves(side)) for side in weight.use.axes)
         # A router has one column for each expert, and nothing else on that side.
@@ -199,6 +206,27 @@ def _find_axes(weight: _Weight, guessed: Collection[int]) -> MuonDimensionNumber
         rest = tuple(sorted(others - width))
         return MuonDimensionNumbers(*sorted([tuple(width & others), rest], key=max))
     return _read_unstacked(weight, stacking)
+
+
+def _mark_stacks(weights: list[_Weight], guessed: Mapping[str, set[int]]) -> list[_Weight]:
+    """Marks the arrays whose guessed stacking axes are outside the traced matrices of a sibling.
+
+    The first layer of an ensemble, or of a dense mixture of experts, multiplies one input with all
+    members. Only the next layer keeps them apart, which attention's output never does with heads.
+    """
+
+    def describe(weight: _Weight) -> tuple[str, frozenset[tuple[int, int]]]:
+        module = _KERNEL.sub("", weight.name).rpartition("/")[0]
+        return module, frozenset((x, weight.shape[x]) for x in guessed.get(weight.name, ()))
+
+    confirmed = {
+        describe(x)
+        for x in weights
+        if x.use
+        and x.use.axes
+        and set(jax.tree.leaves(x.use.axes)).isdisjoint(guessed.get(x.name, ()))
+    }
+    return [x._replace(is_in_stack=describe(x) in confirmed) for x in weights]
 
 
 def _read_hidden(weight: _Weight, of_container: Collection[int]) -> MuonDimensionNumbers | None:

@@ -143,6 +143,24 @@ def test_one_einsum_over_all_experts_does_not_join_them(key):
     }
 
 
+@pytest.mark.slow
+def test_members_of_an_ensemble_stay_apart_and_heads_do_not():
+    def model(params, x):
+        critics, attention = params["critics"], params["attention"]
+        heads = jnp.tanh(jnp.einsum("bd,ndh->bnh", x, attention["q"]))
+        x = jnp.einsum("bnh,nhd->bd", heads, attention["o"])
+        return jax.vmap(lambda w: jnp.tanh(x @ w["first"]) @ w["second"])(critics).var()
+
+    first, second = np.ones((4, 32, 16), "f4"), np.ones((4, 16, 32), "f4")
+    params = {"critics": {"first": first, "second": second}, "attention": {"q": first, "o": second}}
+    assert list_matrices(*build(model, params)) == {
+        "Muon takes matrices of 32 x 16, 4 in each of critics/first",
+        "Muon takes matrices of 16 x 32, 4 in each of critics/second",
+        "Muon takes matrices of 32 x 64, 1 in each of attention/q",
+        "Muon takes matrices of 64 x 32, 1 in each of attention/o",
+    }
+
+
 def language_model(params, x):
     x = params["words"][jnp.argmax(x, -1)]
     x, _ = jax.lax.scan(lambda x, gain: (x * gain[None], None), x, params["gains"])
