@@ -96,7 +96,8 @@ LOOPS = {
 
 def test_no_guide_waits_for_its_steps():
     assert len(LOOPS) >= 7
-    assert [name for name, block in LOOPS.items() if "block_until_ready" in block] == []
+    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+    assert [page.name for page in pages if "block_until_ready(" in page.read_text("utf-8")] == []
 
 
 @pytest.mark.release
