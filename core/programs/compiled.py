@@ -20,7 +20,6 @@ import jax
 import jax.numpy as jnp
 import jaxlib.version
 import numpy as np
-from jax.experimental import serialize_executable
 
 from ... import __version__
 from ..files import caching, locks, whole_file
@@ -215,17 +214,24 @@ def _read(
             outline, _, program = content.partition(b"\n")
             if outputs is None:
                 outputs = jax.tree.structure(json.loads(outline))
-            return serialize_executable.deserialize_and_load(
+            return _import_serialization().deserialize_and_load(
                 program, inputs, outputs, execution_devices=devices or jax.local_devices()[:1]
             )
     return None
+
+
+def _import_serialization() -> Any:
+    """Imports it late, since `mesh_nodes.skips` takes this import for a plan to store a step."""
+    from jax.experimental import serialize_executable
+
+    return serialize_executable
 
 
 def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool = True) -> None:
     """Stores a program, readable by this user only; with `outlines`, its outputs' structure too."""
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
-        program, _, outputs = serialize_executable.serialize(compiled)
+        program, _, outputs = _import_serialization().serialize(compiled)
         # The structure as nested lists, with 0 for each array.
         outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves) if outlines else None)
         content = outline.encode() + b"\n" + program

@@ -1,6 +1,7 @@
 """Gradients that are not finite are counted, and a stalled node says so."""
 
 import importlib
+import subprocess
 import sys
 
 import jax
@@ -88,3 +89,17 @@ def test_a_default_step_can_be_serialized(without_cache):
     del sys.modules[name]
     training = Training(optimizer)
     assert "warn_of_skipped_gradients" in str(training.step.trace(*training.first, GOOD).jaxpr)
+
+
+ORDINARY_IMPORTS = """
+import sys
+import flax.linen, flax.nnx, orbax.checkpoint
+from gossamer import across_nodes, average, diloco, mean_model, pack_model, per_node, quantize
+from gossamer.core.training import Checkpointer
+assert "jax.experimental.serialize_executable" not in sys.modules
+"""
+
+
+@pytest.mark.newest
+def test_ordinary_imports_do_not_turn_the_warning_off():
+    subprocess.run([sys.executable, "-c", ORDINARY_IMPORTS], check=True)
