@@ -18,7 +18,7 @@ from ..partitioning.distributions import Distribution, shape_of, shard_evenly
 from .alignment import find_longer_dimension
 
 # Every sampler of `jax.random` ends in one of these. Their first operand is an array of keys.
-SAMPLERS = {"random_bits", "random_gamma"}
+SAMPLERS = {"random_bits", *shardings.REJECTION_SAMPLERS}
 _NUMBERED = {"random_bits", "random_split"}  # which give one key many results
 
 

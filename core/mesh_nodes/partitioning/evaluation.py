@@ -149,5 +149,5 @@ def _while(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Seque
     )
     is_whole = all(route[0] == REPLICATED for route in instruction.results)
     if is_whole and any(x.primitive.name == "random_bits" for x in jaxprs.walk(body.jaxpr)):
-        return shardings.keep_whole(results, nodes)  # as of `jax.random.poisson`
+        return shardings.keep_whole(results, nodes)  # as of `jax.random.binomial`
     return results

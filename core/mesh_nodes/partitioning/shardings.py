@@ -20,9 +20,11 @@ from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions
 from .distributions import shape_of, type_of
 
+# Samplers with a rejection loop inside one primitive; jax 0.10 has none for Poisson's distribution.
+REJECTION_SAMPLERS = {"random_gamma", "random_poisson"}
 # Under `vmap` these send messages. The nodes become groups of one convolution, whose images XLA
-# gathers. It gathers the operands of the next three too, and gamma's loop waits for all nodes.
-_SENDING_UNDER_VMAP = {*CONVOLUTIONS, "top_k", "approx_top_k", "fft", "random_gamma"}
+# gathers. It gathers the operands of the next three too, and a sampler's loop waits for all nodes.
+_SENDING_UNDER_VMAP = {*CONVOLUTIONS, "top_k", "approx_top_k", "fft", *REJECTION_SAMPLERS}
 
 
 def bind(
@@ -56,7 +58,7 @@ def bind(
         results = conversions.apart(run, operands, nodes)
     elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
         results = _on_every_node(run, operands, nodes)
-    elif name == "random_gamma":
+    elif name in REJECTION_SAMPLERS:
         results = keep_whole(run(operands), nodes)
     else:
         results = run(operands)

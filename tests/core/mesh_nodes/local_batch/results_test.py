@@ -177,6 +177,12 @@ def test_nodes_never_draw_the_same_noise_for_their_examples():
     assert [len(set(drawn.tolist())) for drawn in found] == [12] * 6
 
 
+def test_nodes_draw_different_poisson_counts():
+    found, _ = run(lambda rows, running: jax.random.poisson(KEY, 1000.0, (len(rows),)))
+    first, second = np.split(np.asarray(found), 2)
+    assert not np.array_equal(first, second)
+
+
 def test_a_result_for_each_pair_of_examples_is_refused():
     with pytest.raises(ValueError, match=r"result/2 must have a row for each example.*\(6, 6\)"):
         run(lambda rows, running: rows @ rows.T)
