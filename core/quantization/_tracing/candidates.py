@@ -91,10 +91,18 @@ def is_large(x: Any) -> bool:
     )
 
 
-def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None) -> Candidate | str:
+def judge(
+    name: str,
+    shape: Sequence[int],
+    survey: Survey,
+    constant: str | None,
+    *,
+    skips_gains: bool = True,
+) -> Candidate | str:
     """Returns a large parameter as a candidate, or the reason why its uses keep it in float.
 
-    `constant` is its kind by `find_constants`, if any.
+    `constant` is its kind by `find_constants`, if any. Without `skips_gains`, the gain of an einsum
+    that contracts nothing counts as matrices of one row.
     """
     if not (uses := survey.uses.get(name)):
         return UNUSED
@@ -106,7 +114,7 @@ def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None)
         return sign
     # This needs no edition: a matrix of one row has a scale for each element, so its codes are
     # exact, and floats give the same outputs up to the rounding of that scale.
-    if is_multiplied and all(map(_contracts_nothing, products)):
+    if skips_gains and is_multiplied and all(map(_contracts_nothing, products)):
         return GAIN
     layout = weights.layout_of(shape, uses)
     if not is_multiplied:

@@ -12,7 +12,7 @@ from .._q4_0 import Q4Zero
 from .._stepped import SingleStep, Stepped
 from ..granularity import CHANNEL
 from ..native.convolution import MAX_BYTE_CODE
-from ..policy import Policy
+from ..policy import Policy, quantize_rows
 from ..quantizer import Quantizer
 from . import candidates, convolutions, weights
 from .activations import Site
@@ -39,10 +39,15 @@ def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
 
 
 def judge(
-    name: str, shape: tuple[int, ...], survey: Survey, constants: Mapping[str, str]
+    name: str, shape: tuple[int, ...], site: Site, survey: Survey, constants: Mapping[str, str]
 ) -> candidates.Candidate | str:
     """Judges a parameter for `low_bits`; `constants` are those of `find_constants`."""
-    judged = candidates.judge(name, shape, survey, constants.get(name))
+    # A gain's inputs are rows of one element, which the default keeps exact. Other quantizers do
+    # not, and stored models have been trained with their errors and clipping thresholds.
+    are_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
+    judged = candidates.judge(
+        name, shape, survey, constants.get(name), skips_gains=are_inputs_exact
+    )
     if isinstance(judged, str) or not survey.find_edition(name).recognizes_buffers:
         return judged
     # Under `jax.jit` no values show that a table is a buffer, but this does.
@@ -65,7 +70,7 @@ def choose(
     edition = survey.find_edition(name)
     of_inputs = site.quantizer, site.name, edition.in_files
     if quantizer.chooses_weights:
-        if isinstance(judged := judge(name, shape, survey, constants), str):
+        if isinstance(judged := judge(name, shape, site, survey, constants), str):
             return judged
         if not isinstance(quantizer, Stepped):
             if any(use.is_convolved for use in survey.uses[name]):

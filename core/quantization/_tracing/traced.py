@@ -274,7 +274,10 @@ class Traced:
 
     def _find_reasons(self, names: Sequence[str]) -> dict[str, str]:
         """Returns why a policy that chooses its weights leaves some of these in float."""
-        choices = {name: self._choose(name, Site(name, None, name)) for name in names}
+        choices = {}
+        for name in names:
+            of_inputs = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
+            choices[name] = self._choose(name, Site(name, of_inputs, name))
         return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
     def _find_shards(self, names: Sequence[str]) -> None:

@@ -96,3 +96,11 @@ def test_a_file_with_quantized_gains_keeps_its_outputs(monkeypatch, tmp_path):
     loaded = gossamer.load_pretrained(path, model)
     assert not isinstance(loaded.params["gains"], jax.Array | np.ndarray)
     np.testing.assert_array_equal(loaded.apply(loaded.params, LEARNED), expected)
+
+
+@pytest.mark.slow
+def test_a_gain_keeps_the_learned_clips_that_checkpoints_have():
+    learned = gossamer.core.quantization.pact_plus(4)
+    policy = gossamer.Policy(gossamer.low_bits().weights, ((".*", learned),))
+    clips = gossamer.quantize(with_gains(by_einsum), policy).init(GAINS, LEARNED)
+    assert clips.keys() == {"gains/input", "kernels/input"}
