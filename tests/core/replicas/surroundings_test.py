@@ -141,7 +141,7 @@ def test_what_leaves_the_average_alone_is_accepted(name):
     chex.assert_trees_all_close(found["matrix"], expected["matrix"], atol=1e-6)
 
 
-AVERAGES = {
+AVERAGING_OPTIMIZERS = {
     "diloco": gossamer.diloco(1e-2, bits=32),
     "muloco": gossamer.muloco(1e-2),
     "local_steps": gossamer.local_steps(SGD, 4),
@@ -152,9 +152,9 @@ AVERAGES = {
 
 
 @pytest.mark.sampled(0, always=["diloco"])
-@pytest.mark.parametrize("name", AVERAGES)
+@pytest.mark.parametrize("name", AVERAGING_OPTIMIZERS)
 def test_reduce_on_plateau_after_an_average_is_refused_with_a_way_that_works(name):
-    chain = optax.chain(AVERAGES[name], optax.contrib.reduce_on_plateau())
+    chain = optax.chain(AVERAGING_OPTIMIZERS[name], optax.contrib.reduce_on_plateau())
     with pytest.raises(ValueError, match=r"optax\.contrib\.reduce_on_plateau.*inject_hyperparams"):
         update(chain)
 
