@@ -125,6 +125,7 @@ def parallelize(
         if engine == "vmap":
             return simulate()
         if num_devices < num_learners:
+            assert isinstance(axis_name, str)  # A tuple comes with a mesh of one device for each.
             of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
             return _share_or_simulate(lambda: over_all(of_device)(*arrays), simulate)
         if placement is not None:
