@@ -77,10 +77,21 @@ class Result:
     accuracy: float  # test accuracy of the saved model
 
 
+def find_kernels() -> Any:
+    """Tells `diloco` to use Muon for both layers, which suits this classifier on validation data.
+
+    In a larger model, omit `matrix_axes` and name the output layer "head", so that it gets AdamW.
+    """
+    model, pixels = Perceptron(), np.zeros((1, 784), np.float32)
+    variables = jax.eval_shape(lambda: model.init(jax.random.key(0), pixels))
+    return gossamer.find_matrices(variables)
+
+
 def list_methods() -> list[Method]:
     """Returns the methods, which all use the learning rate that was tuned for dense training."""
     schedule = optax.cosine_decay_schedule(LEARNING_RATE, STEPS)
-    diloco = gossamer.diloco(schedule)  # 1: replaces optax.adamw(schedule)
+    # 1: replaces optax.adamw(schedule). `matrix_axes` is optional, see `find_kernels`.
+    diloco = gossamer.diloco(schedule, matrix_axes=find_kernels())
     one_neighbor = gossamer.topology.one_peer_exponential(NODES)
     return [
         Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # equals optax.adamw
