@@ -63,17 +63,9 @@ def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
     assert np.any(found["kernel"])
 
 
-@pytest.fixture
-def without_cache():
-    """Turns off the persistent compilation cache, as in a plain program."""
-    was_enabled = jax.config.jax_enable_compilation_cache
-    jax.config.update("jax_enable_compilation_cache", False)
-    yield
-    jax.config.update("jax_enable_compilation_cache", was_enabled)
-
-
 @pytest.mark.newest
-def test_a_default_step_can_be_serialized(without_cache):
+def test_a_default_step_can_be_serialized(set_jax_cache):
+    set_jax_cache(False)  # XLA loses the kernels if it serializes a program from the cache.
     name, optimizer = "jax.experimental.serialize_executable", gossamer.diloco(0.1)
     executables = importlib.import_module(name)
     training = Training(optimizer)
