@@ -2,7 +2,8 @@
 
 Each host's clock would choose another step. orbax's ``ContinuousCheckpointingPolicy`` asks the
 coordinator in every step, a round trip that local steps exist to avoid. Here the first process
-announces, every few seconds, whether to save and at which step to ask again.
+announces whether to save and at which step to ask again: seldom at first, and more often as the
+checkpoint comes near.
 """
 
 import time
@@ -12,7 +13,9 @@ from jax.experimental import multihost_utils
 
 from .. import processes
 
-_ASK_SECONDS = 5.0  # between two announcements; a round trip of 50 ms then costs 1%
+# Announcements are so far apart that the checkpoint is on time even if steps get this much slower.
+_SLOWDOWN = 8
+_ASK_SECONDS = 5.0  # Near the checkpoint, asking more often than this is not worth a round trip.
 
 
 class SaveSchedule:
@@ -40,8 +43,9 @@ class SaveSchedule:
         seconds_left = self._saved_time + self._interval - now
         is_due = seconds_left < stride_seconds and step % self._stride == 0 and not is_writing
 
-        # The speed may change, so cover half of the time left, and at most double the last gap.
-        horizon = min(_ASK_SECONDS, abs(self._interval if is_due else seconds_left) / 2)
+        # The speed may change, so cover a part of the time left, and at most double the last gap.
+        until_save = self._interval if is_due else seconds_left  # negative behind a slow write
+        horizon = min(max(until_save / _SLOWDOWN, _ASK_SECONDS), abs(until_save) / 2)
         strides_ahead = max(1, int(min(horizon / stride_seconds, 2 * strides_done)))
         if processes.are_several():
             decision = np.array([is_due, strides_ahead], np.int32)

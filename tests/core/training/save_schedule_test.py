@@ -37,3 +37,9 @@ def test_checkpoints_come_just_within_the_interval_as_the_speed_changes(monkeypa
 def test_a_slow_write_postpones_the_next_checkpoint(monkeypatch):
     saved, _ = simulate(monkeypatch, [1] * 3000, stride=1, write_seconds=1000)
     assert np.diff(list(saved.values())) == pytest.approx([1000, 1000], abs=5)
+
+
+def test_a_checkpoint_costs_few_announcements(monkeypatch):
+    saved, announcements = simulate(monkeypatch, [1 / 5] * 30_100, stride=1)
+    assert len(saved) == 10
+    assert announcements <= 45 * len(saved)  # Asking every five seconds would take 130.
