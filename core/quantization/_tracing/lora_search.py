@@ -131,6 +131,7 @@ class AdapterSearch:
         self._obstacles: dict[_Matmul, tuple[str, str]] = {}  # a base weight and the reason
         self._num_consumers: collections.Counter[_Matmul] = collections.Counter()
         self._num_matmuls: collections.Counter[str] = collections.Counter()  # by weight
+        self._num_returns: collections.Counter[str] = collections.Counter()  # by weight
 
     def list_adapted(self) -> list[str]:
         """Lists the weights that have an adapter, whether or not it can be merged."""
@@ -146,6 +147,7 @@ class AdapterSearch:
         adapter, *others = (_lay_out(match, shapes) for match in matches)
         if adapter is None or any(other != adapter for other in others):
             return _OTHER_SHAPES
+        num_uses -= self._num_returns[name]
         counts = num_uses, self._num_matmuls[adapter.down], self._num_matmuls[adapter.up]
         is_shared = any(self._num_consumers[x] != 1 for match in matches for x in match.matmuls)
         return _OTHER_USES if is_shared or {*counts} != {len(matches)} else adapter
@@ -174,6 +176,14 @@ class AdapterSearch:
     def consume(self, arrays: Sequence[Any]) -> None:
         """Notes that the program needs the values of some arrays as they are."""
         self._num_consumers.update(term.origin for x in arrays for term in self._terms(x))
+
+    def note_return(self, name: str) -> None:
+        """Notes that a use of a weight only hands it back, as the transforms of NNX do."""
+        self._num_returns[name] += 1
+
+    def find_origin(self, array: Any) -> Any:
+        """Returns what an array is a cast, reshaped or scaled copy of; else the array."""
+        return self._alias(array).origin
 
     def _terms(self, array: Any) -> list[_Term]:
         return self._sums.get(id(array), (None, []))[1]

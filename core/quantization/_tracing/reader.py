@@ -97,6 +97,11 @@ class Reader:
         outputs = self.evaluate(closed, arguments)
         if self.survey is not None:
             self.survey.adapter_search.consume(outputs)
+            # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
+            returned = [x for x in outputs if isinstance(x, WeightView) and id(x) not in given]
+            for weight in returned:
+                if any(weight.view is x.view for x in list_views(arguments)):
+                    self.survey.adapter_search.note_return(weight.name)
         return [
             self._unwatched(x) if id(x) in given and self._follows(x) else self.as_array(x)
             for x in outputs

@@ -185,6 +185,33 @@ def test_lora_linear_of_nnx_with_quantized_inputs(tmp_path):
     np.testing.assert_array_equal(model.lora.lora_b[...], PARAMS["b"])
 
 
+class Rematerialized(nnx.Module):
+    def __init__(self, depth):
+        self.depth, self.layer = depth, nnx.LoRALinear(64, 64, lora_rank=16, rngs=nnx.Rngs(0))
+        lora = self.layer.lora
+        self.layer.kernel[...], lora.lora_a[...], lora.lora_b[...] = PARAMS.values()
+
+    def __call__(self, x):
+        def block(layer, x):
+            return layer(x)
+
+        for _ in range(self.depth):
+            block = nnx.remat(block)
+        return block(self.layer, x)
+
+
+@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.parametrize("depth", [1, 2])
+def test_lora_under_nnx_remat_has_the_merged_weight_and_its_gradient(depth):
+    model = gossamer.quantize(Rematerialized(depth), gossamer.q4_0(), lora=True)
+    served = by_gguf(PARAMS["w"] + PARAMS["a"] @ PARAMS["b"])
+    assert_close(nnx.jit(lambda model: model(X))(model), X @ served)
+    only_adapters = nnx.DiffState(0, nnx.LoRAParam)
+    gradients = nnx.jit(nnx.grad(lambda model: model(X).sum(), argnums=only_adapters))(model)
+    expected = (X @ PARAMS["a"]).T @ np.ones((5, 64))
+    assert_close(gradients["layer"]["lora"]["lora_b"][...], expected)
+
+
 @release
 def test_a_module_of_equinox():
     class Adapted(eqx.Module):
