@@ -7,7 +7,6 @@ A method may keep its cache in a plain object, and the order of a dictionary may
 import collections
 import contextlib
 import copy
-import dataclasses
 import functools
 import sys
 import types
@@ -137,6 +136,16 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
         write(node, {key: replace(value) for key, value in read(node).items()})
 
 
+def is_made_at_run_time(kind: type) -> bool:
+    """Tells whether a class only bears the name of the standard module whose code created it.
+
+    Calling a metaclass gives it the module "abc", and `types.new_class` or `make_dataclass` "types".
+    """
+    if kind.__module__ not in ("abc", "types"):
+        return False
+    return getattr(sys.modules[kind.__module__], kind.__name__, None) is not kind
+
+
 def _flatten_one_level(node: Any) -> tuple[list[Any], Any]:
     return jax.tree.flatten(node, lambda child: child is not node)
 
@@ -144,10 +153,8 @@ def _flatten_one_level(node: Any) -> tuple[list[Any], Any]:
 @functools.lru_cache(maxsize=1024)
 def _find_slots(kind: type) -> tuple[str, ...] | None:
     """Returns the slots of a class whose attributes may be read and set; else None."""
-    is_record = kind is types.SimpleNamespace or (
-        dataclasses.is_dataclass(kind) and kind.__module__ == "types"  # of `make_dataclass`
-    )
-    is_foreign = str(kind.__module__).partition(".")[0] in _FOREIGN_PACKAGES and not is_record
+    is_users = kind is types.SimpleNamespace or is_made_at_run_time(kind)
+    is_foreign = str(kind.__module__).partition(".")[0] in _FOREIGN_PACKAGES and not is_users
     if is_foreign or issubclass(kind, Opaque | type | tuple | types.ModuleType | Tracer):
         return None
     return tuple(

@@ -9,7 +9,7 @@ import contextlib
 import functools
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -71,6 +71,30 @@ def take_arrays(module: Any, *, only_trained: bool = False) -> dict[str, Any]:
 def find_buffers(module: Any) -> set[str]:
     """See `Library.find_buffers`: arrays that are attributes, without a variable."""
     return {place.path for place in _list_buffers(module)}
+
+
+def restore_names(module: Any, paths: Collection[str]) -> dict[str, str]:
+    """Returns the module's path for each path of a file of release 0.8.0 or earlier.
+
+    These releases numbered the attributes of a class that was made at run time, as qwix makes them
+    for LoRA, in the order of their names. Any other path stays as it is.
+    """
+    own = [path.split("/") for path in take_arrays(module)]
+    restored = {path: path.split("/") for path in paths}
+    for node, prefix, *_ in _walk(_Place(module)):  # a module comes before its submodules
+        if not isinstance(node, nnx.Module) or not objects.is_made_at_run_time(type(node)):
+            continue
+        above = prefix.split("/") if prefix else []
+        depth = len(above)
+        stored = [parts for parts in restored.values() if parts[:depth] == above]
+        numbers = sorted({parts[depth] for parts in stored}, key=_numbers_first)
+        names = sorted(
+            {parts[depth] for parts in own if parts[:depth] == above}, key=_numbers_first
+        )
+        if len(numbers) == len(names) and all(map(str.isdecimal, numbers)):
+            for parts in stored:
+                parts[depth] = names[numbers.index(parts[depth])]
+    return {path: "/".join(parts) for path, parts in restored.items()}
 
 
 def find_weights(module: Any) -> dict[str, Any]:

@@ -35,6 +35,11 @@ def read(
             "requires an `equinox.nn.State`. Call `load_pretrained(path, module, state)`, and use "
             "the result's `.module` and `.state`."
         )
+    if function.library is not equinox_modules:
+        from ..modules import nnx_modules  # which imports flax
+
+        names = nnx_modules.restore_names(function.module, leaves)
+        leaves = {names[name]: leaf for name, leaf in leaves.items()}
     # Files of release 0.5.0 have no buffers, so the module keeps its own.
     missing = function.library.find_buffers(function.module) - leaves.keys()
     like = {name: x for name, x in function.take_arrays().items() if name not in missing}

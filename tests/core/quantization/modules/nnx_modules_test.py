@@ -9,6 +9,7 @@ from flax import nnx
 
 import gossamer
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
+from gossamer.core.quantization.files import network_file
 
 TOKENS = np.random.default_rng(0).integers(128, size=(4, 9))
 LEARNED = gossamer.Policy(((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),))
@@ -137,3 +138,39 @@ def test_explicit_shardings_of_weights_and_activations_change_nothing(policy):
         found = differentiate(lambda x, *axes: jax.device_put(x, jax.P(*axes)), jax.P("data"))
     for ours, theirs in zip(found, expected, strict=True):
         assert np.linalg.norm(ours - theirs) < 1e-3 * np.linalg.norm(theirs)
+
+
+class Classifier(nnx.Module):
+    def __init__(self, seed=0, *, has_new_classes=False):
+        rngs = nnx.Rngs(seed)
+        self.layer, self.head = nnx.Linear(64, 64, rngs=rngs), nnx.Linear(64, 64, rngs=rngs)
+        for module in (self, self.layer) if has_new_classes else ():  # as qwix does for LoRA
+            kind = type(module)
+            module.__class__ = type(kind)(kind.__name__, (kind,), {})
+
+    def __call__(self, x):
+        return self.head(nnx.relu(self.layer(x)))
+
+
+@pytest.mark.slow
+def test_classes_made_at_run_time_keep_their_attribute_names():
+    x, policy = jax.random.normal(jax.random.key(0), (8, 64)), gossamer.q4_0(keep="head/kernel")
+    model = gossamer.quantize(Classifier(has_new_classes=True), policy)
+    np.testing.assert_array_equal(model(x), gossamer.quantize(Classifier(), policy)(x))
+    assert gossamer.quantized_weights(model)["layer/kernel"].values.dtype == jnp.int8
+
+
+@pytest.mark.slow
+def test_a_file_with_numbered_attributes_loads_into_classes_made_at_run_time(tmp_path):
+    x = jax.random.normal(jax.random.key(0), (8, 64))
+    model = gossamer.quantize(Classifier(), gossamer.q4_0())
+    expected, arrays = model(x), gossamer.pack_model(model).params
+    # As release 0.8.0 names them; it counts an attribute of NNX's own first.
+    numbered = {"1/bias": "head/bias", "1/kernel": "head/kernel"}
+    numbered |= {"2/1": "layer/bias", "2/2": "layer/kernel"}
+    stored = {old: arrays[new] for old, new in numbered.items()}
+    network_file.write(path := tmp_path / "model.safetensors", stored, {}, {})
+    loaded = gossamer.load_pretrained(path, Classifier(1, has_new_classes=True))
+    np.testing.assert_allclose(loaded(x), expected, atol=1e-5)
+    with pytest.raises(ValueError, match="another network"):
+        gossamer.load_pretrained(path, Classifier(1))
