@@ -342,6 +342,8 @@ class QuantizedFunction:
             plan.warn_of_adapters(traced.survey, {})
         plan.compare_joined_shards(traced.decisions)
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
+        if traced.decisions:
+            plan.warn_of_fused_scales(traced.survey, {})
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)

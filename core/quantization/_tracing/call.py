@@ -102,6 +102,7 @@ class Call:
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
             plan.warn_of_adapters(self._survey, {key: x.name for key, x in own.items()})
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
+            plan.warn_of_fused_scales(self._survey, {key: x.name for key, x in own.items()})
             plan.examine({x.name: x.value for x in own.values()})
             plan.compare_decisions(
                 {key: (x.name, x.value.shape) for key, x in own.items()}, self._survey

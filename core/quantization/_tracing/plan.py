@@ -22,6 +22,7 @@ from . import (
     activations,
     candidates,
     constants,
+    fused_scales,
     lora,
     recipes,
     structure,
@@ -84,6 +85,7 @@ class Plan(Opaque):
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
     _spoiled: frozenset[str] = frozenset()  # and those that it has named
+    _has_warned_of_scales = False
 
     def __init__(
         self,
@@ -159,6 +161,12 @@ class Plan(Opaque):
         """Warns of LoRA adapters that are not merged; `paths` are by the keys of the survey."""
         if self.lora is not None:
             self.lora.warn_if_separate(survey, {name: name for name in self._shapes} | {**paths})
+
+    def warn_of_fused_scales(self, survey: Survey, paths: Mapping[str, str]) -> None:
+        """Warns once of NVFP4 matrices that vLLM would scale wrongly; call it after `record`."""
+        if not self._has_warned_of_scales:
+            by_name = {name: x for (name, _), x in self._decisions.items()}
+            self._has_warned_of_scales = fused_scales.warn(by_name, survey, paths)
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Refuses a policy that does not fit the first parameters that it is shown."""
