@@ -5,7 +5,7 @@ Nothing here knows of quantization. Weights are ``[layers, in, out]``, under the
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import jax
 import jax.numpy as jnp
@@ -17,6 +17,8 @@ from gossamer.core import hub
 Tree = dict[str, Any]
 
 LORA_SCALE = 2.0  # alpha / rank
+DEFAULT_ROPE_THETA = 10_000.0  # of transformers' `LlamaConfig`
+TOKENIZER_SETTINGS = "tokenizer_config.json", "chat_template.jinja", "chat_template.json"
 HUB_NAMES = {
     "attn_norm": "input_layernorm",
     "attn_q": "self_attn.q_proj",
@@ -32,25 +34,50 @@ HUB_NAMES = {
 
 def load(model: str) -> tuple[Tree, Tree, Path]:
     """Returns the config, float32 weights and tokenizer file of a hub model or a folder."""
+    is_folder = Path(model).is_dir()
 
     def find(name: str) -> Path:
-        return Path(model, name) if Path(model).is_dir() else hub.download(model, name)
+        return Path(model, name) if is_folder else hub.download(model, name)
+
+    def refuse(reason: str) -> NoReturn:
+        this_file = Path(__file__).name
+        raise ValueError(f"{model} is not built like SmolLM2: {reason}; adapt {this_file} to it.")
 
     config = json.loads(find("config.json").read_text(encoding="utf-8"))
-    is_llama = config.get("model_type") == "llama" and not config.get("rope_scaling")
-    if not is_llama or not config.get("tie_word_embeddings"):
-        raise ValueError(f"{model} is not built like SmolLM2; adapt {Path(__file__).name} to it.")
+    if config.get("model_type") != "llama" or not config.get("tie_word_embeddings"):
+        refuse("it is not a Llama with tied embeddings")
+    # Transformers 5 keeps the settings of the rotary embedding in one dictionary.
+    rope = config.get("rope_parameters") or config.get("rope_scaling") or {}
+    if rope.get("rope_type", rope.get("type", "default")) != "default":
+        refuse("it scales its rotary embedding")
+    config["rope_theta"] = rope.get("rope_theta", config.get("rope_theta", DEFAULT_ROPE_THETA))
+    head_size = config["hidden_size"] // config["num_attention_heads"]
+    if config.get("hidden_act", "silu") != "silu" or config.get("head_dim") not in (
+        None,
+        head_size,
+    ):
+        refuse("it has another activation function or head size")
     tensors = load_file(find("model.safetensors"))
 
-    def read(name: str) -> np.ndarray:
-        return tensors[f"model.{name}.weight"].astype(np.float32)
+    def take(name: str) -> np.ndarray:
+        if f"model.{name}.weight" not in tensors:
+            refuse(f"it lacks model.{name}.weight")
+        return tensors.pop(f"model.{name}.weight").astype(np.float32)
 
     num_layers = config["num_hidden_layers"]
     layers = {
-        name: np.array([read(f"layers.{n}.{hub_name}").T for n in range(num_layers)])
+        name: np.array([take(f"layers.{n}.{hub_name}").T for n in range(num_layers)])
         for name, hub_name in HUB_NAMES.items()
     }
-    base = {"token_embd": read("embed_tokens"), "output_norm": read("norm"), "layers": layers}
+    base = {"token_embd": take("embed_tokens"), "output_norm": take("norm"), "layers": layers}
+    if np.array_equal(tensors.get("lm_head.weight", ()), base["token_embd"]):
+        del tensors["lm_head.weight"]  # Some writers store a tied matrix twice.
+    if tensors:
+        refuse(f"it has further tensors, such as {min(tensors)}")
+
+    # `gguf` looks for the chat template and the special tokens beside the tokenizer.
+    for name in () if is_folder else TOKENIZER_SETTINGS:
+        hub.find_file(model, name)
     return config, base, find("tokenizer.json")
 
 

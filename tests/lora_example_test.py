@@ -4,9 +4,11 @@ import json
 import os
 import re
 import runpy
+import shutil
 import socket
 import subprocess
 import sys
+import types
 from pathlib import Path
 
 import gguf
@@ -61,6 +63,54 @@ def read_gguf(path, names):
     for name in "attn_q", "attn_k":  # from pairs of neighbors to the halves of a head
         layers[name] = layers[name].reshape(2, 32, 2, 8, 2).swapaxes(3, 4).reshape(2, 32, 32)
     return base | {"layers": layers}
+
+
+@pytest.fixture
+def example(monkeypatch):
+    monkeypatch.syspath_prepend(EXAMPLE.parent)
+    return types.SimpleNamespace(**runpy.run_path(str(EXAMPLE)))
+
+
+def test_a_hub_model_of_transformers_5_keeps_its_chat_template(example, tmp_path, monkeypatch):
+    remote, cache = tmp_path / "remote", tmp_path / "cache"
+    remote.mkdir(), cache.mkdir()
+    write_model(remote, example.llama.HUB_NAMES)
+    config = {name: x for name, x in CONFIG.items() if name != "rope_theta"}
+    config["rope_parameters"] = {"rope_type": "default", "rope_theta": 500}
+    (remote / "config.json").write_text(json.dumps(config))
+    (remote / "tokenizer_config.json").write_text('{"model_max_length": 64}')
+    (remote / "chat_template.jinja").write_text("{{ messages[0].content }}")
+
+    def find_file(repository, name, revision=None):
+        return Path(shutil.copy(remote / name, cache)) if (remote / name).exists() else None
+
+    monkeypatch.setattr(example.llama.hub, "find_file", find_file)
+    config, base, tokenizer = example.llama.load("example/tiny")
+    example.write_gguf(tmp_path / "tiny.gguf", base, config, tokenizer)
+    fields = gguf.GGUFReader(tmp_path / "tiny.gguf").fields
+    assert fields["tokenizer.chat_template"].contents() == "{{ messages[0].content }}"
+    assert fields["llama.rope.freq_base"].contents() == 500
+
+
+@pytest.mark.parametrize(
+    ("settings", "tensor", "reason"),
+    [
+        ({}, "model.layers.0.self_attn.q_proj.bias", "further tensors, such as .*q_proj.bias"),
+        ({}, "lm_head.weight", "further tensors, such as lm_head"),
+        ({"rope_parameters": {"rope_type": "llama3"}}, None, "scales its rotary"),
+        ({"rope_scaling": {"type": "linear"}}, None, "scales its rotary"),
+        ({"hidden_act": "gelu"}, None, "activation function"),
+        ({"num_hidden_layers": 3}, None, "lacks model.layers.2"),
+    ],
+)
+def test_load_refuses_what_the_model_would_ignore(example, tmp_path, settings, tensor, reason):
+    write_model(tmp_path, example.llama.HUB_NAMES)
+    (tmp_path / "config.json").write_text(json.dumps(CONFIG | settings))
+    if tensor:
+        tensors = safetensors.numpy.load_file(tmp_path / "model.safetensors") | {tensor: draw(32)}
+        safetensors.numpy.save_file(tensors, tmp_path / "model.safetensors")
+    with pytest.raises(ValueError, match=reason):
+        example.llama.load(str(tmp_path))
 
 
 @pytest.mark.release
