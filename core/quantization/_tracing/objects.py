@@ -139,7 +139,7 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
 def is_made_at_run_time(kind: type) -> bool:
     """Tells whether a class only bears the name of the standard module whose code created it.
 
-    Calling a metaclass gives it the module "abc", and `types.new_class` or `make_dataclass` "types".
+    A call of a metaclass gives "abc"; `types.new_class` and `make_dataclass` give "types".
     """
     if kind.__module__ not in ("abc", "types"):
         return False
