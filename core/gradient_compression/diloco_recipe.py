@@ -27,7 +27,13 @@ class _Recipe(NamedTuple):
 
 # Chosen on validation sets, with 4 workers: for Muon on four small networks, and for AdamW on a
 # Transformer, whose loss stays within 0.3% if `matrix_scale` is halved or doubled.
-_RECIPES = {"muon": _Recipe(0.6, 1.0, 3.0), "adamw": _Recipe(0.7, 0.5, 2.0)}
+_RECIPES = {
+    "muon": _Recipe(0.6, 1.0, 3.0),
+    "adamw": _Recipe(0.7, 0.5, 2.0),
+    # Chosen on three runs of 100 steps. Pretrained weights need the step size of dense AdamW from
+    # the start: Muon's steps are shorter, and a large outer momentum takes many rounds to build up.
+    "adamw_fine_tuning": _Recipe(0.3, 1.0, 1.0),
+}
 # The outer momentum acts on top of a worker's own, which must therefore fade within a round.
 _MUON_MOMENTUM = 0.9
 _B1_EXPONENT = 6
@@ -45,7 +51,7 @@ def diloco(
     mask: Any = None,
     *,
     nesterov: bool = True,
-    inner: Literal["muon", "adamw"] = "muon",
+    inner: Literal["muon", "adamw", "adamw_fine_tuning"] = "muon",
     sync_every: int = 14,
     bits: int = 4,
     outer_momentum: float | None = None,
@@ -77,9 +83,12 @@ def diloco(
         mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
             all parameters.
         nesterov: whether AdamW uses Nesterov momentum, as in ``optax.contrib.muon``.
-        inner: the optimizer for the weight matrices of hidden layers. "muon" reaches a lower loss
-            than "adamw". Embeddings, output layers and vectors always use AdamW.
-        sync_every: the number of local steps between synchronizations.
+        inner: the optimizer for the weight matrices of hidden layers. From scratch, "muon" reaches
+            a lower loss than "adamw". For fine-tuning, including LoRA, use "adamw_fine_tuning": it
+            keeps your learning rate for all parameters, and has less outer momentum. Embeddings,
+            output layers and vectors always use AdamW.
+        sync_every: the number of local steps between synchronizations. Use about a hundredth of
+            the run's steps, or a twentieth on two nodes and for fine-tuning.
         bits: the number of bits per communicated value: 4 (quantized, with error feedback) or 32
             (uncompressed).
         outer_momentum: the momentum of the outer step, in [0, 1). None selects the value tuned for
@@ -212,8 +221,8 @@ def _check_options(
 ) -> None:
     if not isinstance(inner, str) or inner not in _RECIPES:
         raise ValueError(
-            f'`inner` must be "muon" or "adamw", got {inner!r:.60}; for any other optimizer, use '
-            "`gossamer.local_steps(optimizer, sync_every)`."
+            f'`inner` must be "muon", "adamw" or "adamw_fine_tuning", got {inner!r:.60}; for '
+            "any other optimizer, use `gossamer.local_steps(optimizer, sync_every)`."
         )
     for name, value in ("sync_every", sync_every), ("bits", bits):
         if not isinstance(value, numbers.Integral):

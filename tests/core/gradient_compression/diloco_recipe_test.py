@@ -56,7 +56,7 @@ def by_loop(inner):
 
 
 @pytest.mark.sampled(1, newest=1)
-@pytest.mark.parametrize("inner", ["muon", "adamw"])
+@pytest.mark.parametrize("inner", ["muon", "adamw", "adamw_fine_tuning"])
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_nodes_train_as_a_loop_over_workers_does(inner, local_batch, caplog):
     mesh = programs.make_mesh(2, 2)
@@ -77,6 +77,17 @@ def test_nodes_train_as_a_loop_over_workers_does(inner, local_batch, caplog):
         # Ten steps of 0.01, in which Newton-Schulz multiplies a rounding by up to 500.
         chex.assert_trees_all_close(found, jax.device_get(expected), atol=1e-5)
     assert "mean_model" not in caplog.text
+
+
+def test_fine_tuning_steps_are_those_of_adamw_for_matrices_and_vectors_alike():
+    tx = gossamer.diloco(RATE, eps=EPS, weight_decay=0, nesterov=False, inner="adamw_fine_tuning")
+    gradient = jax.jit(jax.grad(loss))(START, BATCHES[0])
+    replicas = gossamer.replicate((gradient, tx.init(START), START), 2)
+    updates, _ = jax.jit(jax.vmap(tx.update, axis_name="learner"))(*replicas)
+    dense = optax.adam(RATE, eps=EPS)
+    expected, _ = dense.update(gradient, dense.init(START))
+    # The two bias corrections, 1 - 0.999 in float32 among them, are rounded differently.
+    chex.assert_trees_all_close(gossamer.average(updates), expected, rtol=1e-4)
 
 
 @pytest.mark.release
