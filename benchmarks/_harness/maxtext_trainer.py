@@ -107,7 +107,9 @@ def build_step(model_name: str, method: str, settings: Sequence[str] = ()) -> It
         )
         if method.startswith("diloco"):
             has_experts = config.num_experts > 1
-            function = gossamer.per_node(function, mesh, batch="data", local_batch=has_experts)
+            function = gossamer.per_node(
+                function, mesh, batch="data", local_metrics=True, local_batch=has_experts
+            )
         jitted = jax.jit(
             function, in_shardings=inputs, out_shardings=outputs, donate_argnums=donated
         )
