@@ -27,7 +27,7 @@ class Study:
     def __init__(self, data: Path, results: Path, measures: bool = True):
         self._name, self._folder = data.name.partition(".")[0], results.parent
         self.results = Results(results, self._name, measures)
-        self._rows = functools.cache(lambda task: scratch_tasks.load_rows(task, data, self._folder))
+        self.rows = functools.cache(lambda task: scratch_tasks.load_rows(task, data, self._folder))
         if measures:
             self._folder.mkdir(parents=True, exist_ok=True)
 
@@ -35,10 +35,22 @@ class Study:
         """Returns the loss at the end of a run, on the rows of "dev" or "test"."""
 
         def measure() -> float:
-            weights, _ = simulation.train(run, self._rows(run.task))
-            return simulation.held_out_loss(TASKS[run.task], weights, self._rows(run.task)[split])
+            weights, _ = simulation.train(run, TASKS[run.task], self.rows(run.task))
+            return simulation.held_out_loss(TASKS[run.task], weights, self.rows(run.task)[split])
 
         return self.results.look_up(f"{run}, {split}", measure)
+
+    def accuracy(self, run: Run, split: str) -> float:
+        """Returns a classifier's accuracy at the end of a run."""
+        task = TASKS[run.task]
+        assert task.accuracy is not None
+        scored = task._replace(loss=task.accuracy)
+
+        def measure() -> float:
+            weights, _ = simulation.train(run, task, self.rows(run.task))
+            return simulation.held_out_loss(scored, weights, self.rows(run.task)[split])
+
+        return self.results.look_up(f"{run}, {split} accuracy", measure)
 
     def tune(self, run: Run, num_runs: int = SEARCH_RUNS) -> Run:
         """Returns a run with the best hyperparameters of a search that begins at its own."""
@@ -56,8 +68,8 @@ class Study:
         """Returns the "curve" of a long run's development loss, and its "test" loss; it resumes."""
 
         def measure() -> dict[str, Any]:
-            splits, checkpoint = self._rows(run.task), self._folder / f"{self._name}, {run}.npz"
-            weights, curve = simulation.train(run, splits, checkpoint)
+            splits, checkpoint = self.rows(run.task), self._folder / f"{self._name}, {run}.npz"
+            weights, curve = simulation.train(run, TASKS[run.task], splits, checkpoint)
             test = simulation.held_out_loss(TASKS[run.task], weights, splits["test"])
             return {"curve": curve, "test": test}
 

@@ -1,6 +1,8 @@
 """Unlike networks to train from scratch, each with its data.
 
-    tiny, small, large   Transformers for the next token of a text with a sentence in each line
+    tiny to large        Transformers for the next token of a text with a sentence in each line
+    corpora              the tiny Transformer for the next byte, from a folder with a .txt file for
+                         each site
     mixer                an MLP-Mixer for CIFAR-10, from a folder with train.npz and test.npz,
                          which hold `images` [number, 32, 32, 3] of uint8 and `labels`
     lstm                 an LSTM for the next letter in the column `target` of a table with `split`
@@ -30,8 +32,10 @@ class Task(NamedTuple):
 
     read_rows: Callable[[Path], Splits]
     draw_weights: Callable[[int], Any]  # from a seed
-    loss: Callable[[Any, jax.Array], jax.Array]  # of weights and rows
+    # Of weights and rows. Large frozen arrays go into a `jax.tree_util.Partial`, not a closure.
+    loss: Callable[[Any, jax.Array], jax.Array]
     batch: int  # rows of a step, over all nodes
+    accuracy: Callable[[Any, jax.Array], jax.Array] | None = None  # of a classifier
 
 
 def load_rows(name: str, data: Path, folder: Path) -> Splits:
@@ -79,7 +83,7 @@ def _draw_mixer(seed: int, width: int = 32) -> Any:
     return {"embedding": matrix(192, width), "layers": layers, "head": matrix(width, 10) / 2}
 
 
-def _mixer_loss(weights: Any, rows: jax.Array) -> jax.Array:
+def _mixer_logits(weights: Any, rows: jax.Array) -> jax.Array:
     pixels = rows[:, :-1].reshape(-1, 192) / 64 - 2
     x = pixels @ weights["embedding"]  # [rows * patches, width]
     by_image = len(rows), 16, -1
@@ -88,8 +92,16 @@ def _mixer_loss(weights: Any, rows: jax.Array) -> jax.Array:
         x += jnp.einsum("npw,pq->nqw", normalized, layer["patches"]).reshape(x.shape)
         normalized = transformer.normalize(x, layer["perceptron_norm"])
         x += jax.nn.relu(normalized @ layer["up"]) @ layer["down"]
-    logits = jax.nn.standardize(x.reshape(by_image).mean(axis=1)) @ weights["head"]
+    return jax.nn.standardize(x.reshape(by_image).mean(axis=1)) @ weights["head"]
+
+
+def _mixer_loss(weights: Any, rows: jax.Array) -> jax.Array:
+    logits = _mixer_logits(weights, rows)
     return optax.softmax_cross_entropy_with_integer_labels(logits, rows[:, -1].astype(int)).mean()
+
+
+def _mixer_accuracy(weights: Any, rows: jax.Array) -> jax.Array:
+    return jnp.mean(_mixer_logits(weights, rows).argmax(axis=1) == rows[:, -1])
 
 
 def _read_letters(table: Path, length: int = 33) -> Splits:
@@ -132,6 +144,26 @@ def _lstm_loss(weights: Any, rows: jax.Array) -> jax.Array:
     return optax.softmax_cross_entropy_with_integer_labels(logits, letters[1:]).mean()
 
 
+def _read_corpora(folder: Path, length: int = 33) -> Splits:
+    """A row has bytes of UTF-8, and then the number of its corpus. All get equally many rows."""
+    texts = [path.read_bytes() for path in sorted(folder.glob("*.txt"))]
+    if not texts:
+        raise ValueError(f"{folder} must be a folder with a .txt file for each site.")
+    num_rows = min(map(len, texts)) // length
+    splits: dict[str, list[np.ndarray]] = {"dev": [], "test": [], "train": []}
+    for number, text in enumerate(texts):
+        rows = np.frombuffer(text, np.uint8, num_rows * length).reshape(num_rows, length)
+        rows = np.column_stack([rows.astype(np.int32), np.full(num_rows, number, np.int32)])
+        parts = np.split(rows, [num_rows // 40, num_rows // 20])
+        for split, part in zip(splits.values(), parts, strict=True):
+            split.append(part)
+    return {name: np.concatenate(parts) for name, parts in splits.items()}
+
+
+def _corpus_loss(weights: Any, rows: jax.Array) -> jax.Array:
+    return transformer.loss(weights, rows[:, :-1])
+
+
 def _transformer(name: str, batch: int) -> Task:
     size = transformer.SIZES[name]
     read_rows = functools.partial(transformer.read_rows, size=size)
@@ -142,7 +174,10 @@ def _transformer(name: str, batch: int) -> Task:
 TASKS = {
     "tiny": _transformer("tiny", 16),
     "small": _transformer("small", 24),
+    "tiny_large_batch": _transformer("tiny", 64),
+    "medium": _transformer("medium", 128),
     "large": _transformer("large", 28),
-    "mixer": Task(_read_images, _draw_mixer, _mixer_loss, 64),
+    "corpora": _transformer("tiny", 16)._replace(read_rows=_read_corpora, loss=_corpus_loss),
+    "mixer": Task(_read_images, _draw_mixer, _mixer_loss, 64, _mixer_accuracy),
     "lstm": Task(_read_letters, _draw_lstm, _lstm_loss, 32),
 }

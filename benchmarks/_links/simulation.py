@@ -1,6 +1,7 @@
 """Trainings from scratch on several nodes, which one device simulates exactly."""
 
 import functools
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -8,10 +9,11 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
+from jax.tree_util import Partial
 
 from ...core import learners
 from ...core.files import whole_file
-from .scratch_tasks import TASKS, Splits, Task
+from .scratch_tasks import Splits, Task
 from .tunable import AXIS, METHODS, ROUND, Hyperparameters, Method
 
 NODES = 4
@@ -28,18 +30,30 @@ class Run(NamedTuple):
     steps: int = STEPS
     seed: int = 0
     nodes: int = NODES  # which share the same batch
+    sync_every: int | None = None  # None leaves the method's default
+    by_source: bool = False  # whether each node trains on its own classes or corpus
 
     def __str__(self) -> str:
         name = f"{self.task}, {self.method}, {self.values}, {self.steps} steps, seed {self.seed}"
-        return name if self.nodes == NODES else f"{name}, {self.nodes} nodes"
+        if self.nodes != NODES:
+            name += f", {self.nodes} nodes"
+        if self.sync_every:
+            name += f", rounds of {self.sync_every}"
+        if self.by_source:
+            name += ", by source"
+        return name
 
 
-def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any, list[float]]:
+def train(
+    run: Run, task: Task, splits: Splits, checkpoint: Path | None = None
+) -> tuple[Any, list[float]]:
     """Returns the nodes' mean model, and its development loss after each stage.
 
     With a `checkpoint`, the training goes on from that file. Without, no losses are computed.
     """
-    task, method = TASKS[run.task], METHODS[run.method]
+    method = METHODS[run.method]
+    if run.sync_every:
+        method = method.with_rounds(run.sync_every)
     values = jax.tree.map(float, run.values)  # so that all runs share their compiled programs
     state, losses = _start(method, values, task.draw_weights(run.seed), run.nodes), []
     if checkpoint and checkpoint.exists():
@@ -47,11 +61,10 @@ def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any
             curve, *arrays = stored.values()
         state, losses = jax.tree.structure(state).unflatten(arrays), curve.tolist()
 
-    order = _draw_order(len(splits["train"]), (run.steps + STAGE) * task.batch, run.seed)
-    order = order.reshape(run.steps + STAGE, run.nodes, -1)
+    order = draw_batches(run, splits["train"], task.batch)
     for first in range(len(losses) * STAGE, run.steps, STAGE):
         batches = splits["train"][order[first : first + STAGE]]
-        state = _advance(task, method, values, state, batches, first, run.steps)
+        state = _advance(_as_argument(task.loss), method, values, state, batches, first, run.steps)
         if checkpoint:
             losses.append(held_out_loss(task, learners.average(state[0]), splits["dev"]))
             with whole_file.draft(checkpoint) as draft, draft.open("wb") as file:
@@ -62,8 +75,31 @@ def train(run: Run, splits: Splits, checkpoint: Path | None = None) -> tuple[Any
 def held_out_loss(task: Task, weights: Any, rows: np.ndarray) -> float:
     """Returns the mean loss of rows, which are taken a few at a time."""
     batches = np.split(rows, range(32, len(rows), 32))
-    losses = [jax.jit(task.loss)(weights, batch) for batch in batches]
+    losses = [_evaluate(_as_argument(task.loss), weights, batch) for batch in batches]
     return float(np.average(losses, weights=list(map(len, batches))))
+
+
+def draw_batches(run: Run, rows: np.ndarray, batch: int) -> np.ndarray:
+    """Returns indices of rows, [steps, nodes, rows of a node], with a stage to spare at the end."""
+    num_steps = run.steps + STAGE
+    if not run.by_source:
+        order = _draw_order(len(rows), num_steps * batch, run.seed)
+        return order.reshape(num_steps, run.nodes, -1)
+    sources = rows[:, -1]  # the class of an image, or the corpus of a text
+    shards = np.array_split(np.argsort(sources, kind="stable"), run.nodes)
+    length = num_steps * batch // run.nodes
+    orders = [shard[_draw_order(len(shard), length, run.seed)] for shard in shards]
+    return np.stack(orders).reshape(run.nodes, num_steps, -1).swapaxes(0, 1)
+
+
+def _as_argument(loss: Callable[..., jax.Array]) -> Partial:
+    """Makes a loss an argument of compiled functions, so that its arrays are not constants."""
+    return loss if isinstance(loss, Partial) else Partial(loss)
+
+
+@jax.jit
+def _evaluate(loss: Partial, weights: Any, rows: jax.Array) -> jax.Array:
+    return loss(weights, rows)
 
 
 def _draw_order(num_rows: int, length: int, seed: int) -> np.ndarray:
@@ -80,9 +116,9 @@ def _start(method: Method, values: Hyperparameters, weights: Any, num_nodes: int
     return jax.tree.map(lambda x: jnp.stack([x] * (1 if method.is_dense else num_nodes)), state)
 
 
-@functools.partial(jax.jit, static_argnames=("task", "method"))
+@functools.partial(jax.jit, static_argnames="method")
 def _advance(
-    task: Task,
+    loss: Partial,
     method: Method,
     values: Hyperparameters,
     state: Any,
@@ -99,7 +135,7 @@ def _advance(
 
         def gradient(node: jax.Array) -> Any:
             own = jax.tree.map(lambda x: x[0 if method.is_dense else node], weights)
-            return jax.grad(task.loss)(own, batches[index, node])
+            return jax.grad(loss)(own, batches[index, node])
 
         # One node after another, whose activations then stay in the processor's cache.
         gradients = jax.lax.map(gradient, jnp.arange(num_nodes))

@@ -43,7 +43,7 @@ def describe(path: Path) -> Task:
 
 def prepare(path: Path, folder: Path) -> None:
     """Writes the rows of each split into a folder, where `read` finds them."""
-    splits = _pack_table(path) if describe(path).is_fine_tuning else _cut_text(path)
+    splits = pack_table(path) if describe(path).is_fine_tuning else _cut_text(path)
     for split, rows in zip(SPLITS, splits, strict=True):
         np.savez(folder / f"{split}.npz", allow_pickle=False, **rows)
 
@@ -84,7 +84,7 @@ def pack(texts: list[tuple[np.ndarray, int]], num_classes: int) -> Batch:
     return {name: x[slots > 0] for name, x in arrays.items()}
 
 
-def _pack_table(path: Path) -> list[Batch]:
+def pack_table(path: Path) -> list[Batch]:
     """The splits of a table; without development rows, the last tenth of training stands in."""
     from ...language.hub import minilm
     from ...language.texts import data

@@ -1,4 +1,4 @@
-"""A Transformer that predicts the next token of a text, in three sizes, and its data."""
+"""A Transformer that predicts the next token of a text, in four sizes, and its data."""
 
 import lzma
 from pathlib import Path
@@ -23,6 +23,7 @@ class Size(NamedTuple):
 SIZES = {
     "tiny": Size(320, 32, 32, 2, 22_400),  # 45,000 weights
     "small": Size(512, 64, 64, 2, 33_600),  # 164,000
+    "medium": Size(1024, 64, 128, 3, 192_000),  # 850,000
     "large": Size(2048, 64, 192, 3, 156_800),  # 2.1 million
 }
 HEAD = 32  # features of a head of attention
@@ -110,11 +111,11 @@ def _attend(x: jax.Array, layer: dict[str, jax.Array], context: int) -> jax.Arra
     projected = projected.reshape(-1, context, 3, width // HEAD, HEAD)
     query, key, value = projected.transpose(2, 0, 3, 1, 4)  # each [rows, heads, context, HEAD]
     scores = query @ key.swapaxes(-1, -2) / HEAD**0.5
-    attention = jax.nn.softmax(scores + _causal_biases(width // HEAD, context)[None])
+    attention = jax.nn.softmax(scores + causal_biases(width // HEAD, context)[None])
     return (attention @ value).transpose(0, 2, 1, 3).reshape(-1, width) @ layer["attention_out"]
 
 
-def _causal_biases(num_heads: int, context: int) -> np.ndarray:
+def causal_biases(num_heads: int, context: int) -> np.ndarray:
     """[heads, context, context]: hides the future, and tells positions apart as ALiBi does."""
     distances = np.subtract.outer(np.arange(context), np.arange(context))
     slopes = np.geomspace(1 / 2, 1 / context, num_heads, endpoint=False)

@@ -9,11 +9,14 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ...core.gossip.local_sgd import local_steps
 from ...core.gradient_compression.diloco_recipe import diloco
 from ...core.gradient_compression.local_muon import count_local_steps, muloco
+from ...core.gradient_compression.optimizers import sparse_adamw
 
 AXIS = "node"
 ROUND = count_local_steps(100)  # steps
+EMBEDDING_GAIN = 3  # the best `gain` of dense AdamW on the Transformers
 _ADAM: dict[str, Any] = {"b2": 0.98, "eps": 1e-9}
 
 
@@ -43,6 +46,11 @@ class Method(NamedTuple):
         schedule = _triangle(values.learning_rate, num_steps)
         optimizer = self.optimizer(schedule, values.weight_decay, values.gain)
         return optax.chain(optax.clip_by_global_norm(1.0), optimizer)
+
+    @functools.cache  # noqa: B019  Methods live for good, and equal ones share compiled programs.
+    def with_rounds(self, sync_every: int) -> "Method":
+        """Returns the same method with another number of local steps in a round."""
+        return self._replace(optimizer=functools.partial(self.optimizer, sync_every=sync_every))
 
 
 def search(
@@ -117,8 +125,29 @@ def _diloco(schedule: optax.Schedule, decay: float, gain: float, **options: Any)
     return diloco(schedule, weight_decay=decay, axis_name=AXIS, **options)
 
 
-def _diloco_with_momentum(schedule: optax.Schedule, decay: float, gain: float) -> Any:
-    return _diloco(schedule, decay, gain, outer_momentum=1 - 1 / gain)
+def _diloco_with_momentum(
+    schedule: optax.Schedule, decay: float, gain: float, **options: Any
+) -> Any:
+    return _diloco(schedule, decay, gain, outer_momentum=1 - 1 / gain, **options)
+
+
+def _local_adamw(
+    schedule: optax.Schedule, decay: float, gain: float, *, outer_rate: float, sync_every: int
+) -> Any:
+    """DiLoCo as in its paper and in torchft: AdamW inside, and an exchange in float32."""
+    inner = _adamw(schedule, decay, EMBEDDING_GAIN)
+    outer = {"learning_rate": outer_rate, "momentum": 1 - 1 / gain}
+    return local_steps(inner, sync_every, lean=True, axis_name=AXIS, **outer)
+
+
+def _sparse_adamw(schedule: optax.Schedule, decay: float, gain: float) -> Any:
+    del gain
+    return sparse_adamw(schedule, weight_decay=decay, axis_name=AXIS)
+
+
+def _plain_adamw(schedule: optax.Schedule, decay: float, gain: float) -> Any:
+    del gain  # One learning rate for all arrays, as is usual in fine-tuning.
+    return optax.adamw(schedule, weight_decay=decay)
 
 
 def _muloco(schedule: optax.Schedule, decay: float, gain: float, **options: Any) -> Any:
@@ -133,13 +162,30 @@ def _variant(title: str, **options: Any) -> Method:
 METHODS = {
     "dense_adamw": Method("dense AdamW", _adamw, Hyperparameters(0.008, 0.1, 3), is_dense=True),
     "dense_muon": Method("dense Muon", _muon, Hyperparameters(0.008, 0.1, 3), is_dense=True),
+    "plain_adamw": Method("dense AdamW", _plain_adamw, Hyperparameters(0.008, 0.1, 1), True),
+    "sparse_adamw": Method("sparse_adamw", _sparse_adamw, Hyperparameters(0.008, 0.1, 1)),
     "diloco": Method("diloco", _diloco, Hyperparameters(0.008, 0.1, 1)),
     "diloco_adamw": Method(
         'diloco, inner="adamw"',
         functools.partial(_diloco, inner="adamw"),
         Hyperparameters(0.008, 0.1, 1),
     ),
+    "diloco_fine_tuning": Method(
+        'diloco, inner="adamw_fine_tuning"',
+        functools.partial(_diloco, inner="adamw_fine_tuning"),
+        Hyperparameters(0.008, 0.1, 1),
+    ),
     "diloco_momentum": Method("diloco", _diloco_with_momentum, Hyperparameters(0.008, 0.1, 2.5)),
+    "local_adamw": Method(
+        "DiLoCo with AdamW",
+        functools.partial(_local_adamw, outer_rate=1.0),
+        Hyperparameters(0.016, 0.05, 2),
+    ),
+    "local_adamw_paper": Method(
+        "DiLoCo with AdamW, and its paper's outer step",
+        functools.partial(_local_adamw, outer_rate=0.7),
+        Hyperparameters(0.016, 0.05, 10),
+    ),
     "muloco": _variant("muloco", lean=True, balanced=True),
     "muloco_lean": _variant("muloco, only lean", lean=True),
     "muloco_defaults": _variant("muloco, defaults"),

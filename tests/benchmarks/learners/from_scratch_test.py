@@ -49,9 +49,9 @@ def test_dense_nodes_resume_and_take_the_steps_of_a_plain_loop(tmp_path, monkeyp
 
     weights, rows = {"w": np.zeros(3, "f4")}, np.random.default_rng(0).normal(size=(640, 3))
     task = scratch_tasks.Task(None, lambda seed: weights, loss, 8)
-    monkeypatch.setitem(scratch_tasks.TASKS, "line", task)
     method, splits = tunable.METHODS["dense_adamw"], {"train": rows, "dev": rows}
-    arguments = simulation.Run("line", "dense_adamw", method.start, 80), splits, tmp_path / "a.npz"
+    run = simulation.Run("line", "dense_adamw", method.start, 80)
+    arguments = run, task, splits, tmp_path / "a.npz"
     with monkeypatch.context() as patch:
         losses = [1.0]
         patch.setattr(simulation, "held_out_loss", lambda *_: losses.pop())
@@ -66,3 +66,12 @@ def test_dense_nodes_resume_and_take_the_steps_of_a_plain_loop(tmp_path, monkeyp
         weights = optax.apply_updates(weights, updates)
     chex.assert_trees_all_close(found, weights, atol=1e-6)
     assert curve == pytest.approx([1.0, float(loss(weights, rows))])
+
+
+def test_nodes_that_train_by_source_see_all_rows_of_their_own_source():
+    rows = np.column_stack([np.arange(40), np.arange(40) % 4])
+    run = simulation.Run("any", "diloco", Hyperparameters(1, 1, 1), 10, by_source=True)
+    order = simulation.draw_batches(run, rows, batch=8)
+    assert order.shape == (10 + simulation.STAGE, 4, 2)
+    for node in range(4):
+        assert set(order[:, node].ravel()) == set(range(node, 40, 4))
