@@ -3,6 +3,7 @@
 import ast
 import contextlib
 import csv
+import itertools
 import os
 import re
 import subprocess
@@ -130,7 +131,7 @@ with jax.set_mesh(mesh):
 """
 
 
-DILOCO = "gossamer.diloco(1e-2)"
+DILOCO = "gossamer.diloco(optax.linear_schedule(1e-2, 0, 1000), weight_decay=0.1, sync_every=50)"
 SPARSE = "gossamer.sparse_adamw(1e-2, rate=100)"
 GOSSIP = "gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2))"
 
@@ -148,8 +149,8 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(quantizes, opti
     if optimizer:
         program = program.replace("jax.make_mesh", "gossamer.make_mesh")
         lines += re.findall(r"^\+((?:tx|step) = .*)", text.replace(DILOCO, optimizer), re.M)
-    for line in lines:
-        program = re.sub(rf"^{line.split()[0]} = .*", line, program, flags=re.M)
+    for name, assignments in itertools.groupby(lines, lambda line: line.split()[0]):
+        program = re.sub(rf"^{name} = .*", "\n".join(assignments), program, flags=re.M)
     assert ("gossamer.quantize(" in program) == quantizes
     assert optimizer is None or (optimizer in program and "gossamer.per_node(" in program)
     names = {"__name__": __name__}

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 DEVICE = "net"
+_SUBNET = "10.77.0.0/24"
 _KILL_SECONDS = 30.0  # the longest wait for killed processes to disappear
 
 
@@ -65,6 +66,12 @@ def limit(host: str, megabits: float) -> None:
     burst = max(32, int(megabits * 1.25))  # kB of 10 ms
     bucket = f"tbf rate {megabits}mbit burst {burst}kb latency 50ms"
     _run(f"tc -n {host} qdisc replace dev {DEVICE} root {bucket}")
+
+
+def choose_congestion_control(hosts: Sequence[str], algorithm: str) -> None:
+    """Makes TCP between the hosts use an algorithm, whichever this machine prefers."""
+    for host in hosts:
+        _run(f"ip -n {host} route replace {_SUBNET} dev {DEVICE} congctl {algorithm}")
 
 
 @contextlib.contextmanager

@@ -24,9 +24,11 @@ class Link(NamedTuple):
 
     megabits: float
     round_trip: float  # ms
+    congestion_control: str = ""  # of TCP; by default that of this machine
 
     def __str__(self) -> str:
-        return f"{self.megabits:g} Mbit/s, {self.round_trip:g} ms"
+        name = f"{self.megabits:g} Mbit/s, {self.round_trip:g} ms"
+        return f"{name}, {self.congestion_control}" if self.congestion_control else name
 
 
 def score(job: Job) -> list[dict[str, float]]:
@@ -60,6 +62,8 @@ def launch(
         hosts = stack.enter_context(network.open_hosts(num_hosts))
         for host in hosts if link.megabits else ():
             network.limit(host, link.megabits)
+        if link.congestion_control:
+            network.choose_congestion_control(hosts, link.congestion_control)
         if link.round_trip:
             stack.enter_context(network.delay(hosts, link.round_trip))
         start, workers = time.time(), []

@@ -1,0 +1,45 @@
+"""One of two hosts that exchange a message after pauses, as `diloco` does after a round."""
+
+import json
+import sys
+import time
+from pathlib import Path
+
+import jax
+import numpy as np
+
+from ...core import learners, processes
+from . import worker
+
+NUM_HOSTS = 2
+_SLOW_START = Path("/proc/sys/net/ipv4/tcp_slow_start_after_idle")  # each namespace has its own
+_PAUSE_SECONDS = 2  # TCP halves its window after each retransmission timeout, about 0.3 s here
+_WARM_UP, _TIMED = 5, 5  # exchanges
+
+
+def time_exchange(num_bytes: int, link: worker.Link, restarts_slowly: bool) -> float:
+    """Returns the median seconds of an exchange; it needs root."""
+    return worker.launch(__name__, [num_bytes, restarts_slowly], NUM_HOSTS, link, {})[1]
+
+
+def _work(job: tuple[int, bool], index: int, result: str) -> None:
+    num_bytes, restarts_slowly = job
+    _SLOW_START.write_text(str(int(restarts_slowly)))
+    processes.join(f"{worker.FIRST},{NUM_HOSTS},{index}")
+    messages = np.zeros((NUM_HOSTS, num_bytes), np.uint8)
+    messages = learners.place(messages, NUM_HOSTS, engine="shard_map")
+    exchange = learners.parallelize(
+        lambda message: jax.lax.all_gather(message, "learner"), NUM_HOSTS, engine="shard_map"
+    )
+    seconds = []
+    for _ in range(_WARM_UP + _TIMED):
+        time.sleep(_PAUSE_SECONDS)
+        start = time.perf_counter()
+        jax.block_until_ready(exchange(messages))
+        seconds.append(time.perf_counter() - start)
+    if index == 0:
+        Path(result).write_text(json.dumps(float(np.median(seconds[_WARM_UP:]))))
+
+
+if __name__ == "__main__":
+    _work(*json.loads(sys.argv[1]))
