@@ -37,7 +37,7 @@ class Method(NamedTuple):
     """An optimizer, and where its search begins."""
 
     title: str
-    optimizer: Callable[[optax.Schedule, Any, Any], Any]  # of a schedule, a decay and a gain
+    optimizer: Callable[..., Any]  # of a schedule, a decay, a gain, and perhaps `sync_every`
     start: Hyperparameters
     is_dense: bool = False  # whether it takes the mean gradient of all nodes
 
@@ -136,7 +136,7 @@ def _local_adamw(
 ) -> Any:
     """DiLoCo as in its paper and in torchft: AdamW inside, and an exchange in float32."""
     inner = _adamw(schedule, decay, EMBEDDING_GAIN)
-    outer = {"learning_rate": outer_rate, "momentum": 1 - 1 / gain}
+    outer: dict[str, Any] = {"learning_rate": outer_rate, "momentum": 1 - 1 / gain}
     return local_steps(inner, sync_every, lean=True, axis_name=AXIS, **outer)
 
 

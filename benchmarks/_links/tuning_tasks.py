@@ -63,7 +63,8 @@ def tune_minilm(table: Path) -> Task:
     splits = task.pack_table(table)
     packed = jax.tree.map(lambda *parts: jnp.concatenate(parts), *splits)
     ends = np.cumsum([len(split["ids"]) for split in splits])
-    indices = dict(zip(task.SPLITS, np.split(np.arange(ends[-1])[:, None], ends[:-1]), strict=True))
+    parts = np.split(np.arange(ends[-1])[:, None], ends[:-1])
+    indices: Splits = dict(zip(task.SPLITS, parts, strict=True))
     names = [name for name in _by_name(encoder) if re.search("(query|value)/kernel$", name)]
 
     def draw_weights(seed: int) -> Any:

@@ -115,8 +115,8 @@ def collect_curves(study: Study, options: argparse.Namespace) -> list[Curve]:
         found = study.results.look_up(
             f"{name}, {link}", lambda: measure(job, study.rows(TASK), link)
         )
-        points = (np.array(found[key]) for key in ("steps", "seconds", "losses"))
-        return Curve(title, *points, found["start_up"], found["waiting"])
+        points = {key: np.array(found[key]) for key in ("steps", "seconds", "losses")}
+        return Curve(title, **points, start_up=found["start_up"], waiting=found["waiting"])
 
     losses = np.array(study.follow(DENSE)["curve"])
     timed = look_up("dense AdamW (extrapolated)", "dense", DENSE_STEPS_TIMED, record_every=20)
