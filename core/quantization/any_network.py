@@ -337,12 +337,13 @@ class QuantizedFunction:
             plan.check(traced.types)
         for name, parameter in traced.types.items():
             plan.note_small(name, parameter)
-        if traced.decisions and not plan.has_decisions and self.edition.warns_of_weights:
+        is_first_call = bool(traced.decisions) and not plan.has_decisions
+        if is_first_call and self.edition.warns_of_weights:
             traced.warn_of_closure()
             plan.warn_of_adapters(traced.survey, {})
         plan.compare_joined_shards(traced.decisions)
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
-        if traced.decisions:
+        if is_first_call:  # later calls need no survey
             plan.warn_of_fused_scales(traced.survey, {})
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
