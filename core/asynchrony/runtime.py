@@ -272,7 +272,8 @@ def learner_environment(num_threads: int, given: Mapping[str, str] | None) -> di
     return {
         "JAX_PLATFORMS": "cpu",
         "JAX_ENABLE_X64": str(jax.config.read("jax_enable_x64")),
-        "NPROC": str(num_threads),
+        # XLA prefers the second, which a process that simulates devices hands down to its children.
+        **dict.fromkeys(("NPROC", "PJRT_NPROC"), (given or {}).get("NPROC", str(num_threads))),
         **gpu_memory.sharing_variables({**os.environ, **(given or {})}),
         **(given or {}),
     }

@@ -15,7 +15,7 @@ resources.count_cores = lambda: 96
 status = pytest.main(sys.argv[1:])
 import jax
 jax.devices()
-assert len(os.listdir("/proc/self/task")) > 96, "XLA ignores NPROC"
+assert len(os.listdir("/proc/self/task")) > 96, "XLA ignores PJRT_NPROC"
 sys.exit(status)
 """
 
@@ -37,6 +37,6 @@ sys.exit(status)
 )
 def test_the_kernels_are_correct_with_96_threads(file):
     command = [sys.executable, "-c", ON_96_CORES, "-q", "-m", "not release", TESTS / file]
-    environment = os.environ | {"NPROC": "96", "OMP_NUM_THREADS": "96"}
+    environment = os.environ | {"PJRT_NPROC": "96", "OMP_NUM_THREADS": "96"}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=900)
     assert done.returncode == 0, done.stdout + done.stderr
