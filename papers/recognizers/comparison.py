@@ -22,12 +22,12 @@ CORRUPTED = 0.1  # share of a prefix's labels, when exposure bias is measured
 # would have been reported.
 COMPARISONS = 6
 OVERFITTING_RULE = (
-    "A baseline that gets over 10% of its training words wrong cannot refute a gain. This rule "
-    "came after the first results, and changes no verdict of the long form."
+    "A comparison cannot refute a gain if either model gets over 10% of its training words wrong. "
+    "This rule came after the first results, and changes no verdict of the long form."
 )
 
 TRAINING_SAMPLE = 8  # every eighth training recording is scored
-_OVERFITTED = 10.0  # percent of training words wrong, above which a baseline has not converged
+MAX_TRAINING_WER = 10.0  # percent; a model with more errors has not converged
 
 
 def compare(study: Transducers, *fields: str, together: bool = False) -> dict[str, Any]:
@@ -84,7 +84,8 @@ def reduction(
     # Differences are paired by fold, and share one denominator: a single fold may have no errors.
     gains = 100 * (other - own) / (other.mean() or 1.0)
     estimate = over_seeds(gains, comparisons=comparisons if measure == "test" else 1)
-    if np.mean(results["baseline"]["train"]) > _OVERFITTED:  # a longer training might show a gain
+    training_wer = max(np.mean(results[recipe]["train"]) for recipe in (name, than, "baseline"))
+    if training_wer > MAX_TRAINING_WER:  # Longer training might show a gain.
         return estimate._replace(high=np.inf)
     return estimate
 

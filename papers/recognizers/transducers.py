@@ -96,6 +96,11 @@ class Transducers:
         """Returns the transducer of a recipe and a fold, in float."""
         return self.trials.arrays((recipe, fold), lambda: self._train(recipe, fold))
 
+    def continue_training(self, variables: Any, recipe: Recipe, fold: int, epochs: int) -> Any:
+        """Trains a fold's transducer further, with a new optimizer and learning-rate schedule."""
+        # Lower seeds belong to the first epochs, the main training and its reseeded control.
+        return self._fit(recipe, variables, fold, epochs, seed=3 * len(self.folds) + fold)
+
     def text_model(self, fold: int, *, is_external: bool = False) -> TextModel:
         """Returns a fold's language model; the external one is larger, and reads more texts."""
         texts = [self.recordings.texts[row] for row in self.folds[fold].train]

@@ -36,3 +36,15 @@ def test_it_stops_at_the_first_verdict(gain, noise, pairs, verdict, tmp_path, mo
     expected = [100 * points / 25 for points in paired.confidence_interval(1 - 0.05 / 3)]
     assert claim.estimate is not None
     assert [claim.estimate.low, claim.estimate.high] == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("underfitted", [None, "baseline", "length"])
+def test_one_run_that_does_not_fit_its_training_data_prevents_a_refutation(underfitted):
+    results = {
+        "baseline": {"test": [25.0, 26.0] * 4, "train": [2.0] * 8},
+        "length": {"test": [32.0, 34.0] * 4, "train": [2.0] * 8},
+    }
+    if underfitted:
+        results[underfitted]["train"][0] = 16.8
+    expected = Verdict.TOO_SMALL if underfitted else Verdict.NOT_SHOWN
+    assert paired_length.judge_pairs(results).verdict == expected
