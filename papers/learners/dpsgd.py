@@ -8,6 +8,7 @@ rates, the same warm-up, initial weights and batches.
 import dataclasses
 import functools
 import itertools
+from collections.abc import Sequence
 from typing import Any
 
 import jax
@@ -50,6 +51,7 @@ CHANGED_RULES = (
 
 LEARNERS = 6
 METHODS = ("SSGD", "DPSGD")
+ATC = "DPSGD, ATC"  # a further method, which averages after the update; the paper averages before
 ROWS = {"perceptron": 200, "CNN": 128, "LSTM": 8}  # of a learner; an LSTM's row has 21 frames
 LOWEST_RATES = {"perceptron": 0.6, "CNN": 0.3, "LSTM": 1.2}  # under half of where SSGD fails
 
@@ -63,7 +65,8 @@ def make_optimizer(method: str, rate: Any, warmup: int) -> optax.GradientTransfo
     sgd = optax.sgd(lambda step: rate * jnp.minimum(1.0, (step + 1) / warmup))
     if method == "SSGD":
         return optax.chain(gossip.all_reduce(), sgd)
-    return gossip.dpsgd(sgd, topology.random_ring(LEARNERS, seed=0))
+    order = "atc" if method == ATC else "awc"
+    return gossip.dpsgd(sgd, topology.random_ring(LEARNERS, seed=0), order=order)
 
 
 @jax.jit(static_argnames=("network", "method", "warmup", "diagnoses"))
@@ -130,15 +133,31 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     for name, task in networks.items():
         study = trials.of("dpsgd", (plan.steps, ROWS[name]), task.contents())
         rates = [LOWEST_RATES[name] * plan.factor**i for i in range(plan.rates)]
-        converges = functools.partial(_converges, task, ROWS[name], plan.steps)
-        cases = itertools.product(METHODS, rates, study.seeds(plan.seeds))
-        found = study.each(f"trainings of the {name}", converges, cases)
-        converged = np.reshape(found, (len(METHODS), plan.rates, plan.seeds)).tolist()
-        results[name] = {"rates": rates} | dict(zip(METHODS, converged, strict=True))
+        results[name] = search_grid(name, task, study, METHODS, rates, ROWS[name], plan)
         if name == "perceptron":
             results["diagnoses"] = _diagnose_seeds(plan, task, study, "DPSGD")
             results["control"] = _diagnose_seeds(plan, task, study, "SSGD")
     return results
+
+
+def search_grid(
+    name: str,
+    task: Task,
+    study: Trials,
+    methods: Sequence[str],
+    rates: Sequence[float],
+    rows: int,
+    plan: Plan,
+) -> dict[str, Any]:
+    """Returns the "rates", and for each method whether it converges, as ``[rate][seed]``.
+
+    `rows` is the batch size of one learner.
+    """
+    converges = functools.partial(_converges, task, rows, plan.steps)
+    cases = itertools.product(methods, rates, study.seeds(plan.seeds))
+    found = study.each(f"trainings of the {name}", converges, cases)
+    converged = np.reshape(found, (len(methods), len(rates), plan.seeds)).tolist()
+    return {"rates": list(rates)} | dict(zip(methods, converged, strict=True))
 
 
 def _diagnose_seeds(plan: Plan, task: Task, study: Trials, method: str) -> list[Any]:
@@ -183,7 +202,7 @@ def _as_gaussian(params: Any, key: jax.Array) -> Any:
     return optax.tree.add_scale(center, deviation, optax.tree.random_like(key, params))
 
 
-def _tolerance(scores: dict[str, Any]) -> Estimate:
+def estimate_tolerance(scores: dict[str, Any]) -> Estimate:
     """Estimates by how many percent the rates are higher at which DPSGD still converges.
 
     A seed's tolerance is the number of rates at which it converges, which a single lucky run at a
@@ -220,7 +239,7 @@ def _of_grids(grids: dict[str, Any]) -> dict[str, Estimate]:
     """Estimates each network's tolerance under its name, and the "balance" of all."""
     # A network on which DPSGD fails sooner counts against it as much as a gain counts for it.
     wins = np.mean([np.sign(_lead(scores)) for scores in grids.values()], axis=0)  # [seeds]
-    tolerances = {name: _tolerance(scores) for name, scores in grids.items()}
+    tolerances = {name: estimate_tolerance(scores) for name, scores in grids.items()}
     if any(np.isinf(x.high) for x in tolerances.values()):  # a grid misses the limit of SSGD
         balance = Estimate(100 * wins.mean(), -np.inf, np.inf)
     else:

@@ -23,6 +23,7 @@ from . import tasks
 from .tasks import Rows, Task, TaskModel
 
 EPOCHS, WARMUP_EPOCHS = 16, 10  # section IV-C
+ATC = ", ATC"  # ends the name of a ring that averages after the update; the paper averages before
 
 _POINTS = 8  # of a curve over time
 
@@ -40,10 +41,11 @@ def make_optimizer(
     """Adds a scheme's averaging to each learner's optimizer."""
     if scheme == "synchronous":
         return optax.chain(gossip.all_reduce(), sgd)
-    if scheme == "fixed ring":
-        return gossip.dpsgd(sgd, topology.ring(num_learners))
-    if scheme == "random ring":
-        return gossip.dpsgd(sgd, topology.random_ring(num_learners, seed=0))
+    order = "atc" if scheme.endswith(ATC) else "awc"
+    if scheme.startswith("fixed ring"):
+        return gossip.dpsgd(sgd, topology.ring(num_learners), order=order)
+    if scheme.startswith("random ring"):
+        return gossip.dpsgd(sgd, topology.random_ring(num_learners, seed=0), order=order)
     return gossip.delay_by_one(sgd, num_learners)
 
 

@@ -135,6 +135,21 @@ def _compare_by_epochs(
     return compared | {"again": {"losses": by_key(study.each(doing, run, cases))["test"]}}
 
 
+def compare_orders(plan: Plan, task: Task, study: Trials) -> dict[str, tuning.Tuned]:
+    """Tunes and trains synchronous SGD, and both rings in both orders of averaging and update."""
+    rings = [ring + order for ring in RINGS for order in ("", ring_training.ATC)]
+    methods = {"synchronous": ("synchronous", 1, 1)} | {x: (x, plan.learners[0], 1) for x in rings}
+    return tuning.tune_and_repeat(
+        study,
+        "trainings in both orders",
+        functools.partial(_train_by_epochs, task, plan.horizon),
+        methods,
+        learning_rates=plan.rates,
+        seeds=plan.seeds,
+        cost=lambda results: results["dev"],
+    )
+
+
 def _train_by_epochs(
     task: Task,
     steps: int,
