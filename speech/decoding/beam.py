@@ -31,6 +31,8 @@ from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..text import resolve_blank_id
 from ..transcriber import durations as timing
+from . import _symbol_limit
+from ._symbol_limit import NOTHING_BLOCKED, OnLimit
 
 PredictorStep = Callable[[jax.Array, Any], tuple[jax.Array, Any]]
 Joiner = Callable[[jax.Array, jax.Array], jax.Array]
@@ -83,6 +85,7 @@ class _Search(NamedTuple):
     memory: _Memory
     complete: _Sequences  # places: nbest, the best first
     is_invalid: jax.Array  # [batch] bool, whether any score was NaN or +inf
+    blocked: jax.Array  # [batch] float32, the highest log probability of a label beyond the limit
 
 
 class _Waiting(NamedTuple):
@@ -116,6 +119,7 @@ def beam_search(
     max_labels: int | None = None,
     durations: Sequence[int] | None = None,
     limit_to_frames: bool = False,
+    on_limit: OnLimit | None = None,
 ) -> NBest:
     """Finds a transducer's likeliest label sequences by beam search; call it inside `jax.jit`.
 
@@ -133,14 +137,19 @@ def beam_search(
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         max_symbols_per_frame: labels after which a blank is forced, counted on the likelier path
             where alignments merged; None for no bound.  Without one, a model that repeats itself
-            can fill the beam with labels of one frame.
+            can fill the beam with labels of one frame. If the bound blocks what would have been the
+            best hypothesis, the search warns, also under `jax.jit`.
         max_labels: length limit, U_max of the paper; a sequence without padding has reached it.
             None leaves room for `max_symbols_per_frame` labels at every frame, or for 4 per
-            frame on average if that is None too.
+            frame on average if that is None too. It is also the width of the results, so pass it
+            if they go into `nbest_smooth` and a loss, whose cost grows with that width.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
         limit_to_frames: without `max_labels`, whether a sequence has at most as many labels as its
             utterance has frames. That is faster, and enough if labels are longer than frames.
+        on_limit: a function that replaces the warning about `max_symbols_per_frame`, and the host
+            callback that the warning needs. It is called once, while tracing, with the probability
+            ``[batch]`` of the likeliest label that the limit blocked, or 0 where it blocked none.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
@@ -228,8 +237,12 @@ def beam_search(
         )
         return memory
 
-    def score(search: _Search) -> tuple[jax.Array, _Waiting]:
-        """Scores of all extensions, ``[batch, beam, vocabulary]``; the blank's is of staying."""
+    def score(search: _Search) -> tuple[jax.Array, _Waiting, jax.Array]:
+        """Scores all extensions, ``[batch, beam, vocabulary]``; the blank's score is of staying.
+
+        The last result is the log probability ``[batch]`` of the best extension's label, if
+        `max_symbols_per_frame` forbids it.
+        """
         sequences, memory = search.beam, search.memory
         frame = search.step - sequences.num_labels
         current = merge_rows(take(encoded, jnp.minimum(frame, num_frames - 1)))
@@ -243,21 +256,27 @@ def beam_search(
         after_blank = scores[:, :, blank_id, None] + _by_wait(of_durations, waits.after_blank)
         staying = jnp.logaddexp(waited, after_blank)
         scores = _set_blank(scores, blank_id, jax.nn.logsumexp(staying, axis=2))
-        is_allowed = (sequences.num_labels < label_limit)[:, :, None]
-        if max_symbols_per_frame is not None:
-            emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
-            is_full = (sequences.num_labels >= max_symbols_per_frame) & (emitted == frame)
-            is_allowed &= ~is_full[:, :, None]
-        is_allowed |= (jnp.arange(gains.shape[2]) == blank_id)[None, None]
+        is_blank = (jnp.arange(gains.shape[2]) == blank_id)[None, None]
+        is_allowed = (sequences.num_labels < label_limit)[:, :, None] | is_blank
         is_allowed &= (sequences.scores > -jnp.inf)[:, :, None]
+        scores = jnp.where(is_allowed, scores, -jnp.inf)
         waiting = _Waiting(staying, _by_wait(of_durations, waits.after_label))
-        return jnp.where(is_allowed, scores, -jnp.inf), waiting
+        if max_symbols_per_frame is None:
+            return scores, waiting, search.blocked
+
+        emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
+        is_full = (sequences.num_labels >= max_symbols_per_frame) & (emitted == frame)
+        limited = jnp.where(is_full[:, :, None] & ~is_blank, -jnp.inf, scores)
+        is_blocked = scores.max(axis=2) > limited.max(axis=(1, 2))[:, None]  # [batch, beam]
+        of_labels = jnp.where(is_blank, -jnp.inf, split_rows(log_probs, batch)).max(axis=2)
+        return limited, waiting, jnp.where(is_blocked, of_labels, NOTHING_BLOCKED).max(axis=1)
 
     def step(search: _Search) -> _Search:
         """Extends every hypothesis by one symbol, merges equal ones, and keeps the best."""
         old = search.beam
         frame = search.step - old.num_labels
-        scores, waiting = score(search)
+        scores, waiting, blocked = score(search)
+        blocked = jnp.fmax(search.blocked, blocked)
         is_invalid = search.is_invalid | ~jnp.all(scores < jnp.inf, axis=(1, 2))
         is_last = frame == lengths - 1
         complete = _best(
@@ -295,7 +314,7 @@ def beam_search(
             is_done = rest < complete.scores[:, -1:]
             new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
         starts = _starts(search.starts, new, source, token, is_longer)
-        return _Search(search.step + 1, new, starts, shares, memory, complete, is_invalid)
+        return _Search(search.step + 1, new, starts, shares, memory, complete, is_invalid, blocked)
 
     blanks = shard_like(jnp.full(batch, blank_id, jnp.int32), encoded)
     fusion_state = None if fusion is None else shard_like(fusion.initial_state(batch), encoded)
@@ -309,11 +328,13 @@ def beam_search(
         memory=jax.tree.map(lambda leaf: repeat_rows(leaf, beam) if leaf.ndim else leaf, memory),
         complete=empty(nbest, lengths == 0),
         is_invalid=jnp.zeros(batch, bool),
+        blocked=jnp.full(batch, NOTHING_BLOCKED, jnp.float32),
     )
     search = _sharding.while_loop(
         lambda search: jnp.any(search.beam.scores > -jnp.inf), step, shard_like(start, encoded)
     )
     scores, num_labels, labels, frames = search.complete
+    labels = _symbol_limit.report(labels, search.blocked, max_symbols_per_frame, on_limit)
     num_labels = jnp.where(scores > -jnp.inf, num_labels, 0)
     is_padded = jnp.arange(labels.shape[2])[None, None] >= num_labels[:, :, None]
     return NBest(

@@ -31,6 +31,8 @@ from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..text import resolve_blank_id
 from ..transcriber import durations as timing
+from . import _symbol_limit
+from ._symbol_limit import NOTHING_BLOCKED, OnLimit
 from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits, write_at
 
 
@@ -54,6 +56,7 @@ class _Search(NamedTuple):
     labels: jax.Array  # [batch, max_labels] int32
     frames: jax.Array  # [batch, max_labels] int32
     scores: jax.Array  # [batch] float32
+    blocked: jax.Array  # [batch] float32, the highest log probability of a label beyond the limit
 
 
 def greedy_decode(
@@ -68,6 +71,7 @@ def greedy_decode(
     max_labels: int | None = None,
     lookahead: int = 4,
     durations: Sequence[int] | None = None,
+    on_limit: OnLimit | None = None,
 ) -> Hypotheses:
     """Decodes a transducer by its likeliest symbol at every step; call it inside `jax.jit`.
 
@@ -80,12 +84,16 @@ def greedy_decode(
         initial_state: the predictor's state before the start symbol, a pytree with leaves
             ``[batch, ...]``.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
-        max_symbols_per_frame: labels after which a blank is forced.
+        max_symbols_per_frame: labels after which a blank is forced. If that changes the result, the
+            search warns, also under `jax.jit`.
         max_labels: length of the hypotheses; an utterance that reaches it stops there.  None leaves
             room for ``max_symbols_per_frame`` labels at every frame.
         lookahead: frames K the joiner looks at in one iteration; it changes the speed only.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
+        on_limit: a function that replaces the warning about `max_symbols_per_frame`, and the host
+            callback that the warning needs. It is called once, while tracing, with the probability
+            ``[batch]`` of the likeliest label that the limit blocked, or 0 where it blocked none.
 
     Example:
         >>> from gossamer.speech import greedy_decode
@@ -126,6 +134,7 @@ def greedy_decode(
         max_labels=max_labels,
         lookahead=lookahead,
         durations=durations,
+        on_limit=on_limit,
     )
     return hypotheses
 
@@ -142,6 +151,7 @@ def greedy_decode_part(
     max_labels: int | None = None,
     lookahead: int = 4,
     durations: Sequence[int] | None = None,
+    on_limit: OnLimit | None = None,
 ) -> tuple[Hypotheses, tuple[jax.Array, Any]]:
     """Runs `greedy_decode` on the next chunk of frames; chunking does not change the result.
 
@@ -177,6 +187,8 @@ def greedy_decode_part(
         exhausted = (search.symbols == max_symbols_per_frame)[:, None] & (offsets == 0)
         inside = (search.frame[:, None] + offsets < lengths[:, None]) & is_active(search)[:, None]
         is_label = inside & ~exhausted & (best != blank_id)
+        is_blocked = (inside & exhausted & (best != blank_id))[:, 0]
+        blocked = jnp.where(is_blocked, jnp.max(log_probs[:, 0], axis=1), NOTHING_BLOCKED)
 
         has_label = jnp.any(is_label, axis=1)
         first = jnp.where(has_label, jnp.argmax(is_label, axis=1), lookahead)
@@ -206,6 +218,7 @@ def greedy_decode_part(
             labels=write_at(search.labels, slot, label),
             frames=write_at(search.frames, slot, frame),
             scores=scores,
+            blocked=jnp.fmax(search.blocked, blocked),
         )
 
     zeros = jnp.zeros(batch, jnp.int32)
@@ -218,12 +231,14 @@ def greedy_decode_part(
         labels=jnp.full((batch, room), blank_id, jnp.int32),
         frames=jnp.zeros((batch, room), jnp.int32),
         scores=jnp.zeros(batch),
+        blocked=jnp.full(batch, NOTHING_BLOCKED, jnp.float32),
     )
     search = _sharding.while_loop(
         lambda search: jnp.any(is_active(search)), step, shard_like(start, encoded)
     )
     padded = jnp.arange(room)[None] >= search.num_labels[:, None]
-    hypotheses = Hypotheses(search.labels, padded.astype(jnp.float32), search.frames, search.scores)
+    labels = _symbol_limit.report(search.labels, search.blocked, max_symbols_per_frame, on_limit)
+    hypotheses = Hypotheses(labels, padded.astype(jnp.float32), search.frames, search.scores)
     return hypotheses, (search.predicted, search.state)
 
 

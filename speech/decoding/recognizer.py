@@ -35,7 +35,8 @@ from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
-from ..transcriber.beam import LIMIT_REACHED, log_notice
+from ..transcriber.beam import LIMIT_REACHED
+from ..transcriber.symbol_limit import LimitNotice, log_notice
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
 from . import ensemble
@@ -222,7 +223,7 @@ def decode(
     """
     batch = {"waveform": waveform, "waveform_paddings": paddings}
     parts = ((model, data),)
-    sequences, _ = _decode_together(parts, beam, nbest, (params,), language_models, (batch,))
+    sequences, *_ = _decode_together(parts, beam, nbest, (params,), language_models, (batch,))
     return sequences
 
 
@@ -234,11 +235,12 @@ def _decode_together(
     params: tuple[Any, ...],
     language_models: FusedModels | None,
     batches: tuple[dict[str, Any], ...],
-) -> tuple[NBest, jax.Array]:
+) -> tuple[NBest, jax.Array, jax.Array]:
     """Searches with one transducer or an ensemble, each given the batch in its own input form.
 
     Returns:
-        The sequences, and the number of encoder frames of each recording.
+        The sequences; and for each recording its number of encoder frames, and the probability of
+        the likeliest label that the limit of labels in one frame has blocked.
     """
     networks = [
         _encode(model, data, variables, batch)
@@ -246,16 +248,18 @@ def _decode_together(
     ]
     network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
     num_frames = (network.encoded_paddings == 0).sum(axis=1)
+    blocked: list[jax.Array] = []  # A host callback would keep this program out of JAX's cache.
+    options: dict[str, Any] = {**network._asdict(), "on_limit": blocked.append}
     if beam > 1:
         fusion = None if language_models is None else language_models.fusion()
         # With this limit, stored models keep their transcripts.
         sequences = beam_search(
-            **network._asdict(), beam=beam, nbest=nbest, fusion=fusion, limit_to_frames=True
+            **options, beam=beam, nbest=nbest, fusion=fusion, limit_to_frames=True
         )
-        return sequences, num_frames
-    hypotheses = greedy_decode(**network._asdict())
-    sequences = NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
-    return sequences, num_frames
+    else:
+        hypotheses = greedy_decode(**options)
+        sequences = NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
+    return sequences, num_frames, blocked[0]
 
 
 def _encode(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
@@ -342,7 +346,8 @@ def _read(
         if moments is not None and "waveform" in batch:  # repeated for the rows that only fill it
             batch["moments"] = np.resize(moments, (len(batch["waveform"]), *moments.shape[1:]))
     decoded = _decode_together(parts, beam, nbest, params, language_models, batches)
-    sequences, num_frames = jax.device_get(decoded)
+    sequences, num_frames, blocked = jax.device_get(decoded)
+    LimitNotice().note_blocked(float(blocked[: len(waveforms)].max(initial=0)))
     num_labels = (sequences.label_paddings[:, 0] == 0).sum(axis=1)
     is_at_limit = (num_labels == num_frames) & (num_frames > 0)
     if beam > 1 and is_at_limit[: len(waveforms)].any():  # further rows only fill the batch

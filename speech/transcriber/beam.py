@@ -10,7 +10,6 @@ With `prune`, paths that far below the best hypothesis are dropped, which the se
 do; infinity gives its results.
 """
 
-import logging
 import math
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
@@ -24,17 +23,13 @@ from .networks import Runnable, StepNetwork
 from .prefixes import Prefix, Recombination, Rows, Table
 from .scorers import Fused as Fused
 from .scorers import InternalRatio, TextBias, weigh
+from .symbol_limit import LimitNotice, log_notice
 
 ROWS = 8  # of the tables, for each hypothesis
 LIMIT_REACHED = (
     "beam search reached this model's limit of one label per encoder frame, so the transcript may "
     "be incomplete. Decode this recording with a beam of 1, which has no such limit."
 )
-
-
-def log_notice(message: str) -> None:
-    """Logs what a correct program may meet, as any untrained model does; a server passes it on."""
-    logging.getLogger("gossamer.speech").warning("gossamer: %s", message)
 
 
 class _Text(NamedTuple):
@@ -110,7 +105,7 @@ class BeamSearch:
         bias: TextBias | None = None,
         limit_to_frames: bool = False,
     ):
-        self._limit_to_frames = limit_to_frames
+        self._limit_to_frames, self._limit_notice = limit_to_frames, LimitNotice()
         self._joiner, self._beam, self._nbest = joiner, beam, nbest
         self._length_reward, self._prune = length_reward, prune
         self._max_symbols, self._ratio, self._bias = max_symbols_per_frame, ratio, bias
@@ -254,7 +249,10 @@ class BeamSearch:
         for row, place in enumerate(places.tolist()):
             text = self._texts[place]
             is_full = self._limit_to_frames and len(text.emissions) == length
-            if is_full or self._is_closed(text, frames[place]):
+            is_closed = self._is_closed(text, frames[place])
+            if is_closed and place == 0:  # the best hypothesis
+                self._limit_notice.note_blocked(math.exp(log_probs[row, 1:].max()))
+            if is_full or is_closed:
                 scores[row] = -math.inf
             elif self._bias is not None:
                 scores[row] += self._bias.gains(text.bias_state, log_probs[row])

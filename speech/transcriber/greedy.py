@@ -9,6 +9,7 @@ from . import durations as timing
 from .durations import Emission
 from .networks import Runnable, StepNetwork
 from .prefixes import Table
+from .symbol_limit import LimitNotice
 
 LOOKAHEAD = 16  # frames scored by the joiner at once
 
@@ -41,6 +42,7 @@ class GreedySearch:
         durations: Sequence[int] | None = None,
     ):
         self._joiner, self._max_symbols = joiner, max_symbols_per_frame
+        self._limit_notice = LimitNotice()
         self._durations = timing.check(durations)
         # A blank leaves the predictor unchanged, so a window of frames can be scored at once. With
         # durations, most frames of a window would be skipped.
@@ -86,6 +88,8 @@ class GreedySearch:
         # Forcing a blank keeps the search from staying at one frame forever.
         recent = self._emissions[-self._max_symbols :]
         is_full = len(recent) == self._max_symbols and recent[0].frame == self._frame
+        if is_full:
+            self._limit_notice.note_blocked(float(np.exp(log_probs[1:].max())))
         label, duration = 0 if is_full else int(log_probs.argmax()), 0
         self._score += float(log_probs[label])
         if of_durations is not None:
