@@ -380,7 +380,8 @@ def nbest_smooth(
         key: random key.
         labels: ``[batch, U]``.
         label_paddings: ``[batch, U]``, 1 at padded labels.
-        alternatives: ``[batch, number, U']`` n-best hypotheses, such as `beam_search` finds.
+        alternatives: ``[batch, number, U']`` n-best hypotheses, such as `beam_search` finds. Keep
+            U' near U, with that search's `max_labels`: the loss's cost grows with the wider one.
         alternative_paddings: ``[batch, number, U']``; an alternative that is all padding is none.
         probability: of an alternative, in [0, 1]; all of a recording are equally likely.
         blank_id: value that fills any padding added to the labels.
