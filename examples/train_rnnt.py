@@ -1,12 +1,20 @@
-"""Trains your own 4-bit RNN-T on two gossiping devices, and decodes it with language model fusion.
+"""Trains a 4-bit RNN-T on two gossiping devices, and transcribes speakers that it has never heard.
 
-    python examples/train_rnnt.py [STEPS]
+    python examples/train_rnnt.py
+    python examples/train_rnnt.py --manifest recordings.tsv
 
-The data are the short ones of the bundled telephone prompts. docs/rnnt.md explains each part.
+The model recognizes whole words, so it suits a small vocabulary: digits, spelled names, commands.
+Its features come from gossamer's frozen English encoder, which is that of Whisper base, trained
+further on the training speakers of LibriSpeech, AN4 and speechocean762 in docs/experiments/
+inputs.md. Do not score it on those. Without a manifest, the speakers are generated from one voice
+that the encoder never heard. docs/rnnt.md explains each part, and adds regularizers and fusion.
 """
 
-import sys
-from typing import Any
+import argparse
+import functools
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import flax.linen as nn
 import jax
@@ -16,152 +24,167 @@ import optax
 
 import gossamer
 from gossamer import speech
+from gossamer.papers.recognizers import recordings
+from gossamer.speech.corpora import corpus
+from gossamer.speech.corpora.corpus import Utterance
+from gossamer.speech.runtime import trunk
 
-STEPS = int(sys.argv[1]) if len(sys.argv) > 1 else 1000
-WORKERS, BATCH, MAX_SAMPLES, MAX_LABELS, NBEST, SIZE = 2, 16, 3 * 8000, 48, 4, 64
-mesh = gossamer.make_mesh((WORKERS,), ("data",))  # simulates devices if there are too few
-corpus = speech.telephone_prompts()
-SYMBOLS = len(corpus.vocabulary)  # characters, and 0 as both the blank and the padding
+WORKERS, BATCH, CELLS = 2, 16, 48
+POOLED = 4  # frames of the frozen encoder, of 20 ms each, in one frame of the transducer
+CTC_WEIGHT = 0.3  # of an auxiliary loss that teaches the encoder an alignment early
+MAX_LENGTH_QUANTILE = 0.8  # Longer training recordings are left out, as all are padded to one size.
+
+
+class Batch(NamedTuple):
+    """Padded recordings."""
+
+    features: Any  # [recordings, frames, 512]
+    paddings: Any  # [recordings, frames], true where padded
+    labels: Any  # [recordings, words]; 0 is both the blank and the padding
 
 
 class Transducer(nn.Module):
-    """A bidirectional LSTM encoder, an LSTM predictor, and a joiner with dropout."""
+    """A bidirectional LSTM encoder, a predictor that sees the last word, and a joiner."""
+
+    num_labels: int
 
     def setup(self):
         """Creates the layers."""
-        self.subsample, self.norm = nn.Conv(2 * SIZE, 12, strides=4), nn.LayerNorm()
-        forward, backward = (nn.RNN(nn.OptimizedLSTMCell(SIZE)) for _ in range(2))
-        self.encoder: Any = nn.Bidirectional(forward, backward)
-        self.embed, self.predictor = nn.Embed(SYMBOLS, 16), nn.RNN(nn.OptimizedLSTMCell(SIZE))
-        self.project, self.dropout, self.output = nn.Dense(SIZE), nn.Dropout(0.2), nn.Dense(SYMBOLS)
+        self.first = nn.Sequential([nn.Dense(2 * CELLS), nn.LayerNorm()])
+        forward, backward = (nn.RNN(nn.OptimizedLSTMCell(CELLS)) for _ in range(2))
+        self.lstm: Any = nn.Bidirectional(forward, backward)
+        self.project = nn.Dense(64)
+        self.embed = nn.Embed(self.num_labels, 64, embedding_init=nn.initializers.normal(0.5))
+        self.output, self.ctc_output = nn.Dense(self.num_labels), nn.Dense(self.num_labels)
 
     def encode(self, features, paddings):
-        """Returns a vector every 40 ms, their paddings, and a zero LSTM state."""
-        frames, paddings = self.norm(nn.relu(self.subsample(features))), paddings[:, ::4]
-        state = (jnp.zeros_like(frames[:, 0, :SIZE]),) * 2  # per device, unlike flax's default
-        lengths = jnp.sum(paddings == 0, axis=1)
-        frames += self.encoder(frames, seq_lengths=lengths, initial_carry=(state, state))
-        return self.project(frames), paddings, state
+        """Returns the vectors for the joiner, and the logits for the CTC loss."""
+        frames = self.first(features)
+        state = (jnp.zeros_like(frames[:, 0, :CELLS]),) * 2  # per device, unlike flax's default
+        lengths = jnp.sum(~paddings, axis=1)
+        frames += self.lstm(frames, seq_lengths=lengths, initial_carry=(state, state))
+        return self.project(frames), self.ctc_output(frames)
 
-    def predict(self, tokens, state):
-        """Advances the predictor by one token."""
-        state, predicted = self.predictor.cell(state, self.embed(tokens))
-        return predicted, state
+    def predict(self, words, state):
+        """Advances the predictor, which has no state, by one word."""
+        return self.embed(words), state
 
     def join(self, frames, predicted):
-        """Returns the logits of the next symbol."""
-        predicted = self.dropout(predicted, deterministic=not self.has_rng("dropout"))
+        """Returns the logits of the next word."""
         return self.output(nn.relu(frames + predicted))
 
-    def __call__(self, features, paddings, inputs, labels):
-        """Returns each utterance's loss; the predictor reads `inputs`, a noisy copy of `labels`."""
-        frames, paddings, state = self.encode(features, paddings)
-        inputs = jnp.pad(inputs, ((0, 0), (1, 0)))  # the blank is the start symbol
-        predicted: Any = self.predictor(self.embed(inputs), initial_carry=state)
+    def __call__(self, features, paddings, labels):
+        """Returns the mean loss."""
+        frames, ctc_logits = self.encode(features, paddings)
+        predicted = self.embed(jnp.pad(labels, ((0, 0), (1, 0))))  # The blank is the start symbol.
         targets = labels, labels == 0
-        return speech.joint_transducer_loss(self.join, frames, predicted, paddings, *targets)
+        losses = speech.joint_transducer_loss(self.join, frames, predicted, paddings, *targets)
+        ctc_losses = optax.ctc_loss(ctc_logits, 1.0 * paddings, labels, 1.0 * (labels == 0))
+        return jnp.mean(losses + CTC_WEIGHT * ctc_losses)
 
 
-class Trigram:
-    """A character language model; fusion accepts any object with these two methods."""
-
-    def __init__(self, texts):
-        """Counts the trigrams of the texts, with additive smoothing."""
-        self.counts = np.full((SYMBOLS,) * 3, 0.1)
-        for text in texts:
-            tokens = np.pad(corpus.vocabulary.encode(text), (2, 0))
-            np.add.at(self.counts, (tokens[:-2], tokens[1:-1], tokens[2:]), 1)
-
-    def initial_state(self, batch):
-        """The state is the token before the last."""
-        return jnp.zeros(batch, jnp.int32)
-
-    def step(self, tokens, state):
-        """Returns the logits of the next token, and the new state."""
-        return jnp.log(self.counts)[state, tokens], tokens
+def load_speakers(manifest: Path | None) -> tuple[list[Utterance], list[Utterance]]:
+    """Returns the recordings to train on, and those to score."""
+    if manifest is None:
+        utterances = list(recordings.generate(num_speakers=48, decibels=(10, 25)).utterances)
+        return utterances[: -len(utterances) // 4], utterances[-len(utterances) // 4 :]
+    data = corpus.manifest(manifest, split_by="speakers")
+    train, held_out = list(data.train), [*data.dev, *data.test]
+    if not train or not held_out:
+        raise ValueError(
+            f"{manifest} needs recordings both to train on and to score. Add more speakers, or a "
+            "column `split` with the values train and test."
+        )
+    return train, held_out
 
 
-def load(utterances):
-    """Returns the texts of the short utterances, and their features, paddings and labels."""
-    short = [x for x in utterances if len(x.waveform) <= MAX_SAMPLES and len(x.text) <= MAX_LABELS]
-    audio = np.stack([np.pad(x.waveform, (0, MAX_SAMPLES - len(x.waveform))) for x in short])
-    is_padding = np.stack([np.arange(MAX_SAMPLES) >= len(x.waveform) for x in short])
-    features, paddings = jax.jit(speech.log_mel)(audio, waveform_paddings=is_padding)
-    features = jax.jit(speech.normalize)(features, paddings)
-    labels = [
-        np.pad(corpus.vocabulary.encode(x.text), (0, MAX_LABELS - len(x.text))) for x in short
-    ]
-    return [x.text for x in short], jax.device_get((features, paddings, np.stack(labels)))
+def prepare(utterances: Sequence[Utterance], words: list[str]) -> Batch:
+    """Encodes recordings with the frozen encoder, which caches its results on disk."""
+    encoder, numbers = trunk.find("english"), {word: n for n, word in enumerate(words)}
+    encoded = [encoder.recall(x.waveform) for x in utterances]
+    num_frames = -(-max(map(len, encoded)) // POOLED)
+    features = np.zeros((len(encoded), num_frames * POOLED, encoder.size), np.float16)
+    labels = np.zeros((len(encoded), max(len(x.text.split()) for x in utterances)), np.int32)
+    for row, (frames, utterance) in enumerate(zip(encoded, utterances, strict=True)):
+        features[row, : len(frames)] = frames
+        known = [numbers[word] for word in utterance.text.split() if word in numbers]
+        labels[row, : len(known)] = known
+    pooled = features.reshape(len(encoded), num_frames, POOLED, -1).mean(2, np.float32)
+    paddings = np.stack([POOLED * np.arange(num_frames) >= len(x) for x in encoded])
+    return Batch(pooled, paddings, labels)
 
 
-def loss(params, key, features, paddings, labels, nbest):
-    """The mean loss with length perturbation, n-best smoothing, scheduled sampling, SwitchOut."""
-    keys = jax.random.split(key, 5)
-    features, paddings = speech.drop_and_insert(
-        keys[0], features, paddings, drop_run=2, insert_run=1
-    )
-    labels, _ = speech.nbest_smooth(
-        keys[1], labels, labels == 0, nbest, nbest == 0, probability=0.1
-    )
-    lm = {"language_model_step": source.step, "initial_state": source.initial_state(len(labels))}
-    inputs = speech.top_k_sampling(keys[2], labels, labels == 0, **lm)
-    inputs = speech.bernoulli_switchout(
-        keys[3], inputs, labels == 0, vocabulary_size=SYMBOLS, temperature=1.0
-    )
-    return model.apply(params, features, paddings, inputs, labels, rngs={"dropout": keys[4]}).mean()
+def train(model: Any, data: Batch, steps: int) -> Any:
+    """Trains one replica on each device, and returns their mean."""
+    mesh = gossamer.make_mesh((WORKERS,), ("data",))
+    schedule = optax.warmup_cosine_decay_schedule(0, 1e-2, steps // 10, steps)
+    adamw = optax.adamw(schedule, b2=0.98, weight_decay=0.1)
+    local = optax.chain(optax.clip_by_global_norm(5.0), adamw)
+    tx = gossamer.dpsgd(local, gossamer.topology.ring(WORKERS), axis_name="data", order="atc")
+
+    # `optax.ctc_loss` starts its loop from constants, which the check of varying axes refuses.
+    @jax.jit
+    @jax.shard_map(mesh=mesh, in_specs=jax.P("data"), out_specs=jax.P("data"), check_vma=False)
+    def train_step(replicas, batch):
+        params, state = jax.tree.map(lambda x: x[0], replicas)
+        loss, gradients = jax.value_and_grad(model.apply)(params, *batch)
+        updates, state = tx.update(gradients, state, params)
+        return gossamer.replicate((optax.apply_updates(params, updates), state), 1), loss[None]
+
+    params = jax.jit(model.init)(jax.random.key(0), *(x[:1] for x in data))
+    replicas = gossamer.replicate((params, tx.init(params)), WORKERS)
+    replicas = jax.device_put(replicas, jax.NamedSharding(mesh, jax.P("data")))
+    order = np.random.default_rng(0).integers(len(data.labels), size=(steps, BATCH))
+    for step, rows in enumerate(order, start=1):
+        replicas, losses = train_step(replicas, Batch(*(x[rows] for x in data)))
+        if step % 100 == 0:
+            print(f"step {step}: loss {losses.mean():.2f}", flush=True)
+    return jax.device_get(gossamer.average(replicas[0]))
 
 
-@jax.jit
-@jax.shard_map(mesh=mesh, in_specs=jax.P("data"), out_specs=jax.P("data"))
-def train_step(replicas, keys, batch):
-    """Updates each device's own weights with its own key and its shard of the batch."""
-    (params, opt_state), key = jax.tree.map(lambda x: x[0], (replicas, keys))
-    value, gradients = jax.value_and_grad(loss)(params, key, *batch)
-    updates, opt_state = tx.update(gradients, opt_state, params)
-    return gossamer.replicate((optax.apply_updates(params, updates), opt_state), 1), value[None]
-
-
-@jax.jit
-def search(params, features, paddings, weight):
-    """Returns n-best labels [batch, NBEST, MAX_LABELS]; a `weight` of 0 turns fusion off."""
+@functools.partial(jax.jit, static_argnums=0)
+def search(model: Any, params: Any, features: jax.Array, paddings: jax.Array) -> jax.Array:
+    """Returns the labels of the best hypothesis of each recording."""
     bound = model.bind(params)
-    frames, paddings, state = bound.encode(features, paddings)
-    fusion = speech.density_ratio(
-        external, source, external_weight=weight, source_weight=weight / 2, length_reward=weight
-    )
-    networks = {"predictor_step": bound.predict, "joiner": bound.join, "initial_state": state}
-    options = {"beam": 8, "nbest": NBEST, "max_labels": MAX_LABELS, "fusion": fusion}
-    return speech.beam_search(frames, paddings, **networks, **options).labels
+    frames, _ = bound.encode(features, paddings)
+    networks = {"predictor_step": bound.predict, "joiner": bound.join, "initial_state": ()}
+    # A word lasts longer than a frame, which bounds the length of a hypothesis.
+    found = speech.beam_search(frames, paddings, **networks, beam=4, limit_to_frames=True)
+    return found.labels[:, 0]
 
 
-train_texts, (features, paddings, labels) = load(corpus.train)
-source, external = Trigram(train_texts), Trigram(corpus.train.texts)  # the long prompts add text
-model: Any = gossamer.quantize(Transducer(), activation_bits=8, release="0.7.0")
-params = jax.jit(model.init)(jax.random.key(0), features[:1], paddings[:1], labels[:1], labels[:1])
-adamw = optax.adamw(
-    optax.warmup_cosine_decay_schedule(0, 1e-2, STEPS // 10, STEPS), weight_decay=0.1
-)
-ring = gossamer.topology.ring(WORKERS)
-tx = gossamer.dpsgd(optax.chain(optax.clip_by_global_norm(5.0), adamw), ring, axis_name="data")
-replicas = gossamer.replicate((params, tx.init(params)), WORKERS)
-replicas = jax.device_put(replicas, jax.NamedSharding(mesh, jax.P("data")))
+def main() -> None:
+    """Trains, and prints some transcripts and the word error rate."""
+    parser = argparse.ArgumentParser(description="Trains a small 4-bit RNN-T with gossip.")
+    parser.add_argument("steps", type=int, nargs="?", default=600)
+    parser.add_argument("--manifest", type=Path, help="a table with audio, text and speaker")
+    options = parser.parse_args()
+    if options.steps < 1:
+        parser.error("the number of steps must be at least 1.")
+    gossamer.make_mesh((WORKERS,), ("data",))  # simulates the devices before anything uses JAX
+    try:
+        training, held_out = load_speakers(options.manifest)
+    except (OSError, ValueError) as error:
+        parser.error(str(error))
 
-nbest = np.zeros((len(labels), NBEST, MAX_LABELS), np.int32)  # empty lists: no smoothing yet
-for step in range(1, STEPS + 1):
-    rows = np.random.default_rng(step).choice(len(labels), BATCH, replace=False)
-    batch = features[rows], paddings[rows], labels[rows], nbest[rows]
-    keys = jax.random.split(jax.random.key(step), WORKERS)
-    replicas, losses = train_step(replicas, keys, batch)
-    if step % 100 == 0:
-        print(f"step {step}: loss {losses.mean():.1f}", flush=True)
-    if step == STEPS // 2:  # the half-trained model writes the n-best lists
-        params = jax.device_get(gossamer.average(replicas[0]))
-        nbest = np.asarray(search(params, features, paddings, 0.0))
+    max_samples = np.quantile([len(x.waveform) for x in training], MAX_LENGTH_QUANTILE)
+    short = [x for x in training if len(x.waveform) <= max_samples]
+    words = ["", *sorted({word for x in short for word in x.text.split()})]
+    print(f"encoding the {len(short)} shortest of {len(training)} training recordings", flush=True)
+    model = gossamer.quantize(Transducer(len(words)), activation_bits=8, release="0.8.0")
+    params = train(model, prepare(short, words), options.steps)
 
-params = jax.device_get(gossamer.average(replicas[0]))
-references, (features, paddings, _) = load(corpus.dev)
-for name, weight in ("beam search", 0.0), ("density ratio", 0.6):
-    best = np.asarray(search(params, features, paddings, weight))[:, 0]
-    hypotheses = [corpus.vocabulary.decode(tokens) for tokens in best]
-    wer = speech.word_error_rate(references, hypotheses)
-    print(f"{name}: WER {wer.rate:.0%} (95% interval {wer.low:.0%} to {wer.high:.0%})")
+    features, paddings, _ = prepare(held_out, words)
+    best = np.asarray(search(model, params, features, paddings))
+    spoken = [x.text for x in held_out]
+    heard = [" ".join(words[label] for label in labels if label) for labels in best]
+    for row in np.linspace(0, len(spoken) - 1, 5, dtype=int):
+        print(f"spoken: {spoken[row]}\n heard: {heard[row]}")
+    wer = speech.word_error_rate(spoken, heard)
+    unknown = sum(word not in words for text in spoken for word in text.split())
+    print(f"{wer.words} held-out words, of which {unknown} never occur in training")
+    print(f"WER {wer.rate:.1%} (95% interval {wer.low:.1%} to {wer.high:.1%})")
+
+
+if __name__ == "__main__":
+    main()

@@ -19,8 +19,9 @@ SMOLLM = FOLDER / "quantize_smollm.py"  # takes minutes as it stands
 PEER = FOLDER / "gossip_without_waiting.py"  # needs a head, so transport_test.py runs it
 NODES = FOLDER / "four_bits_on_nodes.py"
 LORA = FOLDER / "lora_qat_to_gguf.py"  # see lora_example_test.py
-RNNT = FOLDER / "train_rnnt.py"  # takes minutes with its default number of steps
-EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, NODES})
+VLLM = FOLDER / "llama_for_vllm.py"  # likewise
+RNNT = FOLDER / "train_rnnt.py"
+EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, VLLM, RNNT, NODES})
 
 
 def test_there_are_examples():
@@ -33,13 +34,23 @@ def test_example_runs(path, tmp_path, request):
     if "nnx" in path.read_text(encoding="utf-8"):
         request.getfixturevalue("nnx")
     run = subprocess.run(
-        [sys.executable, path, *(["10"] if path == RNNT else [])],
+        [sys.executable, path],
         cwd=tmp_path,
         env=os.environ | {"JAX_DISABLE_MOST_OPTIMIZATIONS": "1"},
         capture_output=True,
         text=True,
     )
     assert run.returncode == 0, run.stderr
+
+
+@pytest.mark.release
+def test_the_rnnt_example_recognizes_its_generated_speakers(tmp_path):
+    of_the_suite = "XLA_FLAGS", "JAX_DISABLE_MOST_OPTIMIZATIONS"
+    variables = {name: x for name, x in os.environ.items() if name not in of_the_suite}
+    printed = subprocess.check_output(
+        [sys.executable, RNNT], cwd=tmp_path, env=variables, text=True
+    )
+    assert float(re.findall(r"WER ([\d.]+)%", printed)[-1]) < 20
 
 
 @pytest.mark.release
