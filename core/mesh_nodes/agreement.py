@@ -1,16 +1,19 @@
-"""Warns processes that give a step different values for what they must have in common.
+"""Warns if processes pass different batches or initial parameters to the same training step.
 
-JAX takes an array of one process for the whole array, and trusts that all replicas are equal. So
-processes that pass their own rows lose most of them, and different seeds leave several models.
+JAX treats a process-local array as the global array, and assumes that it is equal on all processes.
+If each process passes only its local examples, most examples are silently dropped. If processes
+initialize the parameters from different seeds, they train different models.
 
-The step's program has no part in the check: a callback in it would cost JAX's compilation cache
-and its fast dispatch for good. Instead, when the step is first traced, each process leaves sketches
-of its arguments with the coordinator of ``jax.distributed``, and reads those of one other process.
-That needs no collective, so processes may come at any time or never; the later of two always sees
-the earlier.
+The check is not part of the compiled step, because a host callback would permanently disable JAX's
+compilation cache and fast dispatch for the step. Instead, when the step is first traced, each
+process writes sketches (random projections) of its arguments to the key-value store of the
+``jax.distributed`` coordinator, and reads the sketches of one other process. This needs no
+collective, so a process may reach the step at any time, or never. Of two processes, the later one
+always sees the sketches of the earlier one.
 
-It is a warning, since such a program can be right: one that draws its rows at random only has a
-smaller batch than it thinks, and gossip leads different weights together.
+A mismatch is a warning and not an error, because the training script can still be valid. A script
+that samples its examples at random just has a smaller batch than intended, and gossip makes
+different initial parameters converge.
 """
 
 import hashlib

@@ -1,8 +1,15 @@
-"""Lets the program's weights serve as the anchor of lean local steps, so that none is stored.
+"""Avoids storing a second copy of the global parameters for optimizers such as `diloco`.
 
-Between steps the program holds the anchor, and the state each node's offset from it. During a step
-the program sees the node's own weights, and the offsets have no use. So `own_weights` hands the
-anchor in, and gets it back, in their place; this file moves it to the transform's own field.
+The outer optimizer (`replicas.lean_steps`) needs the global parameters, which it keeps in the state
+field `anchor`, next to its outer momentum, `inertia`. Under `across_nodes`, the training script
+already holds the global parameters between steps, and the optimizer state holds each node's offset
+from them. The `anchor` field can therefore usually stay empty between steps (`leave_out` lists the
+exceptions).
+
+During a step, the model sees the node's local parameters, and the offset arrays are unused.
+`own_weights` uses these arrays to pass the global parameters into the step and to get their new
+values back. This module moves the global parameters from the offset arrays to the `anchor` field
+before the optimizer update, and back afterwards.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""Calls a step with other arrays in its arguments, and follows what nnx changes in place."""
+"""Calls a training step with substituted arrays, and tracks in-place updates of NNX variables.
+
+`per_node` traces the step on a copy of its arguments, in which tracers replace the arrays. `Call`
+records which NNX variables the step has mutated, and later writes the new values to the caller's
+variables.
+"""
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,8 @@
-"""Finds the examples among a step's arguments, and deals them to the nodes."""
+"""Finds the batch among the arguments of a training step, and shards it across the nodes.
+
+The module also detects two likely mistakes: a batch argument whose arrays differ in length, and a
+step that reads the examples of only some nodes, as ``batch[0]`` does.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any

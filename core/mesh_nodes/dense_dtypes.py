@@ -1,7 +1,9 @@
-"""Finds the dtypes in which the unchanged program would all-reduce its gradients.
+"""Finds the dtypes in which dense (uncompressed) training would all-reduce a step's gradients.
 
-The compiler adds up the devices' parts right after the operation that sums over the examples. In
-mixed precision that is a matmul of bfloat16, whose result is converted to float32 only afterwards.
+`measure_traffic` needs these dtypes to compute the traffic of its dense baseline. The compiler
+inserts the all-reduce directly after the operation that sums over the batch. In mixed-precision
+training, this operation is a bfloat16 matmul, whose result is converted to float32 only after the
+all-reduce.
 """
 
 from collections.abc import Sequence

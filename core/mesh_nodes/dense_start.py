@@ -1,4 +1,8 @@
-"""Continues a dense training: its counts and moments become those of an optimizer on nodes."""
+"""Implements `from_dense`, which continues a run that began with a plain optax optimizer.
+
+Step counts and moment estimates are copied from the plain optimizer's state to the state of a
+distributed optimizer.
+"""
 
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -1,4 +1,8 @@
-"""Follows labels through a jaxpr, to tell what each of its results is computed from."""
+"""Propagates labels through a jaxpr, to find which inputs each output is computed from.
+
+The analysis follows data flow only. It visits one iteration of each loop, and ignores the
+predicates of ``cond`` and ``select_n``. `influence` covers all iterations and includes predicates.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,4 +1,9 @@
-"""Runs a traced step on the nodes: deals its arguments to them, and joins their results."""
+"""Runs a traced training step on all nodes, and combines their outputs.
+
+`divide` plans how each input and output is distributed across the nodes. `run` shards the inputs
+and evaluates the plan under a ``jax.vmap`` over the nodes. Per-node optimizer state stays on its
+node. Other outputs that differ between nodes are concatenated, averaged or summed.
+"""
 
 from collections.abc import Collection
 from typing import Any, NamedTuple

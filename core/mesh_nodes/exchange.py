@@ -1,8 +1,10 @@
-"""The update of all nodes at once, which leaves the ``jax.vmap`` of their step.
+"""Runs the optimizer update on all nodes, including its inter-node collectives.
 
-It is a batching rule, and runs the optimizer under ``jax.shard_map`` over the axis of nodes alone.
-There the transforms are those of any other learner. Their collectives are the only messages between
-nodes, while the compiler still shards the arrays inside a node.
+`per_node` runs the training step under a ``jax.vmap`` over the nodes. The optimizer update escapes
+this ``jax.vmap`` through a custom batching rule, which runs the optimizer under a ``jax.shard_map``
+over only the inter-node axis. Inside the ``jax.shard_map``, the optimizer's transforms see each
+node as an ordinary data-parallel replica. Their collectives are the update's only inter-node
+communication, and the compiler still shards the arrays over the devices within a node.
 """
 
 import math

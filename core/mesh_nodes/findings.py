@@ -1,4 +1,9 @@
-"""Tells how a divided step differs from the unchanged one, and what it sends uncompressed."""
+"""Reports how a step wrapped in `per_node` differs from the original, and what it sends.
+
+The module records two kinds of notes for `measure_traffic`: results that differ from the original
+step's results, and arrays that are sent between nodes uncompressed. It warns if the uncompressed
+transfers are large enough to cancel the savings of compression.
+"""
 
 import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,8 +1,13 @@
-"""Trees that follow the weights inside a step: moving averages, teachers and target networks.
+"""Updates moving averages of the parameters without inter-node communication.
 
-Computed from each node's own weights, they would differ between the nodes, and averaging them would
-send as much as dense training. So the equations that update them are evaluated a second time, on
-the common weights that the step takes and returns. Every node has those, and nothing is sent.
+A "follower" is a pytree that the training step computes from the parameters, such as an exponential
+moving average, a teacher network or a target network. With local steps or gossip, each node has
+different parameters. Followers computed from these local parameters would differ too, and averaging
+them would send as many bytes as dense training.
+
+The jaxpr equations that update the followers are therefore evaluated a second time, on the global
+parameters that the step accepts and returns. Every node already has the global parameters, so
+nothing is sent.
 """
 
 from collections.abc import Collection

@@ -1,8 +1,9 @@
-"""Warns a program whose ``out_shardings`` hand each node's own state to all nodes.
+"""Warns if the ``out_shardings`` of ``jax.jit`` gather per-node optimizer state onto all nodes.
 
-That sends more than dense training. A traced function is not told the shardings of its results, and
-a second compilation would be dear, so they are read from the ``jax.jit`` on the call stack. Where
-that fails, as under a version of JAX whose frames look different, `measure_traffic` still tells.
+Gathering this state sends more bytes than dense training. JAX does not tell a traced function its
+output shardings, and a second compilation would be expensive, so the shardings are read from the
+``jax.jit`` frame on the Python call stack. If the lookup fails, for example because another JAX
+version has different frames, there is no warning, but `measure_traffic` still reports the problem.
 """
 
 from typing import Any

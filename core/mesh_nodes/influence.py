@@ -1,6 +1,7 @@
-"""Finds which inputs of a jaxpr can influence each result, through all loops and branches.
+"""Finds which inputs of a jaxpr can affect each output, over all loop iterations and branches.
 
-A set of inputs is the bits of an integer, so thousands of weights are followed in one pass.
+A set of inputs is represented as a bitmask in a Python integer, so a single pass can track
+thousands of parameter arrays.
 """
 
 import functools

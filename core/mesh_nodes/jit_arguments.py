@@ -1,7 +1,8 @@
-"""Finds the values for which ``jax.jit`` is tracing a function.
+"""Finds the concrete arguments with which the enclosing ``jax.jit`` was called.
 
-A traced function is not told them, so they are read from the call stack. Under a version of JAX
-whose frames look different, none is found.
+A traced function receives only tracers, so the concrete values are read from JAX's frames on the
+Python call stack. If another JAX version has different frames, no values are found. `agreement`
+uses the values to compare the arguments of different processes.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,10 @@
-"""The checkpoints of `Checkpointer`: steps of an orbax ``CheckpointManager``, with more files.
+"""Saves and restores the checkpoints of `Checkpointer`.
 
-<step>/default                  the arrays, as orbax stores them for each process
-<step>/_gossamer_process_<i>    the host values of a process, see `runs.host_values`
-<step>/_gossamer_manifest.json  the checksums, see `runs.manifest`
+Each checkpoint is a step directory of an Orbax ``CheckpointManager``, with additional files:
+
+    <step>/default                  the arrays, in Orbax's per-process format
+    <step>/_gossamer_process_<i>    the host values of process i, see `runs.host_values`
+    <step>/_gossamer_manifest.json  the checksums, see `runs.manifest`
 """
 
 from typing import Any, NamedTuple

@@ -1,8 +1,9 @@
-"""The slow axis of a mesh, and functions that are mapped over its nodes.
+"""Represents the inter-node axis of a mesh (`Nodes`), and maps functions over this axis.
 
-A step runs under ``jax.vmap``, over an axis that is sharded over the nodes. JAX puts that axis in
-front of the step's own shardings, which so stay valid inside a node. ``jax.shard_map`` would not
-do: a lookup in an embedding that is sharded over two axes makes XLA abort there.
+The training step runs under a ``jax.vmap`` whose mapped axis is sharded across the nodes. JAX
+prepends the inter-node axis to the step's sharding constraints, so the constraints remain valid
+within a node. Running the whole step under ``jax.shard_map`` does not work: there, XLA aborts on a
+lookup in an embedding table that is sharded over two mesh axes.
 """
 
 from collections.abc import Callable, Collection

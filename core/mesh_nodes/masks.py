@@ -1,8 +1,9 @@
-"""Finds the arrays that an optimizer freezes, and the state that training does not need.
+"""Finds the parameters that an optimizer freezes, and the optimizer state that is never used.
 
-Optax has several ways to write a mask. In all of them, the elements of a frozen array's gradient
-never reach its update. Each function takes the jaxpr of an update: from gradients, state and
-weights to updates and the new state.
+Optax offers several ways to mask parameters. With all of them, the elements of a frozen parameter's
+gradient never affect its update, so this module detects masks by data-flow analysis. Each function
+accepts the jaxpr of an optimizer update, which maps (gradients, state, parameters) to (updates, new
+state).
 """
 
 from collections.abc import Collection

@@ -1,4 +1,4 @@
-"""The mean of the nodes' weights, for evaluating and exporting a model between steps."""
+"""Implements `mean_model`, which averages the nodes' parameters for evaluation and export."""
 
 import functools
 import logging

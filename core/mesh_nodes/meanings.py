@@ -1,7 +1,11 @@
-"""The two meanings of a step on nodes, and the way from the first to the second.
+"""Runs a step in global-batch mode, and falls back to local-batch mode if partitioning fails.
 
-whole batch    `partitioning` divides the unchanged program, by a rule for each operation
-own examples   each node runs the step on its part, see `local_batch`; that needs no rules
+`per_node` can run a training step on the nodes in two modes:
+
+    global-batch mode   The default. The step is traced on the global batch, and `partitioning`
+                        splits the jaxpr across the nodes, using a rule for each primitive.
+    local-batch mode    Each node runs the step on its shard of the batch, as in PyTorch's DDP.
+                        This mode needs no partitioning rules; see `local_batch`.
 """
 
 from collections.abc import Collection
@@ -27,7 +31,7 @@ _TRACED_FOR_A_PART = (
 
 
 class Task(NamedTuple):
-    """One call of a step, with its trace for the whole batch."""
+    """One call of a training step, with its trace on the global batch."""
 
     call: Call
     traced: tracing.TracedStep
@@ -37,7 +41,7 @@ class Task(NamedTuple):
 
 
 class Options(NamedTuple):
-    """The arguments of `per_node` of these names."""
+    """Options that are forwarded from the `per_node` arguments with the same names."""
 
     summed: Collection[str]
     mean_every: int | None
@@ -45,46 +49,51 @@ class Options(NamedTuple):
 
 
 def on_whole_batch(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
-    """Gives the results of the unchanged program; where no rule allows that, the other meaning."""
+    """Runs the step in global-batch mode, or in local-batch mode if it cannot be partitioned.
+
+    JAX raises many different exception types for operations that ``jax.vmap`` cannot map, so any
+    exception triggers the fallback. An error with an unrelated cause occurs again in local-batch
+    mode, and the original exception is then re-raised.
+    """
     try:
         divided = division.divide(task.traced, task.given, task.nodes, options.local_metrics)
         outputs = _run(divided, task, options)
-    # JAX refuses what `jax.vmap` cannot map by errors of many classes. One that has another cause
-    # comes again in the other meaning, and is then raised as it came here.
-    except Exception as obstacle:
+    except Exception as partition_error:
         if not task.given.batch:
             raise
-        return _fall_back(task, options, obstacle)
+        return _fall_back(task, options, partition_error)
     batches.warn_if_nodes_are_unread(task.traced, task.given.batch, task.nodes)
     return divided, outputs
 
 
 def on_own_examples(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
-    """Gives the results of a loop over the nodes."""
-    if task.nodes.number == 1:  # whose part is the whole
+    """Runs the step in local-batch mode, which is equivalent to a loop over the nodes."""
+    if task.nodes.number == 1:  # A single node's shard is the global batch.
         return on_whole_batch(task, options)
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
         user_warnings.warn(f"`local_batch` divides all arrays in `batch` among the nodes: {doubt}")
     return _run_parts(task, options)
 
 
-def _fall_back(task: Task, options: Options, obstacle: Exception) -> tuple[DividedStep, Arrays]:
-    no_way_out = (
+def _fall_back(
+    task: Task, options: Options, partition_error: Exception
+) -> tuple[DividedStep, Arrays]:
+    fallback_note = (
         "gossamer: `per_node` could not partition this step and tried `local_batch=True`, but the "
         "nodes cannot run the step on their own examples either:"
     )
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
-        obstacle.add_note(f"{no_way_out} {doubt}")
-        raise obstacle
+        partition_error.add_note(f"{fallback_note} {doubt}")
+        raise partition_error
     try:
         divided, outputs = _run_parts(task, options)
     except Exception as error:
-        if str(error) != str(obstacle):
-            obstacle.add_note(
-                "\n".join([f"{no_way_out} {error}", *getattr(error, "__notes__", [])])
+        if str(error) != str(partition_error):
+            partition_error.add_note(
+                "\n".join([f"{fallback_note} {error}", *getattr(error, "__notes__", [])])
             )
-        raise obstacle from None
-    cause = str(obstacle).strip().partition("\n")[0].rstrip(".")
+        raise partition_error from None
+    cause = str(partition_error).strip().partition("\n")[0].rstrip(".")
     user_warnings.warn(
         "each node runs this step on its own examples, as in PyTorch's DDP, so sums, contrastive "
         "terms and expert load balancing in the loss only see a node's part of the batch. Pass "
@@ -100,7 +109,7 @@ def _run_parts(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     parts = division.distribute(traced, given, nodes)
     try:
         part = tracing.trace(call, given.batch, given.accumulators, nodes, parts)
-    except Exception as error:  # of the user's own code
+    except Exception as error:  # raised by the user's step function
         error.add_note(_TRACED_FOR_A_PART)
         raise
     divided = division.divide(traced, given, nodes, options.local_metrics, part)
@@ -116,5 +125,5 @@ def _run(divided: DividedStep, task: Task, options: Options) -> Arrays:
         outputs = division.run(divided, task.call.arrays, options.summed, options.mean_every)
         return [outputs[path] for path in task.traced.outputs]
 
-    # In a trace of its own, so that an attempt that fails leaves nothing in the program.
+    # Use a nested trace, so that a failed attempt leaves no equations in the enclosing jaxpr.
     return dict(zip(task.traced.outputs, jax.jit(run, inline=True)(), strict=True))

@@ -1,4 +1,4 @@
-"""Makes a mesh whose first axis joins machines, and finds that axis in any mesh."""
+"""Creates a device mesh whose first axis spans machines, and finds a mesh's inter-node axis."""
 
 import contextlib
 import math

@@ -1,4 +1,10 @@
-"""An optimizer of learners, as one for a program of ``jax.jit`` and shardings."""
+"""Implements `across_nodes`, which adapts a distributed optimizer to ``jax.jit`` and shardings.
+
+Gossamer's distributed transforms are written from the view of one replica, and communicate over a
+named axis. The wrapper makes each node of the mesh one replica. Its ``init`` adds a leading node
+axis to the state arrays that differ between nodes. Its ``update`` emits a single jaxpr equation,
+which `per_node` later evaluates with `exchange`.
+"""
 
 import functools
 import itertools

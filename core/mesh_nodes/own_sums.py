@@ -1,6 +1,8 @@
-"""Sums of gradients that a trainer keeps between its steps, one for each node.
+"""Supports gradient accumulators that a trainer keeps between steps, with one copy per node.
 
-Outside the step they are [nodes, ...], so a checkpoint has them all. Inside, a node sees its own.
+These are the arrays named by ``per_node(accumulators=...)``. Outside the step they have shape
+[nodes, ...], so a checkpoint contains the accumulators of all nodes. Inside the step, each node
+sees only its slice.
 """
 
 from collections.abc import Collection

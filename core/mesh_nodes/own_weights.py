@@ -1,14 +1,18 @@
-"""Weights that differ between the nodes, as with local steps and gossip.
+"""Handles parameters that differ between nodes, as they do with local steps and gossip.
 
-The program keeps one set of weights, of its usual shapes. The optimizer's state has each node's
-offset from them, so a checkpoint has both. A node's step sees weights plus offset. After the step
-the program's weights are the latest model that the nodes have in common:
+The training script keeps one set of global parameters, with their usual shapes. The optimizer state
+holds each node's offset from the global parameters, so a checkpoint contains both. During a step,
+each node sees the global parameters plus its offset. After the step, the global parameters are the
+latest model that all nodes share:
 
-    local steps         the weights after the last outer step, which all nodes have anyway
-    gossip              the mean over the nodes, which is taken once in many steps
+    local steps         the parameters after the last outer step, which all nodes already have
+    gossip              the average over the nodes, which is computed only once in many steps
 
-A short training would end before either, so early on the mean is taken at growing intervals too.
-Lean local steps take these weights as their anchor, see `anchors`.
+A short training run could end before the first outer step or average. Early in training, the
+average is therefore also computed at growing intervals (except with `diloco`).
+
+The outer optimizer in `replicas.lean_steps` reuses the global parameters instead of storing a copy;
+see `anchors`.
 """
 
 import collections

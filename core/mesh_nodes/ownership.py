@@ -1,8 +1,12 @@
-"""Finds what differs between the nodes, by following their gradients through a traced update.
+"""Finds which parameters and optimizer state arrays differ between nodes.
 
-A sum over the nodes is the same on all, and so is anything that is computed from such sums alone.
-So no optimizer has to declare which of its arrays the nodes share. These are the rules by which
-``jax.vmap`` batches arrays; applying them here spares tracing the optimizer again for each guess.
+The analysis starts from the gradients, which differ between nodes, and follows them through the
+jaxpr of the optimizer update. The result of an all-reduce or all-gather is identical on all nodes,
+as is any array computed only from identical arrays. Optimizers therefore need not declare which of
+their arrays are replicated.
+
+``jax.vmap`` uses the same rules to decide which arrays are batched. Applying the rules directly to
+the jaxpr avoids retracing the optimizer for each candidate set of per-node arrays.
 """
 
 from typing import Any, NamedTuple

@@ -1,7 +1,8 @@
-"""Evaluates as much of a jaxpr as can be computed from some of its inputs.
+"""Evaluates the parts of a jaxpr that can be computed when only some of its inputs are known.
 
-None stands for an unknown array. This is for the bookkeeping around an update, such as a moving
-average, so layers, collectives and side effects give None too.
+None represents an unknown array. The evaluator is meant for the cheap bookkeeping around an
+optimizer update, such as a moving average of the parameters. It therefore also returns None for
+matmuls, convolutions, collectives and operations with side effects.
 """
 
 from collections.abc import Callable, Sequence

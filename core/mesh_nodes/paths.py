@@ -1,7 +1,8 @@
-"""Names of the arrays in a user's trees, by which arguments and results are matched.
+"""Identifies arrays by their pytree paths, in order to match a step's inputs with its outputs.
 
-A module of nnx, its ``nnx.State`` and its gradient are different pytrees, but their arrays have the
-same names. Whatever holds them, such as a ``TrainState``, only adds keys in front.
+A path is a tuple of strings. An NNX module, its ``nnx.State`` and its gradient are different pytree
+types, but their arrays have the same paths. A container such as a ``TrainState`` only adds a prefix
+to the paths.
 """
 
 import re

@@ -1,12 +1,17 @@
-"""Lets a training loop assign the result of `mean_model` to its parameters, and go on.
+"""Lets a training loop replace its parameters with the result of `mean_model`, and continue.
 
-A node's weights are the parameters plus its offset. The mean model already includes the mean
-offset, which the next step would add a second time. So a compact state keeps a fingerprint of the
-parameters that the last step returned. It is linear, and so shows whether they have since moved by
-just the mean offset. If so, the offsets give that mean up, and no node's weights change.
+A node's local parameters are the global parameters plus the node's offset, which is stored in the
+optimizer state. The result of `mean_model` already includes the mean offset, so the next step would
+add the mean offset a second time.
 
-Offsets near the fingerprint's unit are lost in its rounding. Then the mean offset is taken off the
-parameters, element by element, to see whether that restores the fingerprint.
+To prevent this, the compact optimizer state stores a fingerprint of the parameters that the last
+step returned. The fingerprint is linear in the parameters, so the next step can detect whether they
+have since changed by exactly the mean offset. In that case the mean offset is subtracted from every
+node's offset, which leaves all local parameters unchanged.
+
+The fingerprint uses fixed-point arithmetic, and offsets close to its resolution are lost to
+rounding. For such small offsets, the check subtracts the mean offset from the parameters
+elementwise, and tests whether the result has the stored fingerprint.
 """
 
 import math

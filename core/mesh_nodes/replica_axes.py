@@ -1,10 +1,12 @@
-"""Notices when a program's own replicas resume on a mesh of another shape.
+"""Detects when replicas in a user's ``shard_map`` resume on a mesh of a different shape.
 
-Under ``shard_map``, a state has one leading axis for the replicas of all mesh axes. It fits any
-mesh with as many devices, but the replicas then have other neighbors. Those that exchange only
-gradients must have equal weights, and would stay apart for the rest of the run. A checkpoint
-therefore records the sizes of those axes. A new state is often on no mesh yet, so they are compared
-after a step.
+In ``shard_map``-style training, the state has one leading axis that covers the replicas of all mesh
+axes. This state fits any mesh with the same number of devices, but on a mesh of a different shape
+the replicas have different neighbors. Replicas that exchange only gradients must start with equal
+parameters. If they are regrouped, their parameters stay different for the rest of the run.
+
+A checkpoint therefore records the sizes of the replica axes. A freshly initialized state is often
+not on a mesh yet, so the sizes are compared after a training step.
 """
 
 import logging

@@ -1,4 +1,7 @@
-"""What a step sends between nodes, counted in its compiled program."""
+"""Implements `measure_traffic`, which counts the bytes that a step sends between nodes.
+
+The counts come from the collectives in the compiled HLO program. The step is not run.
+"""
 
 import dataclasses
 from collections.abc import Iterator

@@ -1,16 +1,20 @@
-"""Resumes a training on any number of nodes.
+"""Implements `from_checkpoint`, which resumes a training run on any number of nodes.
 
-What the nodes share is restored as it is. Of what each had for itself, every new node gets the
-mean. All transforms average over the nodes, so the mean is what they would have delivered:
+Replicated arrays are restored unchanged. If the number of nodes has changed, each new node receives
+the mean of each per-node array over the old nodes. All distributed transforms average over the
+nodes, so the mean preserves what the old nodes would have contributed:
 
-    residuals, accumulated gradients    what has not been sent yet arrives later, in full
-    weights and anchors                 the mean model stays, with each node's local steps in it
-    moments of a local optimizer        go on from the nodes' estimate, without a new warm-up
-    corrections of D2 and tracking,     sum to zero over the nodes, as they must on any graph
-    pulls of compressed gossip
+- Error-feedback residuals and accumulated gradients: everything that has not been sent yet is still
+  applied later, in full.
+- Local parameters, and per-node copies of the last synchronized parameters: the average model is
+  unchanged, and includes every node's local steps.
+- Moments of a local optimizer: training continues from the nodes' mean estimate, without a new
+  warmup.
+- Correction terms of D2 and gradient tracking, and the `pull` terms of compressed gossip: these
+  terms still sum to zero over the nodes, as they must on any communication graph.
 
-Nodes that are all alike are a valid state for every topology and every grouping. That would not
-hold if each new node took over from some of the old ones.
+A state in which all nodes are identical is valid for every topology and every grouping of nodes.
+This would not be true if each new node inherited the state of a subset of the old nodes.
 """
 
 import math

@@ -1,9 +1,13 @@
-"""Small checkpoints of `diloco`: the training state without what each node keeps for itself.
+"""Selects the arrays for small `diloco` checkpoints, which omit the per-node optimizer state.
 
-At the end of a round, a node's offset from the shared weights is only the quantization error of its
-last message, and its inner moments can be estimated again. Both are left out, and restored as
-zeros. So is the step count of those moments: Adam's bias correction must start over with them, or
-its first updates would be up to 1 / sqrt(1 - b2) times too large. Schedules keep their step.
+Right after an outer step, a node's offset from the global parameters is only the quantization error
+of its last message, and the moments of its inner optimizer can be estimated again. With
+``shared_only=True``, `Checkpointer` omits the offsets and the moments, and both are restored as
+zeros.
+
+The step count of the moments is reset too. Adam's bias correction must restart together with the
+moments, or the first updates would be up to 1 / sqrt(1 - b2) times too large. Schedules keep their
+step count.
 """
 
 from collections.abc import Collection

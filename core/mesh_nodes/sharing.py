@@ -1,7 +1,8 @@
-"""Decides for each weight and each array of an optimizer's state whether the nodes share it.
+"""Decides which parameters and optimizer state arrays are replicated, and which are per-node.
 
-A compact state stores just what that needs. The other layout keeps the structure that released
-checkpoints have: once any weight differs between the nodes, it has room for all to differ.
+The compact state layout (``compact_state=True``) stores per-node copies only of the arrays that
+need them. The non-compact layout keeps the structure of checkpoints from earlier releases: if any
+parameter differs between nodes, it allocates per-node storage for all parameters.
 """
 
 import itertools

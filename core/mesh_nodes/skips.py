@@ -1,8 +1,8 @@
-"""Counts the gradients that a node skips because they are not finite, and warns if that lasts.
+"""Counts the non-finite gradients that each node skips, and warns about long runs of skips.
 
-A compact state has three integers for each node: the total, the number in a row, and the position
-of the first array that was not finite. The warning is a host callback in a branch, which a healthy
-step does not enter.
+The compact optimizer state holds three integers per node: the total number of skipped gradients,
+the number of consecutive skips, and the index of the first non-finite gradient array. The warning
+is a host callback inside a conditional branch, which a step with finite gradients does not enter.
 """
 
 import functools

@@ -1,9 +1,12 @@
-"""The state of an optimizer on several nodes, and how its parts are sharded.
+"""Defines the state of an `across_nodes` optimizer, and how its arrays are sharded.
 
-It is the state of the optimizer itself. What all nodes agree on, such as moments and counts, keeps
-its shape. What each node has for itself, such as a residual, gains a leading axis, which is sharded
-over the nodes, and stands under the key `PER_NODE`. Keys, unlike types, survive ``nnx.state``,
-``nn.unbox`` and a checkpoint, so everything else finds these arrays by that key.
+The state contains the state of the wrapped optimizer. Arrays that are identical on all nodes, such
+as shared moments and step counts, keep their shape. Arrays that differ between nodes, such as
+error-feedback residuals, get a leading axis that is sharded across the nodes, and are nested under
+the dictionary key `PER_NODE`.
+
+Other modules recognize per-node arrays by this key. A marker type would not work, because only keys
+survive ``nnx.state``, ``nn.unbox`` and a checkpoint round trip.
 """
 
 import dataclasses

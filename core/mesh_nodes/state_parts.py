@@ -1,13 +1,17 @@
-"""Splits a user's training state into arrays for orbax and host values, and joins them again.
+"""Splits a training state into device arrays and host values for saving, and reassembles it.
 
-    arrays on the devices of the run    orbax stores them, each process its own shards
-    host values                         `runs.host_values` stores them for each process: Python and
-                                        NumPy values, and the JAX arrays of one among several hosts
-    functions                           are not stored; they come from the template
+A state has three kinds of leaves:
 
-Where the template has plain data, such as ``[]`` or ``{"epoch": 0}``, whatever the state has there
-later is one host value, so lists and dicts may grow. orbax also gets the first process's numbers
-and NumPy arrays, so that it can restore an ordinary state by itself.
+    device arrays   Orbax stores them, and each process writes its shards.
+    host values     `runs.host_values` stores them separately for each process. They include Python
+                    values, NumPy values, and process-local JAX arrays in a multi-process run.
+    functions       They are not stored, and are restored from the template.
+
+The template is the initial state that the user passes for restoring. If a subtree of the template
+is plain Python data, such as ``[]`` or ``{"epoch": 0}``, the corresponding subtree of every later
+state is saved as a single host value, so lists and dicts may grow during training. Orbax also
+receives the first process's numbers and NumPy arrays, so that Orbax alone can restore an ordinary
+state.
 """
 
 import collections

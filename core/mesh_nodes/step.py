@@ -1,7 +1,8 @@
-"""Lets each node take the step of a ``jax.jit`` program, on its part of the batch.
+"""Implements `per_node`, which runs a training step on each node's shard of the batch.
 
-The unchanged step is traced, and divided among the nodes in one of two `meanings`. Of its results,
-the optimizer's state stays with the nodes, and the others are joined.
+The user's step is traced unchanged, and then runs on the nodes in global-batch mode or local-batch
+mode (see `meanings`). Per-node optimizer state stays on its node, and the other outputs are
+combined across the nodes.
 """
 
 import functools

@@ -1,4 +1,7 @@
-"""Reads chosen arrays of a checkpoint onto the devices of a cluster that need not have saved it."""
+"""Reads selected arrays from an Orbax checkpoint, or from an in-memory pytree, onto devices.
+
+The devices and shardings need not match the cluster that saved the checkpoint.
+"""
 
 import json
 import os

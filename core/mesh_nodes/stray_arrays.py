@@ -1,7 +1,9 @@
-"""Puts the counters and other small arrays of a new state on the mesh, and keeps them there.
+"""Replicates counters and other small optimizer state arrays on the mesh, to avoid recompiling.
 
-``init`` makes them on one device, and the first step returns them on the mesh, sharded as the
-compiler likes. The second step would then have other arguments, and be compiled all over again.
+An optimizer's ``init`` creates these arrays on a single device, but the first training step returns
+them on the mesh, with shardings that the compiler chooses. The second step would then have
+different input shardings, and would be compiled again. This module replicates the arrays in
+``init``, and keeps them replicated in every update.
 """
 
 from collections.abc import Collection

@@ -1,4 +1,9 @@
-"""Reads from an optimizer's traced update how it exchanges, so that none has to declare that."""
+"""Infers how an optimizer communicates by tracing its update, so optimizers need not declare it.
+
+The resulting `Survey` records, among other things, the axis name of the optimizer's collectives,
+the number of updates between exchanges, whether the optimizer compresses, and which arrays differ
+between nodes.
+"""
 
 import functools
 from typing import Any, NamedTuple

@@ -1,4 +1,7 @@
-"""Traces the unchanged step on the whole batch or a part, with one node's optimizer state."""
+"""Traces the user's training step into a jaxpr, on the global batch or on one node's shard.
+
+In both cases the step sees the optimizer state of a single node, without the leading node axis.
+"""
 
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple

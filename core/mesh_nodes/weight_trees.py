@@ -1,4 +1,10 @@
-"""Finds the weights that belong to an optimizer's offsets, among a step's arguments and results."""
+"""Finds the model parameters among the inputs and outputs of a training step.
+
+With local steps or gossip, the optimizer state stores each node's offset from the global
+parameters. To apply and update the offsets, `per_node` must know which input and which output are
+the corresponding parameters. Candidates are matched by pytree path and shape, and data flow
+distinguishes the parameters from look-alikes such as a target network.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple

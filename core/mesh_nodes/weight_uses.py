@@ -1,7 +1,9 @@
-"""Tells each `diloco` in a traced step how the step uses its weights.
+"""Tells each `diloco` optimizer in a traced training step how the model uses each parameter.
 
-An optimizer is called after the model and cannot see it. But its update is one equation of the
-step, which is evaluated only after the whole step has been traced.
+`diloco` uses this information to recognize hidden-layer matrices. An optimizer is called after the
+model, and normally cannot inspect the model's computation. Under `per_node`, however, the optimizer
+update is a single jaxpr equation that is evaluated only after the whole step has been traced. This
+module analyzes the step's jaxpr, and attaches the result to the update equation.
 """
 
 import dataclasses

@@ -1,13 +1,15 @@
-"""Lets each node run the step on its own examples, as a loop over the nodes would.
+"""Local-batch mode: each node runs the training step independently on its shard of the batch.
 
-The step is traced for a node's part of the batch, and each node evaluates that jaxpr as it stands.
-No operation needs a rule for that. The trace for the whole batch serves only for comparison: what
-is larger in it follows the examples.
+The result is equivalent to a loop over the nodes. The step is traced at the local batch size, and
+each node evaluates this jaxpr unchanged, so no primitive needs a partitioning rule. A second trace,
+at the global batch size, serves only for comparison: any array that is larger in the global trace
+depends on the batch size.
 
-    alignment    pairs the equations of the two traces
-    planning     tells which arrays differ between the nodes, and how a node evaluates each equation
-    draws        gives the nodes different random numbers for their examples
-    inner_maps   runs the program's own ``jax.shard_map`` inside a node
-    growth       tells sums from means, by how each array grows with the batch
-    results      computes the step's metrics for the whole batch, from the nodes' sums
+    alignment    matches the equations of the local and global traces
+    planning     finds the arrays that differ between nodes, and plans each equation
+    draws        gives each node different random numbers for its examples
+    inner_maps   runs a user's ``jax.shard_map`` within a node
+    growth       distinguishes sums from means, by how each array scales with the batch size
+    results      computes the step's global-batch metrics from the per-node sums
+    deviations   finds the outputs that differ from the original step's outputs
 """

@@ -1,7 +1,7 @@
-"""Pairs the equations of a step's trace for a node's part with those for the whole batch.
+"""Matches the equations of a step's local-batch jaxpr with those of its global-batch jaxpr.
 
-As a rule both have the same equations, in other shapes. A dimension of length 1, or a loop of
-Python over the examples, adds or saves some, and these stay without a partner.
+Usually both jaxprs have the same equations, with different shapes. A dimension of length 1, or a
+Python loop over the examples, can add or remove equations. The extra equations remain unmatched.
 """
 
 import difflib

@@ -1,4 +1,8 @@
-"""Finds the results of a step on each node's own examples that are not the whole batch's."""
+"""Finds the outputs that differ between local-batch mode and the original global-batch step.
+
+There are three cases: nonlinear functions of a per-node sum, per-example outputs whose order
+changes, and state such as a queue that each node updates from its local examples.
+"""
 
 import contextlib
 import itertools

@@ -1,9 +1,10 @@
-"""Gives each node random numbers of its own for its examples.
+"""Gives each node different random numbers for its examples in local-batch mode.
 
-All nodes have the step's key, and would draw the same noise. So where a draw is larger for the
-whole batch, a node takes its slice of that one, which is the unchanged program's noise. Where it
-has no such slice, it folds its index into the key. Draws that do not follow the batch, such as
-noise on the weights or the key of the next step, stay the same on all nodes.
+All nodes receive the same PRNG key, and would otherwise sample the same noise. If a random array is
+larger for the global batch, each node takes its slice of the global array, which reproduces the
+noise of the original step. If there is no such slice, each node folds its index into the key.
+Random values that do not depend on the batch size, such as parameter noise or the key for the next
+step, stay identical on all nodes.
 """
 
 from collections.abc import Sequence

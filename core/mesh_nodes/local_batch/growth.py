@@ -1,8 +1,11 @@
-"""Tells sums from means: how each array of a node's step grows when the batch does.
+"""Distinguishes sums from means, by inferring how each array scales with the batch size.
 
-A sum over the examples is N times as large for the batch of N nodes, and so is `len(batch)`. A
-product adds such powers of N, so a mean has the power 0. No gradient depends on these findings.
-They only decide how the nodes' metrics are joined, in `results`.
+With N nodes, a sum over the global batch is N times the mean of the per-node sums, and
+``len(batch)`` is N times the local batch size. Both scale as N^1. Multiplication adds the exponents
+and division subtracts them, so a mean over the batch scales as N^0.
+
+The exponents only determine how `results` combines the nodes' metrics in local-batch mode. They
+never affect a gradient.
 """
 
 import enum

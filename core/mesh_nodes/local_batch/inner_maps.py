@@ -1,9 +1,10 @@
-"""Runs a ``jax.shard_map`` of the program inside each node, on that node's arrays.
+"""Runs a ``jax.shard_map`` from the user's step within each node, in local-batch mode.
 
-The map was traced for the whole mesh, so its body has the shapes and the collectives of all
-positions on the slow axis. A node takes all these positions itself, by a ``jax.vmap`` that stands
-in for the axis. Sums over that axis then stay in the node. If the program never names the axis,
-no array is mapped over it, and the ``jax.vmap`` costs nothing.
+The ``shard_map`` was traced for the full mesh, so the shapes and collectives in its body assume
+every index of the inter-node axis. Each node emulates all these indices on its local arrays, with a
+``jax.vmap`` that replaces the inter-node axis. Collectives over this axis then stay within the
+node. If the user's code never refers to the inter-node axis, no array is mapped over it, and the
+``jax.vmap`` adds no cost.
 """
 
 import functools

@@ -1,7 +1,9 @@
-"""Plans a jaxpr that every node evaluates as it stands, on arrays of its own.
+"""Plans local-batch mode, in which every node evaluates the same jaxpr on its local arrays.
 
-Such a plan has only replicated and varying arrays. Its only message is the mean of what the
-optimizer must get alike on all nodes: the loss as `value`, and the gradient at a rate of 1.
+In this plan, each array is either replicated or varying (different on each node). The only
+communication outside the optimizer averages the optimizer inputs that must be identical on all
+nodes: the loss, if it is passed as `value`, and the gradient, if compression is disabled with
+``rate=1``.
 """
 
 import functools

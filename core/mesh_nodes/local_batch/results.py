@@ -1,9 +1,10 @@
-"""Plans a step on each node's own examples, with the metrics of the whole batch.
+"""Plans a step in local-batch mode so that its metrics still cover the global batch.
 
-A step ends with some bookkeeping: it divides a sum by a count, takes an exponential, adds to a
-running total. Those equations are evaluated a second time, as they are for the whole batch, on the
-totals of the nodes' sums. Only single numbers are joined for that, unless the step returns arrays.
-The gradient never sees these totals.
+A training step usually ends by computing metrics: it divides a sum by a count, takes an
+exponential, or adds to a running total. The per-node sums are combined across the nodes, and these
+final equations are evaluated a second time, in their global-batch form, on the combined sums. Only
+scalars are communicated for this purpose, unless the step returns arrays. The gradient never
+depends on the combined sums.
 """
 
 import functools

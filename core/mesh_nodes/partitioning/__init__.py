@@ -1,25 +1,26 @@
-"""Divides a traced step among the nodes, and holds back the sum of its gradients.
+"""Global-batch mode: partitions a traced step across the nodes without all-reducing gradients.
 
-The step is traced once, on the whole batch, so its constants, counts and random numbers are those
-of the unchanged program. Each node then evaluates that jaxpr for its own examples. A sum over the
-examples stays a partial sum until an operation needs the total. Gradients never meet one, so they
-reach the optimizer as each node has computed them.
+The step is traced once, on the global batch, so its constants, counts and random numbers match the
+original step. Each node then evaluates the jaxpr on its shard of the batch. A sum over the batch
+remains a per-node partial sum until an operation needs the global sum. No operation all-reduces the
+gradients, so the optimizer receives each node's local gradient.
 
-An operation that no rule covers gets whole arrays. That may cost messages, but changes no result.
+A primitive without a partitioning rule receives full, gathered arrays. Gathering may add
+communication, but does not change any result.
 
-    distributions   how an array is held by the nodes, and what that means
-    operations      the table of what each kind of operation gives for each pair of distributions
-    dimensions      along which dimensions each primitive can be divided
-    positions       recognizes `arange(len(batch))` among indices
-    plans           what planning hands to evaluation
-    planning        gives every array of a jaxpr its distribution
-    control_flow    the same for calls, branches and loops
-    guesses         finds the examples again in an array that was computed whole
-    timing          when the total of a sum is taken, where the nodes' weights differ
-    local_sums      chooses the sums that stay with their node: gradients and batch statistics
-    conversions     changes an array's distribution; all messages but the optimizer's arise here
-    shardings       carries the program's own shardings into a node
-    evaluation      runs a plan on one node
-    messages        lists what a plan sends
-    update_call     the primitive that stands for the optimizer's update
+    distributions   the four ways in which an array can be distributed across the nodes
+    operations      the output distribution for each kind of operation and pair of inputs
+    dimensions      the dimensions along which each primitive can be partitioned
+    positions       recognizes `arange(len(batch))` in gather and scatter indices
+    plans           the data structures that planning passes to evaluation
+    planning        assigns a distribution to every array in a jaxpr
+    control_flow    plans function calls, conditionals and loops
+    guesses         guesses the batch dimension of a result computed from gathered arrays
+    timing          decides when to all-reduce a partial sum if nodes have different parameters
+    local_sums      selects the sums that stay per-node: gradients and batch statistics
+    conversions     changes an array's distribution; all communication outside the optimizer
+    shardings       applies the user's sharding constraints within a node
+    evaluation      executes a plan on one node
+    messages        lists the arrays that a plan sends between nodes
+    update_call     the JAX primitive that represents the optimizer update
 """

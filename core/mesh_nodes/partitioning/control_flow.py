@@ -1,4 +1,8 @@
-"""Plans calls, branches and loops, whose bodies are planned as the step itself is."""
+"""Plans how function calls, conditionals and loops are partitioned across the nodes.
+
+The body of each such equation is a jaxpr, which is planned recursively with the same rules as the
+training step.
+"""
 
 import collections
 import functools

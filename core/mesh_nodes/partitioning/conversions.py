@@ -1,7 +1,8 @@
-"""Changes the distribution of an array.
+"""Converts an array from one distribution across the nodes to another, such as by gathering it.
 
-`shard`, `unshard` and `mean_of_nodes` see the arrays of all nodes, as [nodes, ...]. The other
-functions are called on one node, inside ``jax.vmap``.
+`shard`, `unshard` and `mean_of_nodes` work with the stacked arrays of all nodes, which have shape
+[nodes, ...]. The other conversions are called from the view of a single node, inside the
+``jax.vmap`` over the nodes.
 """
 
 import functools

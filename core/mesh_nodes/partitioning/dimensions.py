@@ -1,7 +1,8 @@
-"""Along which dimensions a primitive can be divided, so that each node needs only its own part.
+"""Lists the dimensions along which each primitive can be partitioned across the nodes.
 
-A `Split` is like one letter of an einsum: the dimension that it names in each operand and in the
-results. A letter that the results lack is reduced.
+A dimension qualifies if each node needs only its slice of the operands. A `Split` describes one
+such dimension, much like one index letter of an einsum: it gives the dimension's position in each
+operand and in the outputs. A dimension that does not appear in the outputs is reduced.
 """
 
 import math

@@ -1,14 +1,16 @@
-"""The four ways in which the nodes hold an array of the unchanged program.
+"""Defines the four ways in which an array of the training step can be distributed across nodes.
 
-Let X be that array, and x_i what node i has. While all nodes have the same weights:
+Let X be the array in the original, unpartitioned step, and x_i the array on node i. As long as all
+nodes have the same parameters:
 
-    replicated   x_i = X, and that stays one array whatever the weights
-    varying      x_i = X, as node i computes it from weights of its own
-    partial      the mean of the x_i is X: a sum over examples of which each node has its own part
-    sharded      x_i is the part of X that belongs to the examples of node i
+    replicated   x_i = X, and the x_i stay identical even if the nodes' parameters differ
+    varying      x_i = X, but node i computes it from its local parameters, which may differ
+    partial      the mean of the x_i is X: a sum over the batch, of which each node has its part
+    sharded      x_i is the slice of X that belongs to the examples of node i
 
-`operations` derives from these lines what each operation gives. The only arrays that break them are
-those of `local_sums`: where a node's own part has to serve for the total, it is called varying.
+`operations` derives the output distribution of each operation from these definitions. The only
+exceptions to the definitions are the sums that `local_sums` selects: if a node uses its partial sum
+in place of the global sum, the array is labeled varying.
 """
 
 import enum

@@ -1,4 +1,8 @@
-"""Follows a plan on one node, inside the ``jax.vmap`` over all of them."""
+"""Executes a partitioning plan for one node, inside the ``jax.vmap`` over all nodes.
+
+For each jaxpr equation, the evaluator converts the operands to their planned distributions, runs
+the equation on the node's arrays, and converts the outputs.
+"""
 
 import functools
 import itertools

@@ -1,6 +1,7 @@
-"""Finds the examples again in a result that every node has computed whole.
+"""Guesses the batch dimension of a result that every node has computed from gathered arrays.
 
-Any replicated array may be dealt to the nodes along any dimension, so a bad guess only costs bytes.
+The planner shards the result along this dimension again. A replicated array can be sharded along
+any dimension without changing its value, so a wrong guess only adds communication.
 """
 
 from collections.abc import Sequence

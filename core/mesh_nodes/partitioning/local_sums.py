@@ -1,10 +1,13 @@
-"""Chooses the sums over examples that each node takes for itself, instead of the total.
+"""Selects the sums over the batch that stay per-node instead of being all-reduced.
 
-A nonlinear operation needs the total of a sum, which takes a message. It gets that, and so the
-result of the unchanged program, with two exceptions that would undo the saving:
+A nonlinear operation on a sum over the batch needs the global sum, which requires an all-reduce.
+The planner normally inserts this all-reduce, so that the result matches the original step. There
+are two exceptions, for which the all-reduce would cancel the communication savings:
 
-    gradients               the optimizer is to send them; a norm or a clip sees a node's own
-    batch normalization     each layer would wait for the slow link four times in a step
+- Gradients, which only the optimizer should send. A gradient norm or gradient clipping therefore
+  sees the node's local gradient.
+- Batch normalization statistics. Each layer would otherwise wait for the low-bandwidth link four
+  times per step.
 """
 
 import dataclasses

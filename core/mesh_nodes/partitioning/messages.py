@@ -1,4 +1,7 @@
-"""Lists the arrays that a plan sends between the nodes, besides those of the optimizer."""
+"""Lists the arrays that a partitioned step sends between nodes outside the optimizer.
+
+`findings` uses the list for the traffic report, and to warn about large uncompressed transfers.
+"""
 
 import itertools
 import math

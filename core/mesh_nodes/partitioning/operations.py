@@ -1,8 +1,9 @@
-"""What each kind of operation gives for each pair of distributions, and why.
+"""Defines the output distribution of each kind of operation, for each pair of input distributions.
 
-R, V, P and S are replicated, varying, partial and sharded, as `distributions` defines them. "total"
-turns a partial operand into a replicated one, and "gather" a sharded one. Each takes a message, and
-"both" stands for one of each.
+R, V, P and S stand for replicated, varying, partial and sharded, as defined in `distributions`.
+Each cell gives the output distribution, followed by any communication that is needed first: "total"
+all-reduces a partial operand, "gather" all-gathers a sharded operand, and "both" does one of each.
+Either collective makes its operand replicated.
 
     operands   sum         product      other        along examples   over examples
     R R        R           R            R            -                -
@@ -16,23 +17,29 @@ turns a partial operand into a replicated one, and "gather" a sharded one. Each 
     P S        P gather    P gather     R both       S total          P total
     S S        R gather    R gather     R gather     S                P
 
-Each cell follows from the meanings, with all weights equal:
+Each cell follows from the definitions, assuming that all nodes have the same parameters:
 
-- R and V. Each node has the operands of the unchanged program, so it gets that program's result.
-- A sum is linear in all its operands together, as a concatenation, a selection and a choice between
-  branches are. It commutes with the mean over the nodes, and R and V are the mean of their copies.
-  So the mean of the results is right. No single node's is, so the result is P, also beside V.
-- A product is linear in one operand while the others are the same on all nodes. Of two partial
-  factors at least one needs its total. A quotient is linear in its numerator alone.
-- Any other operation needs totals, and so does a primitive that this module does not know.
-- An operation along the examples computes each of them from that example alone. Each node cuts the
-  part for its examples out of the other operands, which a part of a sum would not give.
-- An operation over the examples adds such terms up. A node multiplies its own sum by the number of
-  nodes, so the mean is the total. Counts and extremes are combined at once, and are R.
+- R and V operands: each node has the same operands as the original step, and therefore computes the
+  same result.
+- "sum" covers operations that are jointly linear in all operands, including concatenation,
+  selection and the choice between branches. They commute with the mean over the nodes, and an R or
+  V array is the mean of its copies. The mean of the per-node results is therefore correct. No
+  single node's result is correct, so a P operand gives a P result, even if the other operand is V.
+- "product" covers operations that are linear in one operand if the other operands are identical on
+  all nodes. Of two partial factors, at least one must be all-reduced. A division is linear only in
+  its numerator.
+- "other" covers all remaining operations, including primitives that this module does not know.
+  Their partial operands must be all-reduced.
+- "along examples" covers operations that process each example independently. Each node slices its
+  examples out of the other operands. A partial operand must be all-reduced first, because a slice
+  of a partial sum would be incomplete.
+- "over examples" covers operations that sum per-example terms. Each node multiplies its local sum
+  by the number of nodes, so that the mean over the nodes is the global sum. Counts, minima and
+  maxima are all-reduced immediately, and are R.
 
-`dimensions` tells whether an operation runs along or over the examples. If it does neither, or
-the module does not know, the examples are gathered, and one of the first three columns applies.
-A total or a gather is right at any time, so a choice to take one only costs bytes.
+`dimensions` determines whether an operation runs along or over the examples. If it does neither, or
+has no rule, the examples are gathered, and one of the first three columns applies. An all-reduce or
+all-gather is valid at any point, so an unnecessary one only adds communication.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,8 @@
-"""Gives every array of a step its distribution over the nodes, without tracing or computing.
+"""Decides how every array in a training step's jaxpr is distributed across the nodes.
 
-The examples are followed from the batch through the equations. Where they are summed, the result is
-partial. What each equation then gives stands in the table of `operations`.
+Planning is a static analysis, which neither traces nor computes anything. It propagates the batch
+dimension from the inputs through the equations. An equation that sums over the batch produces a
+per-node partial sum. The table in `operations` gives the output distribution of every equation.
 """
 
 import collections

@@ -1,4 +1,7 @@
-"""A jaxpr with the distribution of every array: what planning makes and evaluation follows."""
+"""Defines `Plan`, a jaxpr annotated with how each array is distributed across the nodes.
+
+`planning` produces a plan, and `evaluation` executes it.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType

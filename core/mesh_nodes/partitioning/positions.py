@@ -1,6 +1,7 @@
-"""Recognizes indices that pick each example's own row, as in ``logits[arange(n), labels]``.
+"""Recognizes indices that select each example's own row, as in ``logits[arange(n), labels]``.
 
-Any other index into the examples may point to those of another node, and so needs all of them.
+Each node can evaluate such an indexing operation on its shard of the batch. Any other index into
+the batch dimension may refer to an example on another node, and requires gathering the batch.
 """
 
 from collections.abc import Sequence

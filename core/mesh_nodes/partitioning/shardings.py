@@ -1,8 +1,9 @@
-"""Carries the program's own shardings into the step of one node.
+"""Applies the user's sharding constraints within each node of a partitioned training step.
 
-That step runs on automatic axes, since on explicit ones ``jax.vmap`` cannot map every reshape and
-convolution. The types that a program asks for become constraints. From the sharding of a mapped
-array the slow axis is taken out, since ``jax.vmap`` puts it in front.
+The partitioned step runs on ``Auto`` mesh axes, because ``jax.vmap`` cannot map every reshape and
+convolution on ``Explicit`` axes. Explicit output shardings in the user's code become sharding
+constraints. The inter-node axis is removed from the sharding of every array that is mapped over the
+nodes, because ``jax.vmap`` prepends this axis itself.
 """
 
 import functools

@@ -1,16 +1,18 @@
-"""Chooses when the total of a sum is taken, in a step whose nodes have weights of their own.
+"""Decides when to all-reduce a partial sum, in a step whose nodes have different parameters.
 
-With equal weights that time changes no value. With weights w_i that differ it does: the mean of
-f(x_i, w_i) is not f(mean of x_i, w_i). Two rules give the results of a loop over the nodes:
+If all nodes have the same parameters, the position of the all-reduce does not change any value.
+With different per-node parameters w_i it does, because the mean of f(x_i, w_i) is not
+f(mean of x_i, w_i). Two rules reproduce the results of a loop over the nodes:
 
-    forward    A sum that meets weights, and whose total is needed after that, is completed first.
-               Each node then applies its own weights to the total, as to a pooled graph.
-    backward   What is on its way to the weights or the optimizer is never completed to save bytes.
-               So a node's gradient is that of its own examples, also where they pass through such
-               a total. Where it is spread back over the examples, it is completed before it grows,
-               and each node goes on with the rows of its own.
+- Forward pass: if a partial sum is combined with parameters, and the result later needs an
+  all-reduce, the sum is all-reduced first. Each node then applies its local parameters to the
+  global sum, such as the pooled features of a graph.
+- Backward pass: a partial sum that flows to the parameters or to the optimizer is never all-reduced
+  merely to save bytes. A node's gradient therefore comes from its local examples, even if these
+  examples pass through a global sum. If a partial sum is broadcast back over the batch, it is
+  all-reduced before the broadcast, and each node continues with the slice for its examples.
 
-A sum whose total nothing needs, such as the loss, stays partial to the end.
+A sum whose global value no operation needs, such as the loss, stays partial until the step ends.
 """
 
 import dataclasses

@@ -1,4 +1,7 @@
-"""The optimizer's update as one equation of a traced step, which only `per_node` can evaluate."""
+"""Defines the JAX primitive that represents an `across_nodes` optimizer update in a traced step.
+
+The whole update appears as a single jaxpr equation, which only `per_node` can evaluate.
+"""
 
 import dataclasses
 from collections import Counter
