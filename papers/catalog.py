@@ -26,10 +26,10 @@ _IMAGES = "a folder of images, or the name of a data set of `gossamer train visi
 _ASPECTS = "a folder with train.xml and test.xml, as MAMS and SemEval-2014 have them"
 
 PAPERS = (
-    Paper("2108.12074", "LSTM recognizers in four bits", "recognizers.four_bits", _RECORDINGS),
+    Paper("2108.12074", "4-bit LSTM speech recognizers", "recognizers.four_bits", _RECORDINGS),
     Paper(
         "2206.07882",
-        "A transducer and its language models in four bits",
+        "A 4-bit RNN-T with 4-bit language models",
         "recognizers.four_bit_fusion",
         _RECORDINGS_AND_TEXT,
     ),
@@ -39,11 +39,11 @@ PAPERS = (
         "recognizers.length_and_nbest",
         _RECORDINGS,
     ),
-    Paper("2108.10803", "Exposure bias in transducers", "recognizers.exposure_bias", _RECORDINGS),
+    Paper("2108.10803", "Exposure bias in RNN-T models", "recognizers.exposure_bias", _RECORDINGS),
     Paper("2112.01433", "Decentralized SGD adjusts its learning rate", "learners.dpsgd", _IMAGES),
     Paper("2110.11199", "Asynchronous decentralized training", "learners.rings", _IMAGES),
     Paper("2104.11125", "ScaleCom: sparse gradients that scale", "learners.scalecom", _IMAGES),
-    Paper("2106.04753", "Spans of training texts as explanations", "spans.agreement", _ASPECTS),
+    Paper("2106.04753", "Attribution to spans of training text", "spans.agreement", _ASPECTS),
     Paper("2302.11373", "Excitons of WSe2 in an electric field", "excitons", "", is_random=False),
     Paper("2104.07937", "Ferromagnetism in two-dimensional VSe2", "magnets", ""),
 )

@@ -56,7 +56,7 @@ class Estimate(NamedTuple):
         else:
             bound = f"{low} to {high}"
         if self.comparisons > 1:
-            bound += f", as one of {self.comparisons} comparisons"
+            bound += f", corrected for {self.comparisons} comparisons"
         return f"{value}{unit} ({bound})"
 
 
@@ -111,7 +111,7 @@ class Rule(NamedTuple):
         beyond, short = ("above", "below") if self.sign > 0 else ("below", "above")
         if self.bar == self.least:
             return f"{beyond} {self.bar:g}"
-        return f"{beyond} {self.bar:g}; not shown {short} {self.least:g}"
+        return f"{beyond} {self.bar:g} (not shown if {short} {self.least:g})"
 
 
 def gain(least: float) -> Rule:
@@ -177,9 +177,9 @@ class Claim(NamedTuple):
     def control_result(self) -> str:
         """The control with its measured value; empty if the verdict needs none."""
         if self.control is None:
-            return "None, so meeting the bar proves nothing" * self._meets_bar(self.estimate)
+            return "None, so passing proves nothing" * self._meets_bar(self.estimate)
         case, estimate = self.control
-        remark = ", which meets the bar" * self._meets_bar(estimate)
+        remark = ", which meets the threshold" * self._meets_bar(estimate)
         return f"{case}: {estimate.describe(self.unit, self.digits)}{remark}"
 
     def _meets_bar(self, estimate: Estimate | None) -> bool:

@@ -31,12 +31,12 @@ FULL = Plan(
     ((28, 12), (34, 14), (40, 16)),
 )
 CAPTION = (
-    "Absorption and photocurrent of WSe2 in hBN at rising fields, with the highest lines cut off, "
-    "and how the area of the absorption changes in three ranges of energy. Dots mark the "
-    "energies of the named states."
+    "Absorption and photocurrent spectra of WSe2 in hBN at increasing fields (tallest peaks "
+    "truncated), and the change in integrated absorption in three energy ranges. Dots mark the "
+    "energies of the labeled states."
 )
 CHANGED_RULES = (
-    "The 10% threshold was chosen after seeing a computation of these areas.",
+    "The 10% threshold was chosen after seeing the integrated spectra.",
     "The controls were added after seeing results. They make the growth of the photocurrent "
     "untestable: in our model, every state that ionizes produces more current.",
 )
@@ -122,34 +122,36 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
     def of_n_2(gains: list[dict[str, np.ndarray]]) -> Control:
         largest = over_range([x["n = 2"][is_weak].max() for x in gains])
-        return Control("The states of n = 2, far below the continuum", largest)
+        return Control("The n = 2 states, far below the continuum", largest)
 
     return [
         Claim(
             "a",
-            "The field mixes excitons of different angular momentum, above all 2s and 2p.",
+            "The field mixes excitons of different angular momentum, mainly 2s and 2p.",
             solve_exciton,
-            "Largest share of the field-free 2s in 2p",
+            "Maximum weight of the zero-field 2s state in the 2p state",
             over_range([max(x["share_of_2s"]) for x in bases]),
             rule,
             "%",
-            control=Control("The distant 1s", over_range([max(x["share_of_1s"]) for x in bases])),
+            control=Control(
+                "Weight of the distant 1s", over_range([max(x["share_of_1s"]) for x in bases])
+            ),
         ),
         Claim(
             "b",
-            "That makes 2p optically active.",
+            "This mixing makes 2p optically active.",
             solve_exciton,
-            "Largest oscillator strength of 2p, of that of the field-free 2s",
+            "Maximum oscillator strength of 2p, relative to 2s at zero field",
             over_range([max(x["strength"]) for x in bases]),
             rule,
             "%",
-            control=Control("Without a field", over_range([x["strength"][0] for x in bases])),
+            control=Control("At zero field", over_range([x["strength"][0] for x in bases])),
         ),
         Claim(
             "c",
-            "Mixing with the continuum raises the oscillator strength of high excited states.",
+            "Mixing with the continuum raises the oscillator strength of highly excited states.",
             absorption,
-            f"Largest gain of the states above n = 2 {up_to}, less what n = 2 loses",
+            f"Maximum absorption increase of the n > 2 states {up_to}, net of the loss at n = 2",
             over_range(from_continuum),
             rule,
             "%",
@@ -157,9 +159,9 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         Claim(
             "c",
-            "These states grow in the photocurrent, by which the paper sees them.",
+            "Highly excited states become stronger in the photocurrent, which the paper measures.",
             photocurrent,
-            f"Largest gain of their current {up_to}, of their field-free absorption",
+            f"Maximum photocurrent increase {up_to}, relative to their zero-field absorption",
             over_range([x["above n = 2"][is_weak].max() for x in collected]),
             rule,
             "%",
@@ -173,11 +175,10 @@ def describe(results: dict[str, Any]) -> list[str]:
     is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
     gain = _gains(results["bases"][-1], "absorption")["above n = 2"][is_weak].max()
     return [
-        f"Intervals are the range over {len(results['bases'])} bases. Nothing is fitted to the "
-        "paper.",
-        f"The absorption above n = 2 grows by up to {gain:.0f}%, in part at the cost of n = 2.",
-        "An exciton gives current if the field ionizes it within a lifetime of 1 ps. That model "
-        "is ours. By it the current grows because states ionize, not because they absorb more.",
+        f"Intervals span {len(results['bases'])} basis sizes. No parameter is fitted to the paper.",
+        f"The absorption of the n > 2 states grows by up to {gain:.0f}%, partly taken from n = 2.",
+        "In our own model, an exciton contributes current if the field ionizes it within its 1 ps "
+        "lifetime. The current thus grows because states ionize, not because they absorb more.",
     ]
 
 

@@ -40,13 +40,13 @@ class Film(NamedTuple):
 SHORT = Plan(size=12, measurements=400, seeds=3)
 FULL = Plan(size=24, measurements=600, seeds=3)
 CAPTION = (
-    "The in-plane magnetization of the larger lattice, and the transition temperature of each seed."
+    "In-plane magnetization of the larger lattice, and the transition temperature for each seed."
 )
 CHANGED_RULES = (
-    "The monolayers' temperatures were known from a trial run when the test of (a) was written.",
-    "The rules of (c) and their controls were chosen with known results for the illustrative "
+    "The test of (a) was written after seeing the monolayers' transition temperatures in a trial.",
+    "The criteria and controls for (c) were chosen after seeing results for the illustrative "
     "parameter set, which has an easy axis.",
-    "The long form was cut from four seeds to three to save time, after three films were done.",
+    "To save time, the full experiment was cut from four seeds to three after three films had run.",
 )
 
 # A surface anisotropy is shared by the two layers of a bilayer. With less than J / 100, the
@@ -127,15 +127,15 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         control_lead = over_seeds(monolayer - kelvin["bilayer, full K"], comparisons=2)
         return Claim(
             "c",
-            "A surface anisotropy makes the thinnest film order best, if layers couple by "
-            f"{coupling}.",
+            "Surface anisotropy gives the thinnest film the highest transition temperature, for an "
+            f"interlayer exchange of {coupling}.",
             scan_transition,
             "Transition temperature of the monolayer minus that of the bilayer",
             lead,
             gain,
             " K",
             digits=0,
-            control=Control("A bilayer with the full anisotropy, at J / 100", control_lead),
+            control=Control("Bilayer with full anisotropy per layer, at J / 100", control_lead),
         )
 
     return [
@@ -143,7 +143,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "a",
             "2H-VSe2 is a ferromagnetic semiconductor at room temperature.",
             None,
-            "That is a measurement, which classical spins can neither confirm nor refute",
+            "A laboratory result, which a classical spin model can neither confirm nor refute",
         ),
         Claim(
             "a",
@@ -160,13 +160,13 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "b",
             "VSe2 is ferromagnetic only in its two-dimensional form.",
             None,
-            "That is a measurement, and we have no couplings for the bulk",
+            "A laboratory result; we have no couplings for bulk VSe2",
         ),
         Claim(
             "c",
-            "Anisotropy strengthens the order of a single layer.",
+            "Anisotropy strengthens the magnetic order of a monolayer.",
             scan_transition,
-            "Rise of the transition temperature with four times the anisotropy",
+            "Change in the transition temperature with four times the anisotropy",
             over_seeds(kelvin["2H, K x 4"] - monolayer),
             gain,
             " K",
@@ -182,13 +182,13 @@ def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     small, large = results["films"]["2H"]["sizes"]
     return [
-        "The couplings come from a third party's export of that database. They have an easy plane, "
+        "The couplings come from a third-party export of C2DB. They have easy-plane anisotropy, "
         "so a film has a Kosterlitz-Thouless transition and no long-range order.",
-        "The transition is where the squared magnetization falls as L^(-1/4) between lattices of "
-        f"{small} x {small} and {large} x {large} cells. Intervals cover the scatter of seeds, but "
-        "neither finite-size effects nor errors of the couplings.",
-        "The interlayer exchange is unknown, so we try two values. Each layer of a bilayer has "
-        "half the anisotropy of the monolayer.",
+        "We locate the transition where the squared magnetization scales as L^(-1/4) between "
+        f"lattices of {small} x {small} and {large} x {large} cells. Intervals cover variation "
+        "across seeds, but not finite-size effects or errors in the couplings.",
+        "The interlayer exchange is unknown, so we try two fractions of the in-plane exchange J. "
+        "Each layer of a bilayer has half the anisotropy of the monolayer.",
     ]
 
 

@@ -21,13 +21,13 @@ from .claims import Claim
 from .trials import Trials
 
 LONG_FORMS = Path(__file__).with_name("long_forms")  # the verdicts that the manual has
-CHANGED_RULES = "Rules changed after their results were seen"
+CHANGED_RULES = "Criteria changed after seeing results"
 
 _INTERVALS = (
-    "Parentheses hold a 95% interval over seeds, unless the text says otherwise. A claim is shown "
-    "if the whole interval meets its rule, and a control in which the claim is false does not. It "
-    "is not shown if the interval rules out an effect of the claimed size. Otherwise the test is "
-    "too small. Rules and bars are ours, where we know no figure of the paper."
+    "Values in parentheses are 95% confidence intervals over seeds, unless noted. A claim is shown "
+    "if its entire interval meets the threshold, and a control (where the claim is false) does "
+    "not. It is not shown if the interval rules out an effect of the claimed size. Otherwise the "
+    "test is too small. We chose the criteria and thresholds where we know no published value."
 )
 
 
@@ -80,7 +80,7 @@ def write(
     text = page.render(
         *sections,
         title=f"arXiv:{paper.number}",
-        topic=f"arXiv:{paper.number}, the {length} form",
+        topic=f"arXiv:{paper.number}, the {'full' if is_full else 'quick'} experiment",
         heading=paper.subject,
         verdict=wording.summarize(claims),
         overview=page.facts({"Data": results["data"]}),
@@ -119,10 +119,10 @@ def changed_rules_of(paper: Paper) -> Sequence[str]:
 def _beside_long_form(paper: Paper, is_full: bool) -> tuple[str, dict[str, str]]:
     """Returns words on which form was run, and the manual's verdict for each claim's text."""
     stored = json.loads((LONG_FORMS / f"{paper.number}.json").read_text(encoding="utf-8"))
-    form = "This is the short form of the test, which can decide less; `--full` runs the long one."
+    form = "This is the quick experiment, which is less conclusive; `--full` runs the full one."
     if is_full:
-        form = "This is the long form of the test."
-    origin = f'"Our long form" is the run in the manual ({stored["data"]}).'
+        form = "This is the full experiment."
+    origin = f'"Our full experiment" is the run reported in the manual ({stored["data"]}).'
     return f"{form} {origin}", stored["verdicts"]
 
 
@@ -134,7 +134,7 @@ def _name_of(function: Callable[..., Any]) -> str:
 def _card(claim: Claim, long_form: Mapping[str, str]) -> page.Markup:
     details: list[page.Content] = []
     if claim.rule is not None:
-        details.append(f"Shown {claim.rule.describe()}. ")
+        details.append(f"Shown if the interval is {claim.rule.describe()}. ")
     if claim.function is not None:
         details.append(page.with_code(f"Implemented by `{_name_of(claim.function)}`."))
     return page.markup(

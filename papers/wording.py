@@ -25,8 +25,8 @@ def remarks(claim: Claim, long_form: Mapping[str, str]) -> list[str]:
     """Returns what stands beside a verdict; `long_form` has verdicts by the texts of claims."""
     named = {
         "Control": claim.control_result,
-        "The paper": claim.published,
-        "Our long form": long_form.get(claim.text) if claim.rule else None,
+        "Paper's result": claim.published,
+        "Our full experiment": long_form.get(claim.text) if claim.rule else None,
     }
     return [f"{name}: {words}" for name, words in named.items() if words]
 
@@ -46,10 +46,10 @@ def as_markdown(claims: Sequence[Claim]) -> str:
     """Formats the verdicts as a table for the manual, without its empty columns."""
     columns = {
         "Claim": [f"({x.letter}) {x.text}" for x in claims],
-        "The paper": [x.published for x in claims],
+        "Paper's result": [x.published for x in claims],
         "Our result": [x.result for x in claims],
-        "Shown if": [x.rule.describe() if x.rule else "" for x in claims],
-        "Control, which must fail": [x.control_result for x in claims],
+        "Shown if the interval is": [x.rule.describe() if x.rule else "" for x in claims],
+        "Control (must not meet the threshold)": [x.control_result for x in claims],
         "Verdict": [f"**{x.verdict}**" for x in claims],
     }
     filled = {name: cells for name, cells in columns.items() if any(cells)}

@@ -39,8 +39,8 @@ class Plan:
 SHORT = Plan(seeds=4, steps=400, rates=7, factor=2 ** (1 / 2))
 FULL = Plan(seeds=8, steps=400, rates=10, factor=2 ** (1 / 3))
 CAPTION = (
-    "Left: the effective learning rate of DPSGD over the nominal one, as median and quartiles; "
-    "that of SSGD is 1. Right: the share of seeds that converge."
+    "Left: DPSGD's effective learning rate divided by the nominal one (median and quartiles; 1 for "
+    "SSGD). Right: the percentage of seeds that converge at each learning rate."
 )
 CHANGED_RULES = (
     "The criterion for (c), which counts DPSGD's losses as well as its wins, was chosen after "
@@ -55,6 +55,7 @@ ATC = "DPSGD, ATC"  # a further method, which averages after the update; the pap
 ROWS = {"perceptron": 200, "CNN": 128, "LSTM": 8}  # of a learner; an LSTM's row has 21 frames
 LOWEST_RATES = {"perceptron": 0.6, "CNN": 0.3, "LSTM": 1.2}  # under half of where SSGD fails
 
+_LABELS = {"perceptron": "MLP", "CNN": "CNN", "LSTM": "LSTM"}
 _DIAGNOSED_RATE = 1.0  # the highest at which the perceptron mostly converges without a warm-up
 _EVERY = 5  # steps between measurements of the effective rate
 _POINTS = 20  # of its curve
@@ -257,7 +258,7 @@ def _against_itself(scores: dict[str, Any]) -> dict[str, Any]:
 def _controls(results: dict[str, Any]) -> dict[str, Control]:
     """Returns each quantity with SSGD in the place of DPSGD, as far as that was measured."""
     halves = _of_grids({name: _against_itself(results[name]) for name in ROWS})
-    controls = {name: Control("SSGD against its other seeds", x) for name, x in halves.items()}
+    controls = {name: Control("SSGD versus SSGD with other seeds", x) for name, x in halves.items()}
     diagnosed = _of_diagnoses(results["control"]) if "control" in results else {}
     return controls | {name: Control("SSGD", x) for name, x in diagnosed.items()}
 
@@ -272,7 +273,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             letter,
             text,
             gossip.dpsgd,
-            f"The {name} converges at higher rates than with SSGD, by",
+            f"Change in the {_LABELS[name]}'s highest stable learning rate, relative to SSGD",
             estimates[name],
             claims.gain(25),  # about a step of the long form's grid
             "%",
@@ -284,37 +285,39 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     return [
         Claim(
             "a",
-            "DPSGD adds noise that depends on the landscape, and adjusts its learning rate.",
+            "Decentralized SGD (DPSGD) adds landscape-dependent noise that adjusts its step size.",
             landscape.effective_learning_rate,
-            "Rise of the effective over the nominal rate, from the first tenth to the last",
+            "Increase in effective / nominal learning rate, from the first to last 10% of steps",
             estimates["rise"],
             claims.gain(0.1),
             digits=2,
             control=controls.get("rise"),
-            published="Lower for 700 steps on MNIST, then about the nominal rate (figure 2b)",
+            published="Below the nominal rate for 700 steps on MNIST, then near it (figure 2b)",
         ),
         Claim(
             "b",
-            "This noise smooths the loss.",
+            "This noise smooths the loss landscape.",
             smoothing,
-            "Change of the learners' mean gradient by an early step, over that of the true one",
+            "Change in the replicas' mean gradient in one early step, divided by the change in "
+            "the true gradient (below 1 means smoother)",
             estimates["smoothing"],
             claims.at_most(1.0),
             digits=2,
             control=controls.get("smoothing"),
-            published="Proved for Gaussian deviations (theorem 1)",
+            published="Proved for Gaussian weight differences between replicas (theorem 1)",
         ),
         tolerates(
             "b",
-            "That allows a larger learning rate.",
+            "DPSGD therefore tolerates a higher learning rate than synchronous SGD (SSGD).",
             "perceptron",
-            "At a rate of 1, 2.1% of MNIST wrong, while SSGD fails (figure 2a)",
+            "2.1% error on MNIST at a learning rate of 1, where SSGD fails (figure 2a)",
         ),
         Claim(
             "c",
-            "DPSGD often converges at rates at which SSGD diverges.",
+            "DPSGD often converges at learning rates at which SSGD diverges.",
             gossip.dpsgd,
-            "Share of three networks in which it converges at more rates, less that with fewer",
+            "Share of the three networks where DPSGD converges at more learning rates than SSGD, "
+            "minus the share where it converges at fewer",
             estimates["balance"],
             claims.gain(round(100 * 7 / 18)),
             "%",
@@ -324,38 +327,38 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         tolerates(
             "d",
-            "That holds for convolutional networks on images.",
+            "DPSGD tolerates a higher learning rate for CNNs on images.",
             "CNN",
-            "For 5 of 16 networks, at 2 to 4 times the rate (tables 4 and 8)",
+            "For 5 of 16 networks, at 2 to 4 times the learning rate (tables 4 and 8)",
         ),
         tolerates(
-            "d", "That holds for LSTMs on speech.", "LSTM", "At 4 to 8 times the rate (table 5)"
+            "d", "It also does for LSTMs on speech.", "LSTM", "4 to 8 times as high (table 5)"
         ),
-        Claim("d", "It holds in 18 models and tasks.", None, "Those take months of a GPU"),
+        Claim("d", "The gain holds across 18 models and tasks.", None, "Would need GPU-months"),
     ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     gaussian = over_seeds([x["gaussian"] for x in results["diagnoses"]]).describe("", 2)
-    leads = ", ".join(f"{name} {_lead(results[name]).mean():+.1f}" for name in ROWS)
+    leads = ", ".join(f"{_LABELS[name]} {_lead(results[name]).mean():+.1f}" for name in ROWS)
     return [
-        f"The {LEARNERS} simulated learners train by plain SGD. DPSGD averages with two neighbors "
-        "on a ring that is drawn anew in each step.",
-        "A run converges if its loss on new rows ends below two thirds of that of a uniform guess.",
-        f"The effective rate and the smoothing are those of the perceptron on digits, at a rate "
-        f"of {_DIAGNOSED_RATE:g} without a warm-up, in {len(results['diagnoses'])} seeds.",
-        "If the learners lie as far apart but in random directions, as the paper's theorem takes "
-        f"them, the ratio of (b) is {gaussian}.",
-        f"DPSGD converges at this many more rates of the grid than SSGD: {leads}.",
-        "The verdict on LSTMs judges one layer of 16 cells, on generated speech. The paper's has "
-        "six layers of 512 cells a direction, and may behave otherwise.",
+        f"The {LEARNERS} simulated replicas use plain SGD. In DPSGD, each averages with two "
+        "neighbors on a ring that is reshuffled at every step.",
+        "A run counts as converged if its final test loss is below 2/3 of a uniform guess's loss.",
+        "The effective learning rate and the smoothing are measured for the MLP on digits, at a "
+        f"learning rate of {_DIAGNOSED_RATE:g} with no warmup ({len(results['diagnoses'])} seeds).",
+        "If the replicas are equally far apart but in random directions, as the paper's theorem "
+        f"assumes, the gradient ratio in (b) is {gaussian}.",
+        f"Number of tested learning rates at which DPSGD converges, minus SSGD's number: {leads}.",
+        "Our LSTM has one layer of 16 units and trains on synthetic speech. The paper's LSTM has "
+        "six layers of 512 units per direction, and may behave differently.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws the effective rate over the steps, and convergence against the rate."""
-    titles = "Effective rate", "Perceptron, digits", "CNN, images", "LSTM, speech"
+    titles = "Effective learning rate", "MLP, digits", "CNN, images", "LSTM, speech"
     figure, (first, *others) = figures.row_of_panels(*titles)
     curves = np.array([diagnosis["effective_rate"] for diagnosis in results["diagnoses"]])
     # Single steps scatter widely, so each point pools some steps of all seeds.

@@ -37,14 +37,14 @@ SHORT = Plan(horizon=96, seeds=4, rates=(0.4, 0.8, 1.6))
 # 24 batches are an epoch of Fashion-MNIST.
 FULL = Plan(horizon=24 * EPOCHS, seeds=5, rates=(0.57, 0.8, 1.13, 1.6, 2.26, 3.2))
 CAPTION = (
-    "The test loss of the learners' mean weights, as the mean of all seeds: over the epochs at one "
-    "total batch, and over simulated time with a slow learner."
+    "Test loss of the workers' averaged weights (mean over seeds): by epoch at a fixed global "
+    "batch size, and by simulated time with one slow worker."
 )
 CHANGED_RULES = (
     "We adopted the paper's comparison at equal epochs after a trial in which delay-by-one led "
     "with 64 workers. The choice matters: at equal simulated time, with 128 workers and 32 "
     "examples each, both rings beat all-reduce by 4 to 5%, and delay-by-one trails them by 3.8%.",
-    "The short form's number of seeds, four, was chosen after seeing results.",
+    "The quick experiment's number of seeds, four, was chosen after seeing results.",
 )
 
 BATCH = 2048  # rows of all learners together
@@ -72,7 +72,7 @@ LEAST_GAIN = 2.0  # percent, where the paper has no figure; about its gains else
 _LINK = stragglers.Link(bandwidth=2.0)  # sending the weights twice takes as long as a gradient
 _VARIATION = 0.1  # of the time of a gradient
 _TIMED = 1000  # gradients' times over which a slowdown is counted: ten of the slowest learner
-_AGAINST_ITSELF = "Delay-by-one against itself with other batches"
+_AGAINST_ITSELF = "Delay-by-one versus itself on different batches"
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
@@ -215,7 +215,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             letter,
             text,
             gossip.dpsgd if scheme in RINGS else gossip.delay_by_one,
-            f"Lower loss than {than}, with {n} learners",
+            f"Test loss reduction relative to {than}, with {n} workers",
             over_seeds(_lead(setting, scheme, rival), comparisons=comparisons),
             claims.gain(least),
             "%",
@@ -229,23 +229,23 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         return beats("a", text, scheme, ["synchronous"], few, len(VARIANTS))
 
     def is_fastest(n: int) -> Claim:
-        text = f"With {n} equally fast learners, delay-by-one converges fastest of the three."
+        text = f"With {n} equally fast workers, delay-by-one converges faster than both rings."
         return beats("d", text, "delay-by-one", RINGS, n, len(numbers))
 
-    shuffling = "With many learners the random ring converges faster than the fixed one."
+    shuffling = "With many workers, the random ring converges faster than the fixed ring."
     return [
         *map(beats_all_reduce, VARIANTS),
         _judge_large_batches(results["epochs"][str(few)], results["small batch"]),
-        Claim("b", "They have a proven rate of convergence.", None, "That is a theorem"),
+        Claim("b", "The three schemes have a proven convergence rate.", None, "This is a theorem"),
         *(_judge_slow_learner(results, ring) for ring in RINGS),
         *map(is_fastest, numbers),
         beats("d", shuffling, "random ring", ["fixed ring"], many, 1),
         Claim(
             "e",
-            "Delay-by-one trains on 2,000 hours in under two hours on 128 GPUs.",
+            "Delay-by-one trains on 2,000 hours of speech in under two hours on 128 GPUs.",
             None,
-            "That takes the corpus and the GPUs",
-            published="1.98 hours, for 99 on one GPU (table V)",
+            "We have neither the corpus nor the GPUs",
+            published="1.98 hours, versus 99 hours on one GPU (table V)",
         ),
     ]
 
@@ -257,7 +257,7 @@ def _published_gain(scheme: str, rivals: Any, num_learners: int) -> tuple[float,
     own = PUBLISHED_ERRORS[scheme][num_learners]
     other = min(PUBLISHED_ERRORS[x][num_learners] for x in rivals)
     table = "II" if "synchronous" in rivals else "III"
-    words = f"{own:g}% of words wrong against {other:g}% (table {table})"
+    words = f"{own:g}% WER versus {other:g}% (table {table})"
     return round(100 * (1 - own / other), 1), words
 
 
@@ -267,14 +267,14 @@ def _judge_large_batches(large: dict[str, Any], small: dict[str, Any]) -> Claim:
 
     return Claim(
         "a",
-        "They do so above all with large batches.",
+        "The three schemes gain most over synchronous SGD at large batch sizes.",
         gossip.dpsgd,
-        f"Growth of their mean lead at {SMALLER} times the batch",
+        f"Change in their mean test loss reduction when the batch is {SMALLER} times as large",
         over_seeds(np.mean([growth(x, "synchronous") for x in VARIANTS], axis=0)),
         claims.gain(LEAST_GAIN),
         " points",
         control=Control(_AGAINST_ITSELF, over_seeds(growth("delay-by-one", "again"))),
-        published="At a batch of 8,192 synchronous SGD diverges at half their rate (figure 4)",
+        published="Synchronous SGD diverges at half their learning rate (batch 8,192, figure 4)",
     )
 
 
@@ -286,14 +286,14 @@ def _judge_slow_learner(results: dict[str, Any], ring: str) -> Claim:
     few = results["learners"][0]
     return Claim(
         "c",
-        f"The {ring} copes with a slow learner.",
+        f"The {ring} tolerates a slow worker.",
         schemes.Ring,
-        f"Higher loss after equal time, if one of {few} is {SLOWER} times slower",
+        f"Test loss increase at equal time, if one of {few} workers is {SLOWER} times slower",
         rise(ring),
         claims.at_most(5),
         "%",
-        control=Control("Delay-by-one, which waits", rise("delay-by-one")),
-        published="1.1 times the time, and word errors within 0.1 points (table IV)",
+        control=Control("Delay-by-one, which waits for every worker", rise("delay-by-one")),
+        published="Training takes 1.1 times as long, with WER within 0.1 points (table IV)",
     )
 
 
@@ -302,46 +302,46 @@ def describe(results: dict[str, Any]) -> list[str]:
     sizes, many = results["sizes"], results["many"]
     by_time = ", ".join(f"{scheme} {_final(many[scheme]).mean():.3f}" for scheme in VARIANTS)
     return [
-        f"By simulated clocks the time of a gradient varies by {sizes['variation']:.0%}, and "
-        "sending the weights to two neighbors takes as long as a gradient. "
-        "Of the claims, only (c) uses them.",
-        f"A perceptron takes {sizes['steps']} steps of plain SGD at a total batch of "
-        f"{sizes['batch']:,}, which count as the {EPOCHS} epochs of the paper's schedule. Each "
-        "scheme chooses its peak rate in each setting on development rows.",
-        "The paper draws its losses, and gives word errors as numbers. So the least gain that we "
-        "look for in the loss is its relative gain in word errors, over both its test sets.",
-        "Each round of delay-by-one waits for its last gradient. After equal time instead of equal "
-        f"epochs, one seed with {results['learners'][-1]} learners has these losses: {by_time}.",
+        f"In simulated time, the time per gradient varies by {sizes['variation']:.0%}, "
+        "and sending the weights to two neighbors takes as long as computing a gradient. "
+        "Only claim (c) depends on simulated time.",
+        f"An MLP trains for {sizes['steps']} steps of plain SGD at a global batch size of "
+        f"{sizes['batch']:,}; we treat these steps as the {EPOCHS} epochs of the paper's schedule. "
+        "The peak learning rate is tuned on a validation set, for each scheme and setting.",
+        "The paper only plots its losses, but tabulates WER. We therefore use its relative WER "
+        "reduction, over both of its test sets, as the smallest loss reduction that matters.",
+        "Each round of delay-by-one waits for the slowest gradient. At equal time instead of equal "
+        f"epochs, the losses with {results['learners'][-1]} workers are (one seed): {by_time}.",
     ]
 
 
 def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
     """Returns our counterparts of the paper's table III, figure 4 and table IV."""
     settings, few = results["epochs"], results["learners"][0]
-    losses = [["Learners", *settings]]
-    grid = [["Peak rate", *(f"{rate:g}" for rate in results["rates"])]]
+    losses = [["Workers", *settings]]
+    grid = [["Peak learning rate", *(f"{rate:g}" for rate in results["rates"])]]
     for scheme in SCHEMES:
         runs = [setting[scheme] for setting in settings.values()]
         losses.append([scheme, *(f"{_final(x).mean():.3f} at {x['rate']:g}" for x in runs)])
         costs = settings[str(few)][scheme]["grid"]
         # Beyond 10 the loss is that of a uniform guess among 20,000 classes; NaN fails too.
         grid.append([scheme, *(f"{x:.3f}" if x < 10 else "diverges" for x in costs)])
-    slowdowns = [["Times slower", *map(str, DELAYS)]]
+    slowdowns = [["Slowdown of the slow worker", *map(str, DELAYS)]]
     for scheme in VARIANTS:
         pairs = zip(results["slowdowns"][scheme], PUBLISHED_SLOWDOWNS[scheme], strict=True)
         slowdowns.append([scheme, *(f"{ours:.1f} ({theirs})" for ours, theirs in pairs)])
     return {
-        "The final test loss, at the chosen peak rate:": losses,
-        f"The development loss of one seed at each rate, with {few} learners:": grid,
-        f"The simulated time of an epoch if one of {few} learners is slow, over that without it. "
-        "Parentheses hold what the paper measured (table IV):": slowdowns,
+        "Final test loss, and the tuned peak learning rate:": losses,
+        f"Validation loss at each peak learning rate, with {few} workers (one seed):": grid,
+        f"Simulated epoch time when one of {few} workers is slow, relative to no slow worker. "
+        "The paper's measurements (table IV) are in parentheses:": slowdowns,
     }
 
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws the loss over the epochs for each number of learners, and over the time."""
     settings = results["epochs"]
-    titles = [f"{n} learners" for n in settings]
+    titles = [f"{n} workers" for n in settings]
     figure, (*panels, last) = figures.row_of_panels(*titles, f"{titles[0]}, one slow")
     colors = dict(zip(SCHEMES, figures.COLORS, strict=True))
     lowest = np.nanmin([_final(x[scheme]).mean() for x in settings.values() for scheme in SCHEMES])
@@ -353,7 +353,7 @@ def draw(results: dict[str, Any]) -> Any:
         panel.set_ylim(0.97 * lowest, 1.8 * lowest)
     for scheme, runs in results["slow"].items():
         last.plot(runs["times"], np.mean(runs["losses"], axis=0), color=colors[scheme])
-    last.set_xlabel("time, in gradients")
+    last.set_xlabel("time, in gradient steps")
     panels[0].set_ylabel("test loss")
     panels[0].legend(frameon=False, fontsize=9, loc="lower left")
     return figure

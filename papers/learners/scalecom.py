@@ -38,12 +38,12 @@ class Plan:
 SHORT = Plan(steps=6_500, seeds=3)  # an element is sent a hundred times at the rate of 65
 FULL = Plan(steps=40_000, seeds=5)  # and here at the rate of 400
 CAPTION = (
-    "Traffic: the bytes that a learner sends in a step, for a million weights at a rate of 65. "
-    "Similarity: its course, above the line of independent noise. "
-    "Others: test accuracy less that of dense training. A gray dot is a seed."
+    "Traffic: bytes sent per replica and step, for a million weights at a compression ratio of 65. "
+    "Similarity: top-k overlap during training; the line marks independent noise. "
+    "Other panels: test accuracy minus that of dense training. Each gray dot is one seed."
 )
 CHANGED_RULES = (
-    "The number of seeds in the long form was raised from three to five after seeing results.",
+    "The full experiment was extended from three seeds to five after seeing results.",
     "The similarity threshold, which is the level that independent noise reaches, was chosen "
     "after seeing results. So was the decision to give the overhead no threshold.",
     "The controls for traffic and accuracy were added after seeing results.",
@@ -248,12 +248,14 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
     def keeps_accuracy(letter: str, where: str, setting: str, rate: int) -> Claim:
         loss = over_seeds(_losses(results, setting, rate))
-        quantity = "Less accuracy than dense training"
+        quantity = "Accuracy drop relative to dense training"
         if results["steps"] < LEAST_SENDS * rate:  # a longer run might close the gap
             loss = loss._replace(low=-np.inf)
-            quantity += f", in a run that sends an element only {results['steps'] // rate} times"
-        text = f"A rate of {rate} costs no significant accuracy {where}."
-        control = Control("Brief dense training", over_seeds(_losses(results, setting, "brief")))
+            quantity += f" (each element is sent only {results['steps'] // rate} times)"
+        text = f"A compression ratio of {rate} costs no significant accuracy {where}."
+        control = Control(
+            "Shortened dense training", over_seeds(_losses(results, setting, "brief"))
+        )
         rule = claims.at_most(BAR)
         return Claim(letter, text, scalecom, quantity, loss, rule, " points", control=control)
 
@@ -262,41 +264,41 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "a",
             text,
             hamming_distance,
-            f"Share of the leader's elements that their mean would choose too, {when}",
+            f"Overlap between the top-k indices of the leader and of the replicas' mean, {when}",
             over_seeds(100 * np.array(shares)),
             claims.Rule(1, bar=chance, least=2 * chance),
             "%",
             control=Control("Independent noise", over_seeds(100 * np.array(noise["control"]))),
         )
 
-    text = "The gradients of the learners are similar"
+    text = "The replicas' gradients are similar"
     similarity = [are_similar(f"{text} after convergence.", "at the last step", shares)]
     if "course" in results:  # which those of release 0.6.0 lack
         early = results["course"][str(COURSE[0])]
-        similarity.append(are_similar(f"{text} early on.", f"at step {COURSE[0]}", early))
+        similarity.append(are_similar(f"{text} early in training.", f"at step {COURSE[0]}", early))
 
-    places = [("d", f"with {usual} learners", f"images, {usual}")]
+    places = [("d", f"with {usual} replicas", f"images, {usual}")]
     for n in larger:
-        places.append(("e", f"with {n} learners and {n // usual} times the batch", f"images, {n}"))
-    places += [("f", "on language", "language"), ("f", "on speech", "speech")]
+        places.append(("e", f"with {n} replicas and {n // usual}x the batch size", f"images, {n}"))
+    places += [("f", "on text", "language"), ("f", "on speech", "speech")]
     return [
         *similarity,
         Claim(
             "a",
-            "Traffic does not build up with their number, and goes by all-reduce.",
+            "Traffic uses all-reduce, and does not grow with the number of replicas.",
             clt_k,
-            f"Bytes of a learner among {larger[-1]}, over those among {usual}",
+            f"Bytes sent per replica with {larger[-1]} replicas, divided by the bytes with {usual}",
             growths["ScaleCom"],
             claims.at_most(1.25),
             digits=2,
             control=Control("Local top-k", growths["local top-k"]),
         ),
-        Claim("b", "Convergence is guaranteed.", None, "That is a theorem"),
+        Claim("b", "Convergence is guaranteed.", None, "This is a theorem"),
         Claim(
             "c",
-            "The overhead is small.",
+            "The compression overhead is small.",
             scalecom,
-            f"Operations of compressing a layer, of those of training it on {ROWS} rows",
+            f"FLOPs to compress a layer's gradient, relative to training it at batch size {ROWS}",
             over_range(results["overhead"]),
             unit="%",
         ),
@@ -311,32 +313,31 @@ def describe(results: dict[str, Any]) -> list[str]:
         x: np.mean(results[x]["1"]["test"]) for x in (f"images, {usual}", "language", "speech")
     }
     return [
-        f"Perceptrons of about 3,000 weights train for {steps:,} steps, of which a twentieth are "
-        f"dense. An element is sent about {steps // 65} times at a rate of 65, and {steps // 400} "
-        "times at 400. Each array sends at least one element in a step.",
-        "They classify images, predict the next character of a text, and find the state of a "
-        "frame of speech. Dense training gets {:.1f}, {:.1f} and {:.1f}% right.".format(
-            *dense.values()
-        ),
-        f"With more than {usual} learners the low-pass filter is on, with `beta` = 0.1.",
-        "Brief dense training has a schedule of its own, and only so many steps that it sends as "
-        "many elements as the rate of 65. Where it loses nothing, the task is too easy for a test.",
-        "The bar of similarity is what independent noise reaches on average. After convergence, "
-        "gradients are mostly noise. The course is of runs of its own, at a constant learning rate "
-        "and without dense steps.",
-        "The overhead has no bar: we choose the rows, and with enough of them any method is cheap.",
+        f"MLPs with about 3,000 weights train for {steps:,} steps, the first 5% uncompressed. Each "
+        f"element is sent about {steps // 65} times at a compression ratio of 65, and "
+        f"{steps // 400} times at 400. At least one element of every array is sent in each step.",
+        "The tasks are to classify images, predict the next character of a text, and classify "
+        "speech frames by HMM state. Dense training reaches "
+        "{:.1f}, {:.1f} and {:.1f}% accuracy.".format(*dense.values()),
+        f"With more than {usual} replicas, the low-pass filter is enabled (`beta` = 0.1).",
+        "Shortened dense training has its own schedule, and sends as many elements in total as a "
+        "run at a ratio of 65. If it loses no accuracy, the task is too easy to test compression.",
+        "The similarity threshold is the mean overlap for independent noise. After convergence, "
+        "gradients are mostly noise. Similarity during training is measured in separate runs, "
+        "with a constant learning rate and no uncompressed steps.",
+        "The overhead has no threshold, since any method is cheap at a large enough batch size.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws the traffic against the number of learners, the similarity, and each accuracy."""
-    titles = "Traffic", "Similarity", "Rate 65", "Rate 400"
+    titles = "Traffic", "Similarity", "Ratio 65", "Ratio 400"
     figure, (first, second, *others) = figures.row_of_panels(*titles, width_ratios=(2, 3, 4, 4))
     figure.set_figwidth(13)
     numbers = results["learners"]
     for (name, sent), color in zip(results["bytes"].items(), figures.COLORS, strict=False):
         first.semilogy(numbers, np.array(sent) / 1e3, "o-", color=color, label=name)
-    first.set(xlabel="learners", ylabel="kB", xticks=numbers)
+    first.set(xlabel="replicas", ylabel="kB", xticks=numbers)
     first.legend(frameon=False)
     last = results[f"images, {numbers[0]}"]["65"]["agreement"]
     course = results.get("course", {}) | {"last": last}
@@ -348,5 +349,5 @@ def draw(results: dict[str, Any]) -> Any:
     for panel, rate in zip(others, RATES, strict=True):
         changes = {label: -_losses(results, setting, rate) for setting, label in labels.items()}
         figures.plot_differences(panel, changes, "points")
-        panel.set_xlabel("learners")
+        panel.set_xlabel("replicas")
     return figure

@@ -22,8 +22,8 @@ CORRUPTED = 0.1  # share of a prefix's labels, when exposure bias is measured
 # would have been reported.
 COMPARISONS = 6
 OVERFITTING_RULE = (
-    "A comparison cannot refute a gain if either model gets over 10% of its training words wrong. "
-    "This rule came after the first results, and changes no verdict of the long form."
+    "A comparison cannot refute a gain if either model's training WER exceeds 10%. This rule was "
+    "added after the first results, and changes no verdict of the full experiment."
 )
 
 TRAINING_SAMPLE = 8  # every eighth training recording is scored
@@ -113,23 +113,23 @@ def claim_fewer_errors(
     if "reseeded" in results:
         by_chance = reduction(results, "reseeded", "baseline")
         control = Control("The baseline with another seed", by_chance)
-    rival = "the baseline" if than == "baseline" else "the better one alone"
+    rival = "the baseline" if than == "baseline" else "the better single method"
     return Claim(
         letter,
         text,
         function,
-        f"Fewer word errors than {rival}{name_form(results)}",
+        f"Relative WER reduction versus {rival}{name_form(results)}",
         reduction(results, name, than),
         claims.gain(gain),
         "%",
         control=control,
-        published=f"{gain}%: from {published.before} to {published.after} ({published.source})",
+        published=f"{gain}%: {published.before}% to {published.after}% WER ({published.source})",
     )
 
 
 def name_form(results: Mapping[str, Any]) -> str:
     """Returns the end of a quantity's name, which warns if the method is not the paper's own."""
-    return "" if results["as_published"] else ", by our variant"
+    return "" if results["as_published"] else ", with our variant"
 
 
 def better_alone(results: Mapping[str, Any], *names: str) -> str:
@@ -142,10 +142,9 @@ def describe(results: Mapping[str, Any], name: str) -> list[str]:
     train, test = (np.mean(results["baseline"][name]) for name in ("train", "test"))
     detectable = reduction(results, name, "baseline").detectable
     return [
-        f"The baseline gets {train:.1f}% of the words of its training speakers wrong, and "
-        f"{test:.1f}% of those of new speakers.",
-        f"With its {len(results['baseline']['test'])} folds the test finds a gain of "
-        f"{detectable:.0f}% of these errors four times out of five.",
+        f"The baseline's WER is {train:.1f}% on training speakers, and {test:.1f}% on unseen ones.",
+        f"With {len(results['baseline']['test'])} folds, the test has 80% power to detect a "
+        f"relative WER reduction of {detectable:.0f}%.",
     ]
 
 

@@ -20,16 +20,16 @@ from .transducers import Transducers
 
 SHORT, FULL = plan.SHORT, plan.FULL
 CAPTION = (
-    "How much wrong labels in a prefix raise the loss, and the change in word errors. A gray dot "
-    "is a fold of speakers."
+    "Loss increase caused by wrong labels in the label history, and the change in WER. Each gray "
+    "dot is one cross-validation fold."
 )
 CHANGED_RULES = (
-    "The threshold for exposure bias, twice the effect of n-best smoothing in the long form, was "
+    "The exposure bias threshold, twice the effect of n-best smoothing in the full experiment, was "
     "chosen after seeing that the control also passes a threshold of zero.",
     "The WER thresholds, which are the paper's gains, and the correction for six comparisons were "
     "chosen after seeing results. They change no verdict.",
-    "The combination of both methods, which the paper does not try, was dropped after it gained "
-    "0.8% (-6.2 to 7.8). It still counts among the six comparisons.",
+    "The combination of both methods, which the paper does not try, was dropped after it reduced "
+    "WER by a relative 0.8% (-6.2 to 7.8). It still counts among the six comparisons.",
     comparison.OVERFITTING_RULE,
 )
 LEAST_BIAS_REDUCTION = 20.0  # percent; regularizers that do not aim at the bias take off 5 to 10
@@ -57,7 +57,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             letter,
             text,
             function,
-            f"Less bias than the baseline{comparison.name_form(results)}",
+            f"Exposure bias reduction relative to the baseline{comparison.name_form(results)}",
             reduction(results, name, "baseline", "bias"),
             claims.at_least(LEAST_BIAS_REDUCTION),
             "%",
@@ -68,12 +68,12 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     return [
         claim_less_bias("a", "SwitchOut reduces exposure bias.", switch, "switchout"),
         claim_less_bias(
-            "b", "Scheduled sampling from a language model reduces it too.", sample, "sampling"
+            "b", "So does scheduled sampling from a language model.", sample, "sampling"
         ),
         claim_fewer_errors(
             results,
             "c",
-            "SwitchOut improves a tuned transducer.",
+            "SwitchOut lowers the WER of a tuned RNN-T.",
             switch,
             "switchout",
             Published(11.6, 11.4, "table 1"),
@@ -81,17 +81,17 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         claim_fewer_errors(
             results,
             "c",
-            "Scheduled sampling improves it.",
+            "Scheduled sampling lowers the WER of a tuned RNN-T.",
             sample,
             "sampling",
             Published(11.6, 11.2, "table 2"),
         ),
         Claim(
             "c",
-            "That holds for a transducer that is already strong.",
+            "The gain holds for an RNN-T that is already strong.",
             None,
-            "The paper's was trained on 300 hours of speech",
-            published="From 9.7 to 9.6, with i-vectors and language models (table 3)",
+            "Would need a model like the paper's, trained on 300 hours of speech",
+            published="WER from 9.7% to 9.6%, with i-vectors and language models (table 3)",
         ),
     ]
 
@@ -101,31 +101,31 @@ def describe(results: dict[str, Any]) -> list[str]:
     temperature, rate = results["recipe"]["switchout"], results["recipe"]["sampling"]
     if results["as_published"]:
         forms = (
-            f"Both methods are as published: SwitchOut at a temperature of {temperature:g}, and "
-            f"{rate:.0%} of the labels drawn from the {regularizers.TOP_K} likeliest. The long "
-            "form has variants of ours."
+            f"Both methods follow the paper: SwitchOut has a temperature of {temperature:g}, and "
+            f"{rate:.0%} of the labels are sampled from the {regularizers.TOP_K} most likely. The "
+            "full experiment uses our variants."
         )
     else:
         forms = (
-            "Both methods are variants of ours. SwitchOut replaces exactly n labels, at a "
-            f"temperature of {temperature:g}. Sampling draws from all labels after the true "
-            f"prefix, at a rate that rises to {rate:g}. Each strength was chosen from two, and the "
-            f"last {regularizers.CLEAN_SHARE:.0%} of the steps have no noise."
+            "Both methods are our variants. SwitchOut replaces exactly n labels, at a temperature "
+            f"of {temperature:g}. Scheduled sampling draws from all labels given the true prefix, "
+            f"with a probability that rises to {rate:g}. Each strength was tuned over two values, "
+            f"and the last {regularizers.CLEAN_SHARE:.0%} of the steps have no noise."
         )
     return [
         forms,
         *comparison.describe(results, "sampling"),
-        f"Exposure bias is the rise of the loss when {comparison.CORRUPTED:.0%} of the labels "
-        "that the predictor sees are drawn from other places.",
+        f"We measure exposure bias as the loss increase when {comparison.CORRUPTED:.0%} of the "
+        "prediction network's input labels are replaced by random labels from the batch.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws exposure bias and word errors."""
-    figure, (left, right) = figures.row_of_panels("Exposure bias", "Change in word errors")
+    figure, (left, right) = figures.row_of_panels("Exposure bias", "Change in WER")
     labels = {"baseline": "baseline"} | _NAMES
     biases = {label: results[name]["bias"] for name, label in labels.items()}
-    figures.plot_estimates(left, biases, "nats for each label")
+    figures.plot_estimates(left, biases, "nats per label")
     left.set_ylim(bottom=0.0)
     baseline = np.array(results["baseline"]["test"])
     changes = {_NAMES[name]: results[name]["test"] - baseline for name in ("switchout", "sampling")}

@@ -34,11 +34,11 @@ from .read_speech import MANIFEST, TEXT, Budget, ReadSpeech
 from .transducers import Transducers
 
 SHORT, FULL = plan.SHORT, plan.FULL
-CAPTION = "WER with a beam of 16, minus that of the float transducer without language models."
+CAPTION = "WER with a beam of 16, minus the WER of the float RNN-T without language models."
 CHANGED_RULES = (
-    "All three systems share one choice of fusion weights, since the noise in three choices would "
-    "pass for a difference. This rule followed results on AN4; all criteria were fixed before the "
-    "run on LibriSpeech.",
+    "All three systems share one set of fusion weights, since noise from tuning them separately "
+    "could look like a real difference. This rule was added after seeing results on AN4; all "
+    "criteria were fixed before the run on LibriSpeech.",
     "Speed, size and training cost get no verdict, since we know neither the paper's hardware nor "
     "its networks.",
 )
@@ -177,7 +177,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     return [
         Claim(
             "a",
-            "A transducer and its language models are nearly as accurate in four bits as in float.",
+            "A 4-bit RNN-T with 4-bit language models is nearly as accurate as the float system.",
             sawb_plus,
             "WER increase over float",
             excess(tailored, floats),
@@ -187,48 +187,47 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         Claim(
             "b",
-            "That needs quantizers that are tailored to each place.",
+            "This accuracy requires quantizers tailored to each part of the network.",
             named_policy,
             "WER increase with every clipping threshold at the maximum",
             excess(naive, tailored),
             claims.gain(1.0),
             " points",
-            control=Control("Float in their place", excess(floats, tailored)),
+            control=Control("Float instead of naive clipping", excess(floats, tailored)),
         ),
         Claim(
             "b",
-            "These also limit the cost of training.",
+            "The tailored quantizers also limit the cost of training.",
             None,
-            "The abstract names no rival; the test of 2108.12074 times fixed against learned clips",
+            "The abstract names no baseline; see 2108.12074 for fixed versus learned thresholds",
         ),
         Claim(
             "c",
-            "The whole is 7.6 times smaller.",
+            "The 4-bit system is 7.6 times smaller than the float system.",
             None,
-            f"We do not know the paper's sizes. With those that we guess "
-            f"it is {results['ratio']:.1f}",
+            f"The paper's model sizes are unknown to us; our guess gives {results['ratio']:.1f}",
         ),
         Claim(
             "d",
-            "With a wide beam and density ratio it runs at a real-time factor of 0.06.",
+            "With a wide beam and density-ratio fusion, the real-time factor is 0.06.",
             None,
-            "That figure is of simulated hardware; `gossamer bench fusion_speed` measures a CPU",
+            "The paper uses simulated hardware; `gossamer bench fusion_speed` measures a CPU",
         ),
         Claim(
             "d",
-            "It is 3.4 times as fast as in 16 bits.",
+            "The 4-bit system is 3.4 times as fast as a 16-bit system.",
             None,
-            "That figure is of simulated hardware",
+            "The paper uses simulated hardware",
         ),
         Claim(
             "e",
-            "Most of the gain of the language models stays, over 1.5 points.",
+            "The 4-bit system keeps most of the gain from language models: over 1.5 points of WER.",
             density_ratio,
-            "WER reduction by the language models, all in 4 bits",
+            "WER reduction from language model fusion in the 4-bit system",
             gain,
             claims.at_least(1.5),
             " points",
-            control=Control("The reward for labels alone", by_reward),
+            control=Control("Per-label reward without language models", by_reward),
         ),
     ]
 
@@ -238,23 +237,23 @@ def describe(results: dict[str, Any]) -> list[str]:
     external, source, reward = results["weights"]
     notes = [
         "The naive policy is `int4_max`, and the tailored one `int4_paper`.",
-        f"The search weights the external model by {external:g} and the source model by "
-        f"{source:g}, and adds {reward:g} for each label. These values suit the three systems best "
-        "on the validation speakers.",
+        f"Beam search weights the external language model by {external:g} and the source model by "
+        f"{source:g}, and adds a reward of {reward:g} per label. These values were tuned jointly "
+        "for the three systems on the validation speakers.",
     ]
     if "words" in results:
         return [
             *notes,
             "Intervals come from a paired bootstrap over the test recordings. They do not cover "
             "other training seeds or other speakers.",
-            "All systems, the float one too, read features from the frozen encoder of `english`, "
-            "which has 4-bit weights.",
+            "All systems, including float, read features from the frozen encoder of the `english` "
+            "model, which has 4-bit weights.",
         ]
     return [
         *notes,
-        "Intervals are over folds of speakers.",
-        "For generated recordings the external model reads ten times as many texts. For those of "
-        "a manifest it is only larger than the source model, and reads the same transcripts.",
+        "Intervals are over cross-validation folds of speakers.",
+        "With synthetic recordings, the external model trains on ten times as much text. With a "
+        "manifest, it is only larger than the source model, and trains on the same transcripts.",
     ]
 
 

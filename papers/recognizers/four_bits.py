@@ -16,7 +16,7 @@ from .four_bit_trials import ROWS
 from .four_bit_trials import measure as measure
 
 SHORT, FULL = plan.SHORT, plan.FULL
-CAPTION = "What each policy adds to the errors in float. A gray dot is a fold of speakers."
+CAPTION = "Error increase over float for each policy. Each gray dot is one cross-validation fold."
 CHANGED_RULES = (
     "Hybrid models are judged by frame error rate, because WER is inconclusive for (a) and (b). "
     "We chose this metric, and added the three quantizer comparisons, after it had separated the "
@@ -34,8 +34,8 @@ HYBRID_BAR, TRANSDUCER_BAR = 3.6, 1.3
 _TIME_SAVED = 10  # percent, by the hybrids of section 4.1
 _MEASURES = {  # heading, unit and digits
     "loss": ("Held-out loss", "", 3),
-    "frames": ("Frame errors", "%", 1),
-    "words": ("Word errors", "%", 1),
+    "frames": ("Frame error rate", "%", 1),
+    "words": ("WER", "%", 1),
 }
 
 
@@ -43,10 +43,10 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims for both networks, and the order of the quantizers."""
     untested = Claim(
         "b",
-        "A hybrid that is trained on 2,000 hours loses under one point.",
+        "A 4-bit hybrid model trained on 2,000 hours loses less than one point of WER.",
         None,
-        "That takes the corpus, and weeks of these processors",
-        published="11.0% against 10.3% (table 1)",
+        "Would need the corpus, and weeks on our CPUs",
+        published="11.0% WER versus 10.3% (table 1)",
     )
     parts = [
         *_judge_hybrid(results["hybrid"]),
@@ -70,33 +70,33 @@ def _percent(scores: dict[str, Any], row: str, quantity: str, than: str = "float
 
 def _published(network: str, row: str, than: str = "float") -> str:
     own, other = (ROWS[network][name].published for name in (row, than))
-    return f"{own}% of the words against {other}% (table {1 if network == 'hybrid' else 2})"
+    return f"{own}% WER versus {other}% (table {1 if network == 'hybrid' else 2})"
 
 
 def _judge_hybrid(scores: dict[str, Any]) -> list[Claim]:
     costs = {row: over_seeds(_percent(scores, row, "frames")) for row in scores}
-    quantity = "More frame errors than in float"
+    quantity = "Relative increase in frame error rate over float"
     return [
         Claim(
             "a",
-            "A hybrid that is quantized naively makes many more errors.",
+            "Naive 4-bit quantization (MAX) makes a hybrid model much less accurate.",
             max_abs,
             quantity,
             costs["MAX"],
             claims.at_least(HYBRID_BAR),
             "%",
-            control=Control("Eight bits", costs["8 bits"]),
+            control=Control("8-bit quantization", costs["8 bits"]),
             published=_published("hybrid", "MAX"),
         ),
         Claim(
             "b",
-            "With bound-aware clipping a hybrid loses little.",
+            "With bound-aware clipping (BAC), a 4-bit hybrid model loses little accuracy.",
             fixed,
             quantity,
             costs["BAC"],
             claims.at_most(HYBRID_BAR),
             "%",
-            control=Control("Naive clips", costs["MAX"]),
+            control=Control("Naive quantization", costs["MAX"]),
             published=_published("hybrid", "BAC"),
         ),
     ]
@@ -104,11 +104,11 @@ def _judge_hybrid(scores: dict[str, Any]) -> list[Claim]:
 
 def _judge_transducer(scores: dict[str, Any]) -> list[Claim]:
     costs = {row: over_seeds(_points(scores, row, "words")) for row in scores}
-    quantity = "More word errors than in float"
+    quantity = "WER increase over float"
     return [
         Claim(
             "a",
-            "A transducer that is quantized naively, without retraining, makes many more errors.",
+            "Naive 4-bit quantization without retraining makes an RNN-T much less accurate.",
             max_abs,
             quantity,
             costs["MAX, not retrained"],
@@ -119,13 +119,13 @@ def _judge_transducer(scores: dict[str, Any]) -> list[Claim]:
         ),
         Claim(
             "b",
-            "With bound-aware clipping, and its first layer in float, a transducer loses little.",
+            "With BAC and its first layer in float, a 4-bit RNN-T loses little accuracy.",
             fixed,
             quantity,
             costs["BAC"],
             claims.at_most(TRANSDUCER_BAR),
             " points",
-            control=Control("Naive clips, not retrained", costs["MAX, not retrained"]),
+            control=Control("Naive quantization, not retrained", costs["MAX, not retrained"]),
             published=_published("transducer", "BAC"),
         ),
     ]
@@ -134,9 +134,9 @@ def _judge_transducer(scores: dict[str, Any]) -> list[Claim]:
 def _judge_order(scores: dict[str, Any]) -> list[Claim]:
     """Judges each step down the paper's table 1; the gain that matters is the paper's own."""
     steps = (
-        ("SAWB", "MAX", sawb, "SAWB clips a hybrid's weights better than their maximum does."),
-        ("PACT", "SAWB", pact, "Learned clips suit its activations better than their maxima do."),
-        ("BAC", "PACT", fixed, "Bound-aware clipping is better still than learned clips."),
+        ("SAWB", "MAX", sawb, "For a hybrid model's weights, SAWB beats clipping at the maximum."),
+        ("PACT", "SAWB", pact, "For its activations, learned thresholds (PACT) beat the maximum."),
+        ("BAC", "PACT", fixed, "Bound-aware clipping beats learned clipping thresholds."),
     )
 
     def gain(row: str, than: str) -> claims.Estimate:
@@ -148,11 +148,11 @@ def _judge_order(scores: dict[str, Any]) -> list[Claim]:
             "b",
             text,
             function,
-            "Fewer frame errors",
+            f"Relative reduction in frame error rate, {row} versus {than}",
             gain(row, than),
             claims.gain(round(100 * (1 - errors[row] / errors[than]), 1)),
             "%",
-            control=Control("Float against eight bits", gain("float", "8 bits")),
+            control=Control("Float versus 8-bit", gain("float", "8 bits")),
             published=_published("hybrid", row, than),
         )
         for row, than, function, text in steps
@@ -165,14 +165,14 @@ def _judge_time(seconds: dict[str, list[float]]) -> Claim:
 
     return Claim(
         "c",
-        "An LSTM trains faster with fixed clips than with learned ones.",
+        "An LSTM trains faster with fixed clipping thresholds than with learned ones.",
         fixed,
-        "Less processor time for a hybrid's layer",
+        "CPU time saved in one layer of the hybrid model",
         saving("fixed"),
         claims.gain(_TIME_SAVED),
         "%",
-        control=Control("Learned clips, timed again", saving("learned again")),
-        published="10% for hybrids (4.1), a factor of 1.4 for the transducer (4.2)",
+        control=Control("Learned thresholds, timed twice", saving("learned again")),
+        published="10% for hybrid models, a factor of 1.4 for the RNN-T (sections 4.1 and 4.2)",
     )
 
 
@@ -183,12 +183,12 @@ def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
         scores = results[network]
         measures = [name for name in _MEASURES if name in scores["float"]]
         headings = [_MEASURES[name][0] for name in measures]
-        table = [["Row", "Policy", *headings, "The paper's word errors"]]
+        table = [["Setting", "Policy", *headings, "Paper's WER"]]
         for name in scores:
             policy, _, published = rows[name]
             cells = [_cell(scores, name, quantity) for quantity in measures]
             table.append([name, policy or "", *cells, f"{published}%" if published else ""])
-        caption = f"The {network}. Parentheses hold the interval of the difference from float."
+        caption = f"The {network} model, with 95% intervals for the difference from float:"
         tables[caption] = table
     return tables
 
@@ -206,23 +206,23 @@ def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     hybrids, transducers = (len(results[network]["float"]["words"]) for network in ROWS)
     return [
-        f"The hybrid is tested on {hybrids} folds, and the transducer on {transducers}. Both have "
-        "two bidirectional LSTM layers, are trained in float, and are then retrained by AdamW. The "
-        "row in float takes the same further steps. The paper's hybrids in these rows were instead "
-        "trained in few bits from scratch.",
-        "The hybrid hears segments of 21 frames, and has a dictionary of all words. Its targets "
-        "come from one alignment of all speakers. The transducer's search is greedy.",
-        "The hybrids, and a transducer under BAC, are retrained with the shape of the paper's "
-        "schedule. For the other transducers the rate rises briefly, and then falls to zero.",
-        "Times are of the forward and backward pass of one layer after the first, at the paper's "
-        "width. Their intervals are over turns in one process. The paper timed whole trainings on "
-        "GPUs.",
+        f"The hybrid model has {hybrids} test folds, and the transducer (RNN-T) {transducers}. "
+        "Both have two bidirectional LSTM layers, and are trained in float and then retrained with "
+        "AdamW. The float baseline trains for the same extra steps. The paper instead trained the "
+        "corresponding hybrid models at low precision from scratch.",
+        "The hybrid model reads 21-frame segments, and its lexicon covers all words. Its targets "
+        "come from a single alignment of all speakers. The RNN-T uses greedy decoding.",
+        "Retraining follows the shape of the paper's learning rate schedule for the hybrid models "
+        "and the BAC RNN-T. The other RNN-Ts use a short warmup and then decay to zero.",
+        "Timings cover the forward and backward pass of one layer after the first, at the paper's "
+        "width. Their intervals are over interleaved repetitions in one process. The paper timed "
+        "entire training runs on GPUs.",
     ]
 
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws what each policy costs each network."""
-    figure, panels = figures.row_of_panels("Hybrid: frame errors", "Transducer: word errors")
+    figure, panels = figures.row_of_panels("Hybrid: frame error rate", "RNN-T: WER")
     plots = (
         ("hybrid", _percent, "frames", "% more than in float", HYBRID_BAR),
         ("transducer", _points, "words", "points more than in float", TRANSDUCER_BAR),
@@ -231,6 +231,6 @@ def draw(results: dict[str, Any]) -> Any:
         rows = [row for row in results[network] if row != "float"]
         costs = {row.replace(", ", ",\n"): excess(results[network], row, quantity) for row in rows}
         figures.plot_differences(panel, costs, label)
-        panel.axhline(bar, color=figures.WARM, linestyle="--", linewidth=1, label="the bar")
+        panel.axhline(bar, color=figures.WARM, linestyle="--", linewidth=1, label="threshold")
         panel.legend(frameon=False)
     return figure

@@ -18,8 +18,8 @@ from .transducers import NBEST, VARIANT_NBEST, Transducers
 
 SHORT, FULL = plan.SHORT, plan.FULL
 CAPTION = (
-    "Word errors on new speakers, and their change, with the intervals of single comparisons. A "
-    "gray dot is a fold of speakers."
+    "WER on unseen speakers, and its change from the baseline, with intervals that are not "
+    "corrected for multiple comparisons. Each gray dot is one cross-validation fold."
 )
 CHANGED_RULES = (
     "The intervals are widened for the six comparisons of WER in this paper and 2108.10803. As a "
@@ -43,7 +43,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         claim_fewer_errors(
             results,
             "a",
-            "Dropping and inserting frames at random helps by itself.",
+            "Length perturbation (randomly dropping and inserting frames) lowers WER.",
             drop_and_insert if is_published else length_perturb,
             "length",
             Published(11.2, 10.7, "table 1"),
@@ -51,7 +51,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         claim_fewer_errors(
             results,
             "b",
-            "So does replacing a transcript at random by one of its n best hypotheses.",
+            "N-best smoothing (randomly replacing a transcript with a top hypothesis) lowers WER.",
             nbest_smooth,
             "nbest",
             Published(11.2, 10.9, "table 2"),
@@ -59,7 +59,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         claim_fewer_errors(
             results,
             "c",
-            "The two can add up.",
+            "The gains of the two methods can add up.",
             regularizers.perturb_as_published if is_published else regularizers.perturb,
             "both",
             Published(9.4, 9.2, "tables 1 and 3, with language models; no gain without them"),
@@ -75,20 +75,20 @@ def describe(results: dict[str, Any]) -> list[str]:
     if results["as_published"]:
         number = NBEST
         forms = (
-            "Both methods are as published, but on frames of 20 ms; together, smoothing comes "
-            "first and length perturbation after it. The long form has variants of ours."
+            "Both methods follow the paper, but use 20 ms frames. When combined, smoothing runs "
+            "first and length perturbation second. The full experiment uses our variants."
         )
     else:
         number = VARIANT_NBEST
         forms = (
-            "Both methods are variants of ours. One draw decides on deleting and inserting, which "
-            "follow SpecAugment and about cancel. Together, the two methods act in the same steps. "
-            f"Each strength was chosen from two, and the last {regularizers.CLEAN_SHARE:.0%} of "
-            "the steps have no noise."
+            "Both methods are our variants. One random draw enables both deletion and insertion, "
+            "which run after SpecAugment and roughly cancel in length. When combined, the methods "
+            "run in the same steps. Each strength was tuned over two values, and the last "
+            f"{regularizers.CLEAN_SHARE:.0%} of the steps have no noise."
         )
     return [
         forms,
-        f"Deletions take {lost:.0%} of a recording. With a probability of {recipe['nbest']:g}, one "
+        f"Deletions remove {lost:.0%} of a recording. With probability {recipe['nbest']:g}, one "
         f"of the baseline's {number} best hypotheses replaces a transcript.",
         *comparison.describe(results, "length"),
     ]
@@ -96,7 +96,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 def draw(results: dict[str, Any]) -> Any:
     """Draws the word errors of the four recipes."""
-    figure, (left, right) = figures.row_of_panels("Word errors", "Change from the baseline")
+    figure, (left, right) = figures.row_of_panels("WER", "Change from the baseline")
     errors = {label: np.array(results[name]["test"]) for name, label in _NAMES.items()}
     figures.plot_estimates(left, errors, "%")
     baseline = errors.pop("baseline")

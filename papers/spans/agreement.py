@@ -45,14 +45,14 @@ class Plan:
 SHORT = Plan(texts=320, queries=48, seeds=4, layers=2, epochs=3)
 FULL = Plan(texts=1024, queries=128, seeds=3)
 CAPTION = (
-    "Left: semantic agreement between a query's span and the spans of the ten best training texts. "
-    "Right: how well scores predict the effect of more training. A gray dot is a seed."
+    "Left: semantic agreement between a query's span and the spans of the top ten training texts. "
+    "Right: how well the scores predict the effect of further training. Each gray dot is one seed."
 )
 CHANGED_RULES = (
     "The controls were added after the first results. Claim (a) needs a control, since a score "
     "that ignores spans can beat chance too.",
-    "The generated task of the short form was made easier, and got a fourth seed, when its "
-    "network had not learned the first one. The long form on MAMS is not affected.",
+    "The quick experiment's synthetic task was made easier, and a fourth seed was added, after the "
+    "model failed to learn the original task. The full experiment on MAMS is not affected.",
 )
 
 TOP = 10
@@ -241,17 +241,17 @@ def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
 def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims, and whether a lead is due to spans or to gradients at all."""
     score, unmasked = "TracIn++", "TracInF"
-    by_chance = "Random scores for the texts of the same class"
+    by_chance = "Random scores within the predicted class"
     unfaithful = results["faithfulness"]["chance"]
 
     def lead(measure: str, method: str, over: str) -> Estimate:
         return over_seeds(np.subtract(results[measure][method], results[measure][over]))
 
     def agrees_more(letter: str, text: str, rival: str, than: str) -> Claim:
-        quantity, function = f"More agreement than {than}", sketched_scores.score_spans
+        quantity, function = f"Semantic agreement gain over {than}", sketched_scores.score_spans
         estimate = lead("agreement", score, rival)
         if rival == "chance":  # a score that knows no spans must not beat it too
-            case, stand_in = "The same score without masks", unmasked
+            case, stand_in = "The same score without span masking", unmasked
         else:
             case, stand_in = by_chance, "chance"
         control = Control(case, lead("agreement", stand_in, rival))
@@ -261,15 +261,15 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     return [
         agrees_more(
             "a",
-            "Any span of a text can be the unit of an explanation.",
+            "Any span of a training text can serve as an explanation.",
             "chance",
             "random spans of the same class",
         ),
         Claim(
             "b",
-            "A method without Hessians is faithful to the model.",
+            "A Hessian-free attribution method is faithful to the model.",
             tracin_f,
-            "Rank correlation of TracInF with the effect of more training",
+            "Rank correlation of TracInF scores with the effect of further training",
             over_seeds(results["faithfulness"]["TracInF"]),
             claims.at_least(0.5),
             digits=2,
@@ -277,25 +277,25 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         Claim(
             "c",
-            "A semantic measure agrees better with people's judgment than other measures.",
+            "The semantic agreement metric matches human judgment better than other metrics.",
             None,
-            "That takes a study with people",
+            "Would need a user study",
         ),
-        agrees_more("d", "By that measure the method beats TracIn.", "TracIn", "TracIn"),
-        agrees_more("d", "It beats influence functions.", "influence", "influence functions"),
+        agrees_more("d", "TracIn++ beats TracIn on this metric.", "TracIn", "TracIn"),
+        agrees_more("d", "TracIn++ beats influence functions.", "influence", "influence functions"),
         agrees_more(
             "d",
-            "Its lead is due to spans (our question).",
+            "The advantage of TracIn++ comes from using spans (our addition).",
             unmasked,
-            "the same score without masks",
+            "the same score without span masking",
         ),
         agrees_more(
             "d",
-            "It beats plain retrieval (our question).",
+            "TracIn++ beats plain retrieval (our addition).",
             "retrieval",
-            "retrieval by shared words",
+            "TF-IDF retrieval",
         ),
-        Claim("d", "That holds on several real data sets.", None, "A run has one data set"),
+        Claim("d", "The advantage holds on several real datasets.", None, "We test one dataset"),
     ]
 
 
@@ -303,18 +303,18 @@ def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     means = ", ".join(f"{name} {np.mean(x):.3f}" for name, x in results["agreement"].items())
     return [
-        "Claims (a) and (d) judge TracIn++ with loss differences, as in the authors' code. "
-        "Retrieval ranks the spans of the predicted class by their TF-IDF cosine.",
-        "The verdicts hold for this small model and data set; others may rank the methods "
+        "Claims (a) and (d) evaluate TracIn++ with loss differences, as in the authors' code. "
+        "Retrieval ranks the spans of the predicted class by TF-IDF cosine similarity.",
+        "The verdicts apply to this small model and dataset; others may rank the methods "
         "differently.",
-        f"Mean semantic agreement: {means}.",
-        f"The lower layers of MiniLM learn the sentiment towards an aspect, and get "
-        f"{np.mean(results['accuracy']):.0f}% of the queries right. A text's span is the clause "
-        "with its aspect.",
-        "Each variant is one gradient step from the final weights. TracIn has three checkpoints, "
-        "and influence functions the curvature of K-FAC.",
-        "For faithfulness the final model takes two more steps of AdamW on random texts. The sum "
-        "of their scores should tell how the loss of a query changes.",
+        f"Mean semantic agreement (cosine similarity of span embeddings): {means}.",
+        "MiniLM's lower layers are fine-tuned for aspect-based sentiment classification, and reach "
+        f"{np.mean(results['accuracy']):.0f}% accuracy on the queries. A text's span is the clause "
+        "that contains its aspect.",
+        "TracInF and TracIn++ average over weight variants, each one gradient step from the final "
+        "weights. TracIn uses three checkpoints, and influence functions use K-FAC curvature.",
+        "To measure faithfulness, the final model takes two more AdamW steps on random training "
+        "texts. The sum of their scores should predict the change in a query's loss.",
     ]
 
 

@@ -37,7 +37,7 @@ def test_bad_input_gets_one_line_and_leaves_nothing(words, message, capsys, tmp_
 def test_the_long_form_has_a_page_of_its_own(capsys, tmp_path, monkeypatch):
     monkeypatch.setattr(excitons, "FULL", excitons.Plan((0.0, 1.0, 2.0), ((14, 5),)))
     assert main.main(["paper", "2302.11373", "--full", "--run", str(tmp_path)]) == 0
-    assert "(b) That makes 2p optically active." in capsys.readouterr().out
+    assert "(b) This mixing makes 2p optically active." in capsys.readouterr().out
     assert (tmp_path / "2302.11373-full/report.html").exists()
 
 
@@ -62,8 +62,8 @@ def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tm
     assert main.main(["paper", "2110.11199", "--seed", "3"]) == 0
     folder = tmp_path / "runs/papers/2110.11199-seed-3"
     for text in capsys.readouterr().out, (folder / "report.html").read_text(encoding="utf-8"):
-        assert "This is the short form" in text
-        assert "Our long form: shown" in text
+        assert "This is the quick experiment" in text
+        assert "Our full experiment: shown" in text
     results = json.loads((folder / "result.json").read_text(encoding="utf-8"))["results"]
     for setting in results["epochs"]["4"], results["slow"]:
         assert [x[-1] for x in setting["fixed ring"]["losses"][:2]] == [3001, 3002]

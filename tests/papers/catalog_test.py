@@ -136,8 +136,8 @@ def test_other_results_give_another_verdict(paper, s, verdict):
 
 def test_a_run_that_sends_an_element_seldom_cannot_refute_scalecom():
     claims = catalog.find("2104.11125").load().judge(scalecom(-1, steps=6_500))
-    assert {x.verdict for x in claims if "rate of 65" in x.text} == {Verdict.NOT_SHOWN}
-    assert {x.verdict for x in claims if "rate of 400" in x.text} == {Verdict.TOO_SMALL}
+    assert {x.verdict for x in claims if "ratio of 65" in x.text} == {Verdict.NOT_SHOWN}
+    assert {x.verdict for x in claims if "ratio of 400" in x.text} == {Verdict.TOO_SMALL}
 
 
 def test_language_models_that_gain_nothing_in_float_say_nothing_of_four_bits():

@@ -50,15 +50,15 @@ def test_six_comparisons_of_noise_find_an_effect_as_seldom_as_one():
     estimate = claims.over_seeds(unit, comparisons=6)
     is_found = np.abs(noise.mean(-1)) > estimate.high * noise.std(-1, ddof=1)
     assert is_found.any(axis=1).mean() == pytest.approx(0.05, abs=0.014)  # four standard errors
-    assert estimate.describe("%", 1) == "0.0% (-1.3 to 1.3, as one of 6 comparisons)"
+    assert estimate.describe("%", 1) == "0.0% (-1.3 to 1.3, corrected for 6 comparisons)"
 
 
 @pytest.mark.parametrize(
     ("value", "control", "verdict", "words"),
     [
         (6, 1, Verdict.SHOWN, "Noise: 1.0"),
-        (6, 5, Verdict.NOT_TESTABLE, "Noise: 5.0, which meets the bar"),
-        (6, None, Verdict.NOT_TESTABLE, "None, so meeting the bar proves nothing"),
+        (6, 5, Verdict.NOT_TESTABLE, "Noise: 5.0, which meets the threshold"),
+        (6, None, Verdict.NOT_TESTABLE, "None, so passing proves nothing"),
         (6, math.nan, Verdict.TOO_SMALL, "Noise: nan"),
         (2, None, Verdict.NOT_SHOWN, ""),
     ],
