@@ -158,8 +158,8 @@ def tell_of_lag() -> None:
 def explain_equal_gradients(step: DividedStep) -> str:
     """Returns the message for a step in which no gradient is computed from a node's examples."""
     rule = (
-        "the gradients must be each node's own (computed from its shard of the batch), but all "
-        "nodes have the same gradients"
+        "each node must compute its gradients from its shard of the batch, but all nodes have "
+        "the same gradients"
     )
     sent = messages.list_sent(step.planned.plan, step.nodes)
     if gathered := [miss.name for miss in sent if miss.reason == messages.GATHERED]:

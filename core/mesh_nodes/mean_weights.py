@@ -48,9 +48,9 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     roots = find_roots(arrays)
     if len(roots) != 1:
         raise ValueError(
-            f"`opt_state` must have one state of `across_nodes`, got {len(roots)}. Pass the state "
-            "of exactly one optimizer wrapped in `across_nodes`. To average replicas trained with "
-            "`parallelize`, use `gossamer.average` instead."
+            "`opt_state` must contain the state of exactly one `across_nodes` optimizer, got "
+            f"{len(roots)}. To average replicas trained with `parallelize`, use "
+            "`gossamer.average` instead."
         )
     shapes = {path: x.shape[1:] if is_per_node(path) else x.shape for path, x in arrays.items()}
     weights = find_weights(shapes, roots[0])

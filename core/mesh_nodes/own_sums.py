@@ -32,8 +32,8 @@ def find_arguments(arrays: Arrays, names: Collection[str], nodes: Nodes) -> list
         array = arrays[path]
         if array.shape[:1] != (number,) or not jnp.issubdtype(array.dtype, jnp.inexact):
             raise ValueError(
-                "each array in `accumulators` must hold floats and have one entry per node along "
-                f"a first axis of the {number} nodes, got {array.dtype}{list(array.shape)} at "
+                "each array in `accumulators` must be a float array with one entry per node along "
+                f"a leading axis of size {number}, got {array.dtype}{list(array.shape)} at "
                 f"{paths.show(path)}. Create the accumulator with "
                 f"jax.tree.map(lambda x: jnp.stack([x] * {number}), zeros), and return it from "
                 "the step under the same name."

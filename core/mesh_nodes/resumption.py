@@ -207,11 +207,11 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
         new_shape = new[path][1:] if is_per_node(path) else new[path]
         if old_shape != new_shape:
             raise ValueError(
-                f"`template` must have the same array shapes as the checkpoint, got {new_shape} "
-                f"for {old_shape} at {paths.show(_name(path))} (template and checkpoint, "
-                "respectively). Use the same model and compression ratio (`rate`) as in the saved "
-                "run. If the first axis indexes replicas, use the same number of them; only the "
-                "state of `across_nodes` adapts to another number."
+                "`template` must have the same array shapes as the checkpoint, but "
+                f"{paths.show(_name(path))} has shape {new_shape} in the template and {old_shape} "
+                "in the checkpoint. Use the same model and compression ratio (`rate`) as in the "
+                "saved run. If the first axis indexes replicas, use the same number of replicas; "
+                "only the state of `across_nodes` adapts to a different number."
             )
     return sources
 

@@ -181,8 +181,8 @@ def _fit_array(value: Any, like: Any, path: Path) -> Any:
         value = jax.random.wrap_key_data(value, dtype=like.dtype)
     if np.shape(value) != like.shape:
         raise ValueError(
-            f"`template` must have the same array shapes as the checkpoint, got {like.shape} for "
-            f"{np.shape(value)} at {paths.show(path)} (template and checkpoint, respectively). "
+            f"`template` must have the same array shapes as the checkpoint, but {paths.show(path)} "
+            f"has shape {like.shape} in the template and {np.shape(value)} in the checkpoint. "
             "Use the same model as in the saved run, and a list for data that grow."
         )
     if isinstance(like, np.ndarray | np.generic):

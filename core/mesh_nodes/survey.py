@@ -86,9 +86,9 @@ def survey(
     for name, labels in zip(names, results, strict=False):
         if nodes.number > 1 and scopes and _GRADIENT in labels and _RECEIVED not in labels:
             raise ValueError(
-                "every part of `optimizer` must exchange something (gradients or parameters) "
-                f"between nodes, but each node would train a copy of {name} of its own that is "
-                "never synchronized. Use a gossamer optimizer for this parameter too. With "
+                "every part of `optimizer` must exchange gradients or parameters between nodes, "
+                f"but each node would train a separate copy of {name} that is never "
+                "synchronized. Use a gossamer optimizer for this parameter too. With "
                 "`rate=1` (no compression), `sparse_adamw` and `sparse_sgd` are equivalent to "
                 "`optax.adamw` and `optax.sgd`."
             )
@@ -159,8 +159,8 @@ def _check_asks_for_axis(optimizer: optax.GradientTransformationExtraArgs, argum
     except NameError:  # as for gossip with a single node, which knows the axis and sends nothing
         return
     raise ValueError(
-        "`optimizer` must exchange something (gradients or parameters) between nodes, or each "
-        "node would train a separate model. Pass `across_nodes` a distributed optimizer such as "
+        "`optimizer` must exchange gradients or parameters between nodes; otherwise each node "
+        "would train a separate model. Pass `across_nodes` a distributed optimizer such as "
         "`gossamer.diloco(1e-3)` or `gossamer.sparse_adamw(1e-3)`. For a dense (uncompressed) "
         "baseline equivalent to `optax.adamw`, use `gossamer.sparse_adamw(1e-3, rate=1)`."
     )

@@ -39,7 +39,7 @@ def test_a_generated_program_keeps_the_laws(seed):
         laws.check(seed)
     except ValueError as error:
         # Rare programs mix their examples so much that no gradient is left to compress.
-        if NUMBER == DEFAULT_NUMBER or "the gradients must be each node's own" not in str(error):
+        if NUMBER == DEFAULT_NUMBER or "each node must compute its gradients" not in str(error):
             raise
         pytest.skip(f"refused: {error}")
 

@@ -130,7 +130,7 @@ SPARSE = gossamer.sparse_adamw(0.1)
 @pytest.mark.parametrize(
     ("optimizer", "weights", "error", "message"),
     [
-        (optax.adam(0.1), WEIGHTS, ValueError, "must exchange something"),
+        (optax.adam(0.1), WEIGHTS, ValueError, "must exchange gradients or parameters"),
         (optax.adamw(0.1), WEIGHTS, ValueError, r"baseline .*sparse_adamw\(1e-3, rate=1\)"),
         *(
             (
@@ -139,7 +139,7 @@ SPARSE = gossamer.sparse_adamw(0.1)
                 ),
                 {"body": WEIGHTS, "head": WEIGHTS},
                 ValueError,
-                "a copy of head of its own",
+                "a separate copy of head that is never",
             )
             for body in (SPARSE, gossamer.local_steps(optax.sgd(0.1), 5))
         ),

@@ -89,7 +89,7 @@ def test_a_sum_in_a_module_of_nnx():
 
 @pytest.mark.parametrize(
     ("name", "message"),
-    [("total", r"first axis of the 2 nodes, got float32\[32, 32\] at total"), ("sum", "must name")],
+    [("total", r"leading axis of size 2, got float32\[32, 32\] at total"), ("sum", "must name")],
 )
 def test_bad_accumulators_are_refused(name, message):
     optimizer, step = build(make_mesh(2, 1), accumulators=name)

@@ -89,7 +89,7 @@ def test_two_trees_that_could_both_be_the_weights_are_refused():
     step = gossamer.per_node(step, mesh, batch="rows")
     with pytest.raises(ValueError, match=r"exactly one tree .* got result/0 and result/1"):
         jax.jit(step)(weights, weights, optimizer.init(weights), jnp.ones(2))
-    with pytest.raises(ValueError, match="must have one state of `across_nodes`, got 0"):
+    with pytest.raises(ValueError, match="exactly one `across_nodes` optimizer, got 0"):
         gossamer.mean_model(weights, SGD.init(weights))
 
 

@@ -176,7 +176,7 @@ def test_what_does_not_fit_is_refused_with_the_remedy(tmp_path):
         gossamer.from_checkpoint(saved, ({"kernel": weights["kernel"]}, state))
     with pytest.raises(ValueError, match="only the template has 2"):
         gossamer.from_checkpoint(saved, (weights, state, 0))
-    with pytest.raises(ValueError, match=r"got \(3,\) for \(32,\) at 0/bias"):
+    with pytest.raises(ValueError, match=r"0/bias has shape \(3,\) in the template and \(32,\)"):
         gossamer.from_checkpoint(saved, (weights | {"bias": np.zeros(3)}, state))
     with pytest.raises(ValueError, match="must be sharded over the new mesh"):
         gossamer.from_checkpoint(saved, jax.device_get((weights, state)))
