@@ -116,8 +116,8 @@ def _is_packed(arguments: Arguments) -> bool:
     run = arguments.run
     if not run.exists() and arguments.corpus is None:
         raise ValueError(
-            f"{run}: no such file; train it by `gossamer train classifier`, or give the training "
-            "texts of a classifier of the hub by `--data`."
+            f"{run}: no such file; train a model with `gossamer train classifier`, or pass the "
+            "training texts of a Hugging Face classifier as `--data`."
         )
     has_hub_model = any(run.glob("*model*"))  # a run's `model/`, or weights of transformers or PEFT
     if run.is_dir() and not has_hub_model and arguments.corpus is None:

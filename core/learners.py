@@ -215,9 +215,8 @@ def learner_sharding(
         )
     elif _count_along(mesh, axis_name) != num_learners:
         raise ValueError(
-            f"`mesh` must have an axis {axis_name!r} of {num_learners} learners, got the axes "
-            f"{dict(mesh.shape)}. Select the mesh axis by `axis_name`, or several by a tuple; "
-            "their size must equal the number of replicas (`num_learners`)."
+            f"`mesh` must have an axis {axis_name!r} of size {num_learners} (`num_learners`), got "
+            f"{dict(mesh.shape)}. Set `axis_name` to an axis, or a tuple of axes, of that size."
         )
     return jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec(axis_name))
 
@@ -280,9 +279,9 @@ def replicate(tree: Any, num_learners: int, *, axis_name: AxisName = "learner") 
             return keys.T.reshape(num_learners, *x.shape)
         if callable(x):
             raise TypeError(
-                f"`tree` must contain only arrays, got the function {getattr(x, '__name__', x)}; "
-                "part an equinox module first into its arrays and the rest with "
-                "`eqx.partition(module, eqx.is_array)`, and pass only the arrays."
+                f"`tree` must contain only arrays, got the function {getattr(x, '__name__', x)}. "
+                "For an Equinox module, pass only the arrays from "
+                "`eqx.partition(module, eqx.is_array)`."
             )
         mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
         if mesh is None or _count_along(mesh, axis_name) != num_learners:
@@ -518,9 +517,9 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
     available = jax.devices() if devices is None else devices
     if len(available) < num_learners:
         raise ValueError(
-            "`num_learners` (the number of replicas) must not exceed the number of devices, got "
-            f'{num_learners} learners on {len(available)} device(s). Use engine="vmap", or on CPU '
-            f"call `gossamer.testing.simulate_devices({num_learners})` before creating any array. "
+            f"`num_learners` must not exceed the number of devices, got {num_learners} replicas on "
+            f'{len(available)} device(s). Use engine="vmap", or on CPU call '
+            f"`gossamer.testing.simulate_devices({num_learners})` before creating any array. "
             f'Unlike jax.config.update("jax_num_cpu_devices", {num_learners}), it also gives XLA '
             "enough threads."
         )
@@ -568,7 +567,7 @@ def _check_leading_axis(arguments: Any, num_learners: int) -> None:
         shape = jnp.shape(leaf)
         if shape[:1] != (num_learners,):
             raise ValueError(
-                f"every array argument must have a leading axis of {num_learners} learners (one "
-                f"entry per replica), got shape {shape} at {jax.tree_util.keystr(path)}. Use "
-                "`gossamer.replicate` to add this axis to values that all replicas share."
+                f"every array argument must have a leading axis of {num_learners} replicas, got "
+                f"shape {shape} at {jax.tree_util.keystr(path)}. Use `gossamer.replicate` to add "
+                "this axis to values that all replicas share."
             )

@@ -189,7 +189,6 @@ def _check_matrix_of_d2(topology: Topology) -> None:
     smallest = mixing_analysis.lambda_min(topology)
     if not smallest > -1.0 / 3.0 + 1e-9:  # An even ring is at the limit, up to rounding.
         raise ValueError(
-            "`d2` requires a `topology` whose mixing matrix W has a smallest eigenvalue lambda_min "
-            f"> -1/3, got {smallest:.6f}; give it `topology_algebra.lazy(topology)` instead, whose "
-            "mixing matrix is (I + W)/2."
+            "`d2` requires a mixing matrix W whose smallest eigenvalue is above -1/3, got "
+            f"{smallest:.6f}. Use `topology_algebra.lazy(topology)`, whose matrix is (I + W)/2."
         )

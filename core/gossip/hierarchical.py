@@ -154,7 +154,6 @@ def _groups(size: int, axis_name: str) -> list[list[int]]:
     num_learners = jax.lax.axis_size(axis_name)
     if num_learners % size:
         raise ValueError(
-            f"`learners_per_node` must divide the number of learners, {num_learners}; got {size}. "
-            "Every node needs the same number of learners (data-parallel replicas)."
+            f"`learners_per_node` must divide the number of replicas, {num_learners}; got {size}."
         )
     return np.arange(num_learners).reshape(-1, size).tolist()

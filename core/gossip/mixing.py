@@ -116,9 +116,8 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
     axis_size = jax.lax.axis_size(axis_name)
     if axis_size != num_learners:
         raise ValueError(
-            "`topology` must have one learner (data-parallel replica) per index of the axis "
-            f"{axis_name!r}, got {num_learners} learners on an axis of size {axis_size}. Build the "
-            f"topology for {axis_size} replicas."
+            f"`topology` has {num_learners} replicas, but the axis {axis_name!r} has size "
+            f"{axis_size}. Build the topology for {axis_size} replicas."
         )
 
 

@@ -167,8 +167,7 @@ def _checked(matrix: np.ndarray) -> np.ndarray:
     parts, _ = csgraph.connected_components(edges, connection="strong")
     if parts > 1:
         raise ValueError(
-            "the communication graph of `matrix` must be strongly connected when all its steps are "
-            f"combined, got {parts} parts (strongly connected components). Add edges until every "
-            "replica can reach every other replica."
+            "the communication graph of `matrix`, over all its steps, must be strongly connected, "
+            f"got {parts} components. Add edges until every replica can reach every other."
         )
     return matrices

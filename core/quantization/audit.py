@@ -230,10 +230,9 @@ def _check_weights(
             wrong.append(f"{path} ({'float' if bits == FLOAT else f'{bits} bits'})")
     if wrong:
         raise ValueError(
-            "`function` must run a quantized matmul with every weight that `policy` quantizes, at "
-            f"the policy's bit width, but did not with {', '.join(wrong)}. Give it the tree that "
-            "`fake_quantize(policy).codes` returns, and mark each matmul by computing it with "
-            "`tensor.matmul(x, weight, name=path)`. List intentionally unused weights in "
+            f"`function` ran no quantized matmul at the policy's bit width for {', '.join(wrong)}. "
+            "Pass it the tree that `fake_quantize(policy).codes` returns, and compute each matmul "
+            "with `tensor.matmul(x, weight, name=path)`. List intentionally unused weights in "
             "`allow_unused`."
         )
 

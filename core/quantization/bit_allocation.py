@@ -153,8 +153,7 @@ def allocate(
     if costs.keys() != sizes.keys():
         different = ", ".join(sorted(costs.keys() ^ sizes.keys()))
         raise ValueError(
-            "`sizes` must have the paths of `costs` as its keys, but one of the two dictionaries "
-            f"lacks {different}."
+            f"`sizes` and `costs` must have the same keys, but only one has {different}."
         )
     useful = {path: _useful(path, losses) for path, losses in costs.items()}
     least = _total(sizes, {path: min(losses) for path, losses in useful.items()})

@@ -168,5 +168,5 @@ def load_columns(path: str | os.PathLike[str]) -> Columns:
 def _read(path: str | os.PathLike[str]) -> tuple[Path, Any, Any]:
     """The packed file, its header and its tensors."""
     file = Path(path) / PACKED if Path(path).is_dir() else Path(path)
-    remedy = "train it by `gossamer train classifier`"
+    remedy = "train a model with `gossamer train classifier`"
     return file, *packing.read_tensors(file, (FORMAT,), "classifier", remedy)

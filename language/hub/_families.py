@@ -80,9 +80,9 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstT
     """Builds the network of a config.json, without dropout; ValueError for another architecture."""
     if key := find_difference(config):
         raise ValueError(
-            f"{name}: has the `{key}` {config.get(key)!r:.40}, but only the usual BERT, "
-            "DistilBERT, RoBERTa, CamemBERT, XLM-R and MiniLM can be trained here; train it by "
-            "transformers, and explain that by `gossamer explain` or `gossamer.core.attribution`."
+            f"{name}: `{key}` is {config.get(key)!r:.40}, but only standard BERT, DistilBERT, "
+            "RoBERTa, CamemBERT, XLM-R and MiniLM can be trained here. Train it with transformers, "
+            "then use `gossamer explain` or `gossamer.core.attribution`."
         )
     kind = config["model_type"]
     keys = "num_hidden_layers", "hidden_size", "num_attention_heads", "intermediate_size"

@@ -169,7 +169,7 @@ def load(path: str | os.PathLike[str]) -> Translator:
         packing.check_like(params, like["params"])
         return translator
 
-    remedy = "train it by `gossamer train translation`"
+    remedy = "train a model with `gossamer train translation`"
     return packing.read(path, (FORMAT,), "translator", remedy, build)
 
 

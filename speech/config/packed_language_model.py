@@ -16,7 +16,7 @@ PACKED = "language_model.safetensors"  # file name in a run folder
 FORMAT = "gossamer-language-model-2"
 PIECES_FORMAT = "gossamer-language-model-3"  # the same, but its labels are pieces of words
 FORMATS = ("gossamer-language-model-1", PIECES_FORMAT, FORMAT)  # supported for loading
-REMEDY = "train it by `gossamer train language-model`"  # for the missing-file error
+REMEDY = "train a model with `gossamer train language-model`"  # for the missing-file error
 
 
 class Header(NamedTuple):

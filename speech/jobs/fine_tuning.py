@@ -93,7 +93,7 @@ def read_alternatives(config: Run, written: Written) -> Lists:
         row.name: all_lists[row.name] for row in written.rows["train"] if row.name in all_lists
     }:
         return lists
-    raise ValueError(f"{path} names no training recording; write it by `gossamer alternatives`.")
+    raise ValueError(f"{path} lists no training recording; create it with `gossamer alternatives`.")
 
 
 def describe_data(written: Written, lists: Lists) -> dict[str, Any]:

@@ -27,7 +27,7 @@ FRAME_SECONDS = HOP_SECONDS * STACK
 # Chunk length and context on either side for long recordings; attention was trained on short ones.
 PART_SECONDS, CONTEXT_SECONDS = 30.0, 1.0
 ATTENTION_SECONDS = 7.5
-REMEDY = "train it by `gossamer train hybrid`"  # for the missing-file error
+REMEDY = "train a model with `gossamer train hybrid`"  # for the missing-file error
 
 
 class PackedHybrid(NamedTuple):

@@ -111,7 +111,8 @@ def test_only_the_run_of_a_packed_classifier_knows_its_table(tmp_path, monkeypat
 def test_without_a_run_it_is_told_how_to_make_one(tmp_path, capsys):
     assert main(["explain", str(tmp_path), "A text."]) == 2
     assert (
-        "there is no such file; train it by `gossamer train classifier`" in capsys.readouterr().err
+        "there is no such file; train a model with `gossamer train classifier`"
+        in capsys.readouterr().err
     )
 
 

@@ -280,9 +280,9 @@ def test_a_mesh_of_ones_own(kind, is_set, engine):
 
 def test_a_mesh_without_the_learners_is_refused():
     mesh = jax.make_mesh((4, 2), ("data", "model"))
-    with pytest.raises(ValueError, match="must have an axis 'learner' of 4 learners, got the axes"):
+    with pytest.raises(ValueError, match=r"must have an axis 'learner' of size 4 .*, got"):
         learners.parallelize(shift, 4, engine="auto", mesh=mesh)
-    with jax.set_mesh(mesh), pytest.raises(ValueError, match="by `axis_name`"):
+    with jax.set_mesh(mesh), pytest.raises(ValueError, match="Set `axis_name`"):
         learners.parallelize(shift, 4, engine="shard_map")
     with pytest.raises(ValueError, match=r'`mesh` is for engine="shard_map", got .vmap'):
         learners.parallelize(shift, 4, mesh=mesh)
@@ -295,13 +295,13 @@ def test_bad_arguments_are_refused():
         learners.parallelize(shift, 3, engine="mpi")
     with pytest.raises(ValueError, match="`devices` must be None"):
         learners.parallelize(shift, 3, devices=jax.devices())
-    with pytest.raises(TypeError, match=r"the function tanh; part an equinox module first"):
+    with pytest.raises(TypeError, match=r"the function tanh. For an Equinox module"):
         learners.replicate({"activation": jnp.tanh}, 3)
 
 
 @pytest.mark.parametrize("engine", DEVICE_ENGINES)
 def test_too_few_devices_name_the_remedy(engine):
-    remedy = r'9 learners on 8.*engine="vmap".*"jax_num_cpu_devices", 9\)'
+    remedy = r'9 replicas on 8.*engine="vmap".*"jax_num_cpu_devices", 9\)'
     with pytest.raises(ValueError, match=remedy):
         learners.parallelize(shift, 9, engine=engine)
 
@@ -319,7 +319,7 @@ def test_learners_are_at_least_one(engine, num_learners):
 @pytest.mark.parametrize("shape", [(4, 2), ()])
 def test_leaves_without_the_axis_of_learners_are_named(engine, shape):
     run = learners.parallelize(lambda x, tree: x + tree["w"], 3, engine=engine)
-    with pytest.raises(ValueError, match=r"leading axis of 3 learners .*\[1\]\['w'\]"):
+    with pytest.raises(ValueError, match=r"leading axis of 3 replicas, .*\[1\]\['w'\]"):
         run(jnp.zeros((3, 2)), {"w": jnp.zeros(shape)})
 
 
@@ -396,7 +396,7 @@ def test_parallelize_numbers_replicas_over_several_axes(kind):
         np.testing.assert_array_equal(sums, [1, 1, 5, 5, 9, 9, 13, 13])
         np.testing.assert_array_equal(sites, [0, 0, 1, 1, 2, 2, 3, 3])
     assert learners.average(sums) == 7
-    with pytest.raises(ValueError, match="their size must equal the number of replicas"):
+    with pytest.raises(ValueError, match="or a tuple of axes, of that size"):
         learners.parallelize(sum_within_sites, 4, **options)
     with pytest.raises(ValueError, match="Pass `mesh="):
         learners.parallelize(sum_within_sites, 8, axis_name=names)

@@ -64,5 +64,5 @@ def test_a_network_gives_its_outputs_also_when_saved_anew(archive, unpack):
 
 def test_the_first_format_needs_the_policy_of_its_activations(unpack):
     unpack("quantized_network")
-    with pytest.raises(ValueError, match="`policy` must be that of the clips"):
+    with pytest.raises(ValueError, match="Pass the policy that created `clips`"):
         quantize(function, Policy(WEIGHTS)).apply(*load("network.safetensors", LIKE), TOKENS)

@@ -204,8 +204,8 @@ class Peer:
         arrays, self._rest = layout.split_weights(params)
         if not arrays:
             raise ValueError(
-                f"`params` must be a pytree with arrays of floats, got a {type(params).__name__} "
-                "that contains no floating-point arrays."
+                f"`params` must contain floating-point arrays, got a {type(params).__name__} with "
+                "none."
             )
         self._description = self._describe(self._rest)
         self._shares_opt_state = opt_state is not None

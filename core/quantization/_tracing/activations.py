@@ -146,14 +146,12 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
         if site.quantizer is None and not stored.site and clips.get(site.shared):
             raise ValueError(
                 f"`clips` has clipping thresholds for {site.shared}, the input activations of "
-                f"{name}, but `policy` has no rule for those activations. `policy` must be that of "
-                "the clips: pass the policy that `clips` was created with."
+                f"{name}, but `policy` has no rule for them. Pass the policy that created `clips`."
             )
         return site
     if site.quantizer not in (None, stored.activation):
         raise ValueError(
-            f"`policy` must quantize the inputs of {name} as when it was deployed, with the "
-            f"activation quantizer {stored.activation}, but it "
+            f"{name} was deployed with the activation quantizer {stored.activation}, but `policy` "
             f"specifies {site.quantizer}. Use the original policy, or deploy the float weights "
             "again with the new policy."
         )
@@ -170,9 +168,8 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
     shapes = {} if is_for_weights else jax.eval_shape(site.quantizer.init, x)
     if is_for_weights or (blocks == CHANNEL and shapes):
         raise ValueError(
-            "unsupported granularity for an activation quantizer: `policy` must give the site "
-            f"{site.name} one scale per tensor (`TENSOR`) or a dynamic scale per input vector, as "
-            f"`max_abs(8, CHANNEL)` does, got {site.quantizer}."
+            f"the activation quantizer of {site.name} must have one scale per tensor (`TENSOR`) or "
+            f"a dynamic scale per input vector, like `max_abs(8, CHANNEL)`, got {site.quantizer}."
         )
     return shapes
 

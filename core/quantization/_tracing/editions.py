@@ -106,9 +106,7 @@ def find_edition(release: str | None, policy: Policy | None = None) -> Edition:
     """Returns the edition that the argument `release` of a public function selects."""
     if release not in _BY_RELEASE:
         raise ValueError(
-            "unknown `release`. To use an earlier release's quantization rules, it must be "
-            f'"0.5.0" or "0.6.0", got {release!r}; for the current rules, pass "0.8.0" or omit it. '
-            '"0.7.0" is also accepted, and differs from the current rules only for `q4_0`.'
+            f'`release` must be "0.5.0", "0.6.0", "0.7.0", "0.8.0" or None, got {release!r}.'
         )
     has_q4_0 = policy is not None and any(isinstance(x, Q4Zero) for _, x in policy.weights)
     return _BY_RELEASE[release] if has_q4_0 else min(_BY_RELEASE[release], CURRENT_EDITION)

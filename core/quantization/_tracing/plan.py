@@ -350,10 +350,10 @@ class Plan(Opaque):
         if differs or (first and of_other_mesh and not shard.rounds_like(first)):
             user_warnings.warn(
                 f"This call quantizes {name} differently from the model's first call, because its "
-                f"sharding has changed. The first call took {name} whole or in other shards. "
-                "`pack_model` uses the first call's quantization, so the saved model would differ "
-                "from the trained one. Make the first call after `quantize` with the sharding "
-                "that you use for training; a call under `jax.eval_shape` is enough."
+                "sharding has changed. `pack_model` uses the first call's quantization, so the "
+                "saved model would differ from the trained one. Make the first call after "
+                "`quantize` with the sharding that you use for training; a call under "
+                "`jax.eval_shape` is enough."
             )
 
     def _publish(self) -> None:
@@ -373,10 +373,9 @@ class Plan(Opaque):
             shard = self._shards.get(name)
             if shard and shard.is_part_of(shape) and shard.join(shape) is None:
                 raise ValueError(
-                    f"{name} was rounded in shards of shape {shard.shape}, and these quantized "
-                    "shards cannot be joined into one packed weight. Apply `quantize` to the "
-                    "function that contains the `shard_map`, or add this weight to `keep` to leave "
-                    "it in float."
+                    f"{name} was quantized in shards of shape {shard.shape}, which cannot be "
+                    "joined into one packed weight. Apply `quantize` to the function that contains "
+                    "the `shard_map`, or add this weight to `keep` to leave it in float."
                 )
         others = _DECIDED.get(self._model, [])
         others = [decisions for policy, decisions in others if policy == self.policy]
@@ -454,9 +453,8 @@ class Parameter(NamedTuple):
         )
         if isinstance(rounding, Recipe) and not self.clips and needs_clips(rounding, self.value):
             raise ValueError(
-                f"the policy learns clips (clipping thresholds) for {self.name}, but they are "
-                "missing from the parameters. Add them with "
-                "`variables = model.from_float(variables, x)` in Linen, or with "
+                f"the learned clipping thresholds for {self.name} are missing from the parameters. "
+                "Add them with `variables = model.from_float(variables, x)` in Linen, or with "
                 "`model = quantize(module, policy).init(x)` in NNX and Equinox."
             )
         return Trainable(self.value, of_weight, of_inputs, rounding)

@@ -68,9 +68,8 @@ def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
         if bits >= needed:
             return bits
     raise ValueError(
-        f"`{path}` must have codes that fit 8 bits, got {tensor.max_abs_code} as the largest "
-        "magnitude. The codes (quantized integer values) are stored as signed integers of at most "
-        "8 bits, so use a lower bit width or symmetric quantization."
+        f"the quantized values of `{path}` must fit in int8, got magnitudes up to "
+        f"{tensor.max_abs_code}. Use a lower bit width or symmetric quantization."
     )
 
 

@@ -93,9 +93,9 @@ def read(path: str | os.PathLike[str], like: Any) -> tuple[Any, dict[str, Any]]:
         return place_leaves(leaves, like, path), notes
     if notes.get("tree") is None:
         raise ValueError(
-            f"{os.fspath(path)}: the file cannot restore pytree containers other than dicts, lists "
-            "and tuples, and the model's parameters are a tree of classes; give them as `like` to "
-            "provide the structure. Their shapes from `jax.eval_shape` are sufficient."
+            f"{os.fspath(path)}: the saved parameters use pytree containers other than dicts, "
+            "lists and tuples. Pass the parameters, or their shapes from `jax.eval_shape`, as "
+            "`like`."
         )
     return _rebuild(notes["tree"], leaves), notes
 
@@ -125,7 +125,7 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 
 
 def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
-    remedy = "write it by `save`, which saves a quantized model, or check the path"
+    remedy = "check the path, or create the file with `save`"
     if packing.read_format(path) != _FIRST:
         return weight_file.read(path, remedy)
     leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
@@ -155,8 +155,7 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
     if stored_shapes != wanted_shapes:
         differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
         raise ValueError(
-            f"{os.fspath(path)}: the file was saved from another network than `like`, the template "
-            "to load it into. These parameters differ in name or shape: "
+            f"{os.fspath(path)}: the file and `like` differ in the names or shapes of "
             f"{', '.join(differing)[:200]}. Pass the module or parameters that the file was saved "
             "from, with the same layer sizes."
         )

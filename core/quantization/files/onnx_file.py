@@ -51,8 +51,7 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
     """
     if path.resolve() == source.resolve():
         raise ValueError(
-            f"{path}: saving the quantized ONNX model here would overwrite the original itself. "
-            "Choose a different output path."
+            f"{path}: saving here would overwrite the original model. Choose another path."
         )
     onnx, graph = importlib.import_module("onnx"), read_checked(source)
     _check_params(params, graph, source)

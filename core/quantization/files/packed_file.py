@@ -184,4 +184,4 @@ def check_shapes(
         if (actual := left.pop(name)) != shape:
             raise ValueError(f"{name} has shape {actual}, but the file header implies {shape}")
     if left:
-        raise ValueError(f"the model has no place for {min(left)}, an unexpected array in the file")
+        raise ValueError(f"the file contains an unexpected array, {min(left)}")

@@ -65,8 +65,8 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
         values[name] = _convert(found.pop(earlier), leaf)
     if found:
         raise ValueError(
-            f"`like` has no place for {', '.join([*found][:5])}, which the checkpoint `stored` "
-            "contains. `like` must match the model that was saved."
+            f"the checkpoint `stored` contains {', '.join([*found][:5])}, which `like` lacks. "
+            "`like` must match the model that was saved."
         )
     upgraded = jax.tree.structure(like).unflatten(values.get(name, x) for name, x in leaves)
 

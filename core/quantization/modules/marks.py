@@ -231,9 +231,8 @@ def run_method(
         if has_run and Effects(arguments).has_iterators:
             raise ValueError(
                 f"the method `{name}` modifies the weights of a quantized module, so gossamer must "
-                "rerun it from the start, but it may have already consumed an iterator argument. "
-                "Either give it a list instead of the iterator, or turn the method into a plain "
-                "function."
+                "rerun it, but it may have already consumed an iterator argument. Pass a list "
+                "instead of the iterator, or turn the method into a plain function."
             ) from None
     else:
         warn_of_added_layers(weights)

@@ -167,8 +167,7 @@ class PackedCodes:
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
             raise ValueError(
-                f"`x` must have the {inputs} inputs (features) of the weight matrix on its last "
-                f"axis, got shape {x.shape}."
+                f"`x` must have {inputs} features on its last axis, got shape {x.shape}."
             )
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
         suits = groups == 1 or inputs % (4 * groups) == 0

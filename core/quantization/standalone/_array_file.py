@@ -69,6 +69,5 @@ def _open(path: Path) -> Iterator[zipfile.ZipFile]:
             yield archive
     except (EOFError, TypeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
         raise ValueError(
-            f"{path}: cannot be read as an .npz archive, so there is no file of arrays to "
-            "calibrate on. Save the calibration samples with `numpy.savez`."
+            f"{path}: not a readable .npz file. Save the calibration samples with `numpy.savez`."
         ) from error

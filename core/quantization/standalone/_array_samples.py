@@ -49,9 +49,8 @@ def read(path: Path, inputs: Sequence[Input], run: Callable[[Batch], Any] | None
         found = ", ".join(f"{name} {list(x.shape)}" for name, x in headers.items())
         raise ValueError(
             f"{path}: the calibration file must contain an array for each model input "
-            f"({', '.join(map(str, inputs))}). The arrays must hold the same number of samples on "
-            "their batch axes, or stack the inputs of the same number of whole calls on one more "
-            f"first axis, got {found or 'no arrays'}."
+            f"({', '.join(map(str, inputs))}), got {found or 'no arrays'}. All arrays must have "
+            "the same batch size, or stack the same number of model calls along a new leading axis."
         )
     (given,) = numbers
 

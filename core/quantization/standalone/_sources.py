@@ -106,10 +106,10 @@ def _open_own_graph(
     if not files.has_float_weights():
         wanted = _STATES[0] if auto_class == "AutoModel" else "logits of its task"
         raise ValueError(
-            f"{files.name}: the model's ONNX file was exported for a different task: its graph "
-            f"gives {', '.join(outputs)}, not the {wanted}. Add the float checkpoint to the model "
-            "folder so that it can be exported again, or pass the ONNX file directly with an .npz "
-            "file of preprocessed inputs as `--samples`."
+            f"{files.name}: the model's ONNX file was exported for a different task: it returns "
+            f"{', '.join(outputs)}, not the {wanted}. Add the float checkpoint to the model folder "
+            "so that it can be exported again, or pass the ONNX file directly with an .npz file of "
+            "preprocessed inputs as `--samples`."
         )
     return None
 

@@ -112,8 +112,7 @@ def _check_output(name: str, output: Path) -> None:
     own = [model, *(model / x for x in (*OWN_GRAPHS, "model.safetensors"))]
     if output.resolve() in [path.resolve() for path in own]:
         raise ValueError(
-            f"{output}: the output path is a file of the model itself, so writing to it would "
-            "overwrite the original model. Pass a different `--output`."
+            f"{output}: this would overwrite a file of the original model. Pass another `--output`."
         )
     if output.suffix.lower() == ".onnx":
         _comparison.import_onnx_runtime()

@@ -112,8 +112,8 @@ class StandaloneModel(PretrainedNetwork):
         """
         if self.head is None or self.head.kind not in ("class", "classes", "tokens"):
             raise ValueError(
-                "`classify` requires a classifier, but this model has no labels to classify with. "
-                "Call `model(inputs)` to get its embeddings or scores."
+                "`classify` requires a classifier, but this model has no labels. Call "
+                "`model(inputs)` to get its embeddings or scores."
             )
         labels, logits = self.head.labels, self(inputs)
         if self.head.kind == "class":
@@ -313,9 +313,8 @@ def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
         text = zlib.decompressobj().decompress(packed, largest + 1)
     if len(text) > largest:
         raise ValueError(
-            f"{os.fspath(path)}: cannot load this model, because its description unpacks to more "
-            f"than {largest:,} bytes, the decompression limit for its graph and preprocessing "
-            "settings. Quantize the original model again."
+            f"{os.fspath(path)}: the model's graph and preprocessing settings exceed the "
+            f"decompression limit of {largest:,} bytes. Quantize the original model again."
         )
     return text
 

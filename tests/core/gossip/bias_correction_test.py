@@ -187,7 +187,7 @@ def test_without_an_axis_it_is_the_inner_optimizer(name):
 @pytest.mark.slow
 def test_d2_refuses_what_it_diverges_on():
     inner = optax.sgd(STEP)
-    with pytest.raises(ValueError, match=r"lambda_min > -1/3, got -0.333333; give .*lazy"):
+    with pytest.raises(ValueError, match=r"above -1/3, got -0.333333\. Use .*lazy"):
         bias_correction.d2(inner, topology.ring(8))
     with pytest.raises(ValueError, match="must be static, got one of period 2"):
         bias_correction.d2(inner, CHANGING)

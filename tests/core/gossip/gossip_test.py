@@ -168,9 +168,7 @@ def test_bad_arguments_are_refused():
     transform = gossip.mix(topology.ring(8))
     tree = {"x": jnp.zeros((4, 2))}
     state = learners.replicate(transform.init(tree), 4)
-    with pytest.raises(
-        ValueError, match=r"`topology` must have one learner .* 8 learners .* size 4"
-    ):
+    with pytest.raises(ValueError, match=r"`topology` has 8 replicas, but the axis .* size 4"):
         learners.parallelize(one_update(transform), 4)(tree, tree, state)
     with pytest.raises(ValueError, match="`params` must be given"):
         transform.update(tree, transform.init(tree))

@@ -159,6 +159,6 @@ def test_a_single_learner_and_bad_arguments():
     with pytest.raises(ValueError, match='`order` must be "awc" or "atc"'):
         nodes.node_dpsgd(optax.sgd(0.1), topology.ring(4), 2, order="cat")  # pyright: ignore
     with pytest.raises(
-        ValueError, match="`learners_per_node` must divide the number of learners, 8; got 3"
+        ValueError, match="`learners_per_node` must divide the number of replicas, 8; got 3"
     ):
         train(nodes.node_dpsgd(optax.sgd(0.1), topology.ring(4), 3), "vmap")

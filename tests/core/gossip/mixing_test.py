@@ -116,7 +116,7 @@ def test_a_mixing_that_comes_again_is_the_same_branch():
 def test_another_axis_size_is_refused():
     x = jnp.zeros((4, 2))
     run = learners.parallelize(lambda x: mixing.check_learners(x, 8, "learner"), 4)
-    with pytest.raises(ValueError, match=r"`topology` must have one learner .* size 4"):
+    with pytest.raises(ValueError, match=r"`topology` has .* replicas, but the axis .* size 4"):
         run(x)
 
 

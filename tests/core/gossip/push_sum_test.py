@@ -145,7 +145,7 @@ def test_without_an_axis_it_is_the_identity():
     [
         (SHARES.T, "column stochastic"),
         (np.array([[1.0, 1.0], [0.0, 0.0]]), "no row of zeros, got one in step 0"),
-        (np.kron(np.eye(2), np.full((2, 2), 0.5)), "strongly connected .* got 2 parts"),
+        (np.kron(np.eye(2), np.full((2, 2), 0.5)), "strongly connected, got 2 components"),
         (np.array([[1.0, 0.5], [0.0, 0.5]]), "strongly connected"),
     ],
 )
@@ -161,5 +161,5 @@ def test_bad_arguments_are_refused():
     link = push_sum.push_sum(SHARES)
     with pytest.raises(ValueError, match="`params` must be given"):
         link.update(jnp.ones(3), link.init(jnp.ones(3)))
-    with pytest.raises(ValueError, match="4 learners on an axis of size 2"):
+    with pytest.raises(ValueError, match=r"has 4 replicas, but the axis .* has size 2"):
         train(link, np.ones((2, 3)), np.ones((2, 3)), 1)

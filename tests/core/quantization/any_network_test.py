@@ -280,7 +280,7 @@ def test_a_channel_of_activations_is_a_row():
     expected = jnp.concatenate([product(row[None], params["w"]) for row in x])
     np.testing.assert_allclose(found, expected, rtol=1e-6)
     for quantizer in (max_abs(8, groups(4)), pact_plus(8, CHANNEL)):
-        with pytest.raises(ValueError, match="must give the site input one scale"):
+        with pytest.raises(ValueError, match="quantizer of input must have one scale"):
             quantize(dense, Policy((("w", W8),), ((".*", quantizer),))).init(params, x)
 
 

@@ -20,7 +20,9 @@ def test_a_weight_that_was_dequantized_raises(name):
     params = make_params()
     codes = quantized(params)
     codes["cell"][name] = jax.eval_shape(dequantize, codes["cell"][name])
-    with pytest.raises(ValueError, match=rf"did not with cell/{name} \(float\)\. Give it the tree"):
+    with pytest.raises(
+        ValueError, match=rf"bit width for cell/{name} \(float\)\. Pass it the tree"
+    ):
         audit(network, codes, LABELS, policy=POLICY, params=params)
 
 

@@ -119,7 +119,7 @@ def test_allocation_checks_its_arguments():
         ba.allocate(costs, {"a": 10, "b": 4}, budget_bits=37.5)
     with pytest.raises(ValueError, match=r"`budget_bits` must be at least 38.*got nan"):
         ba.allocate(costs, {"a": 10, "b": 4}, budget_bits=math.nan)
-    with pytest.raises(ValueError, match=r"`sizes` must have the paths of `costs`.*lacks b, c"):
+    with pytest.raises(ValueError, match=r"`sizes` and `costs` must have the same.*has b, c"):
         ba.allocate(costs, {"a": 10, "c": 4}, budget_bits=100)
     with pytest.raises(ValueError, match="`costs` must have a finite cost for 'b'"):
         ba.allocate(costs | {"b": {2: math.nan}}, {"a": 1, "b": 1}, budget_bits=100)

@@ -26,7 +26,9 @@ def test_what_is_saved_is_loaded(phrases, tmp_path):
 
 
 def test_what_is_no_classifier_is_refused(tmp_path):
-    with pytest.raises(ValueError, match="no such file; train it by `gossamer train classifier`"):
+    with pytest.raises(
+        ValueError, match="no such file; train a model with `gossamer train classifier`"
+    ):
         classifier.load(tmp_path)
     other = tmp_path / "other.safetensors"
     save_file({"x": np.zeros(1)}, other, metadata={"format": "other"})

@@ -105,7 +105,7 @@ def test_an_encoder_of_an_early_release_gets_a_new_head(tmp_path, key):
     ("changes", "message"),
     [
         ({"model_type": "deberta-v2"}, r"'deberta-v2'.*`gossamer\.core\.attribution`"),
-        ({"hidden_act": "relu"}, "`hidden_act` 'relu'"),
+        ({"hidden_act": "relu"}, "`hidden_act` is 'relu'"),
         ({"position_embedding_type": "relative_key"}, "'relative_key'"),
         ({"architectures": ["BertForTokenClassification"]}, "no classifier of texts.*--model"),
         ({"num_hidden_layers": 2}, r"has no tensor bert\.encoder\.layer\.1"),

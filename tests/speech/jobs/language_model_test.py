@@ -82,7 +82,7 @@ def test_a_run_learns_packs_and_is_complete(tmp_path):
 @pytest.mark.slow
 def test_what_is_no_language_model_is_refused(tmp_path):
     path = tmp_path / "nothing.safetensors"
-    with pytest.raises(ValueError, match="there is no such file; train it by"):
+    with pytest.raises(ValueError, match="there is no such file; train a model with"):
         language_model.load(path)
     path.write_bytes(b"text")
     with pytest.raises(ValueError, match="not a packed language model"):

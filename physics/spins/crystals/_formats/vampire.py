@@ -209,7 +209,7 @@ def _interactions(head: list[str], rows: Iterator[list[str]], atoms: int) -> Int
     kind = re.sub("^normali[sz]ed-", "", name)
     if kind not in WIDTHS:
         raise ValueError(
-            f"its interactions are {name:.60}; give them as isotropic, vectorial or tensorial."
+            f"its interactions must be isotropic, vectorial or tensorial, got {name:.60}."
         )
     pairs, width = [], WIDTHS[kind]
     for _ in range(integer(head[0])):

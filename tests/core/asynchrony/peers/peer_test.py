@@ -292,7 +292,7 @@ def test_frozen_arrays_are_not_sent(network):
 
 @pytest.mark.slow
 def test_bad_arguments_are_refused(network, monkeypatch, free_address):
-    with pytest.raises(ValueError, match="pytree with arrays of floats, got a dict"):
+    with pytest.raises(ValueError, match="must contain floating-point arrays, got a dict"):
         network.join().mix({"count": jnp.zeros(3, int)})
     with pytest.raises(TypeError, match="arrays, not tracers"):
         jax.jit(network.join().mix)(jnp.zeros(3))

@@ -94,7 +94,7 @@ def test_shards_that_come_after_the_whole_are_told_of():
     function, weights = LAYERS["columns and rows"]
     params, network = draw_params(weights), gossamer.quantize(function)
     jax.eval_shape(network, params, X)
-    with pytest.warns(UserWarning, match="The first call took down whole"):
+    with pytest.warns(UserWarning, match="This call quantizes down differently"):
         jax.eval_shape(divide(network, weights), params, X)
 
 
@@ -104,7 +104,7 @@ def test_shards_of_another_mesh_are_told_of(first, later):
     function, weights = LAYERS["columns and rows"]
     params, network = draw_params(weights), gossamer.quantize(function)
     jax.eval_shape(divide(network, weights, first), params, X)
-    with pytest.warns(UserWarning, match="took down whole or in other shards"):  # and not `up`
+    with pytest.warns(UserWarning, match="This call quantizes down differently"):  # and not `up`
         jax.eval_shape(divide(network, weights, later), params, X)
 
 
@@ -122,5 +122,5 @@ def test_shards_with_one_scale_each_are_not_packed():
     params = draw_params(weights)
     network = gossamer.quantize(function, gossamer.Policy((("up", max_abs(4)),)))
     jax.eval_shape(divide(network, weights), params, X)
-    with pytest.raises(ValueError, match=r"up was rounded in shards of shape \(64, 64\)"):
+    with pytest.raises(ValueError, match=r"up was quantized in shards of shape \(64, 64\)"):
         gossamer.pack_model(network, params)

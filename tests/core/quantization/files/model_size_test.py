@@ -51,7 +51,7 @@ def test_codes_beyond_the_range_of_their_bits_take_more():
     codes = np.array([[15], [0], [3]])  # of asymmetric clips, in 4 bits without a sign
     (found,) = compression_report(Quantized(codes, np.ones(()), 4, 15)).tensors
     assert (found.bits, found.packed_bytes) == (8, integers.pack(codes, 8).nbytes + 4)
-    with pytest.raises(ValueError, match="`w` must have codes that fit 8 bits, got 255"):
+    with pytest.raises(ValueError, match="`w` must fit in int8, got magnitudes up to 255"):
         compression_report({"w": Quantized(codes, np.ones(()), 8, 255)})
 
 

@@ -65,9 +65,11 @@ def test_another_network_is_refused(tmp_path):
     clips = network.init(params, x)
     save(tmp_path / "network", network.deploy(params, clips, x), clips)
     other = jax.tree.map(lambda leaf: leaf[:2], params)
-    with pytest.raises(ValueError, match=r"another network than `like`, .*layers_0/kernel"):
+    with pytest.raises(ValueError, match=r"the file and `like` differ in .*layers_0/kernel"):
         load(tmp_path / "network", other)
-    with pytest.raises(ValueError, match="there is no such file; write it by `save`"):
+    with pytest.raises(
+        ValueError, match=r"there is no such file; check the path, or create .* `save`"
+    ):
         load(tmp_path / "none", params)
 
 
@@ -106,7 +108,7 @@ def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
     loaded = load(tmp_path / "network", params)
     found = quantize(dense, Policy(weights)).apply(*loaded, x)
     np.testing.assert_array_equal(found, network.apply(params, clips, x))
-    with pytest.raises(ValueError, match="must quantize the inputs of w as when it was deployed"):
+    with pytest.raises(ValueError, match=r"w was deployed with .*, but `policy` specifies"):
         quantize(dense, Policy(weights, ((".*", pact_plus(8)),))).apply(*loaded, x)
 
 

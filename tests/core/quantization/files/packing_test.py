@@ -98,7 +98,7 @@ def test_an_asymmetric_range_takes_the_width_that_holds_it():
 @pytest.mark.slow
 def test_codes_that_do_not_fit_are_refused():
     codes = jnp.array([[0.0, 255.0]])
-    with pytest.raises(ValueError, match="`output/kernel` must have codes that fit 8 bits"):
+    with pytest.raises(ValueError, match="`output/kernel` must fit in int8"):
         pack_tree({"output": {"kernel": Quantized(codes, jnp.float32(1), 8, 255)}})
     with pytest.raises(ValueError, match=r"whole numbers in \[-8, 7\] for 4 bits, got 9"):
         pack_tree({"kernel": Quantized(jnp.array([[0, 9]], jnp.int8), jnp.float32(1), 4, 7)})

@@ -65,7 +65,7 @@ def test_what_flax_restores_runs_with_and_without_the_conversion():
     restored = serialization.from_bytes(like, stored)
     for variables in restored, upgrade_checkpoint(restored, jax.tree.map(np.zeros_like, like)):
         np.testing.assert_array_equal(model.apply(variables, X), model.apply(like, X))
-    with pytest.raises(ValueError, match="no place for params/bias"):
+    with pytest.raises(ValueError, match="contains params/bias, which `like` lacks"):
         upgrade_checkpoint(restored, {"params": {"kernel": KERNEL}})
 
 
@@ -129,5 +129,5 @@ def test_the_levels_of_release_0_5_0_do_not_grow():
 
 
 def test_an_unknown_release_is_refused():
-    with pytest.raises(ValueError, match=r'must be "0\.5\.0" or "0\.6\.0", got 0\.5;'):
+    with pytest.raises(ValueError, match=r'must be "0\.5\.0", "0\.6\.0", .* None, got 0\.5\.'):
         gossamer.quantize(nn.Dense(32), release=0.5)

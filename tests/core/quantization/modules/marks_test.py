@@ -99,7 +99,7 @@ def test_methods_that_manage_weights_get_their_floats():
     models[0].fit(optimizers[0], [X, X])
     Layer.fit(models[1], optimizers[1], [X, X])  # as a plain function
     chex.assert_trees_all_equal(*map(nnx.state, zip(models, optimizers, strict=True)))
-    with pytest.raises(ValueError, match="give it a list"):
+    with pytest.raises(ValueError, match="Pass a list"):
         models[0].fit(optimizers[0], iter([X]))
 
 

@@ -172,5 +172,5 @@ def test_a_file_with_numbered_attributes_loads_into_classes_made_at_run_time(tmp
     network_file.write(path := tmp_path / "model.safetensors", stored, {}, {})
     loaded = gossamer.load_pretrained(path, Classifier(1, has_new_classes=True))
     np.testing.assert_allclose(loaded(x), expected, atol=1e-5)
-    with pytest.raises(ValueError, match="another network"):
+    with pytest.raises(ValueError, match="the file and `like` differ"):
         gossamer.load_pretrained(path, Classifier(1))

@@ -116,5 +116,5 @@ def test_arrays_that_do_not_fit_are_not_read():
     short = w.replace(PackedCodes(w.codes.lines[:1], w.shape, 4))
     with pytest.raises(jax.errors.JaxRuntimeError, match="do not fit its shape"):
         matmul(rows(3, 8), short).block_until_ready()
-    with pytest.raises(ValueError, match="`x` must have the 8 inputs"):
+    with pytest.raises(ValueError, match="`x` must have 8 features"):
         matmul(rows(3, 12), w)

@@ -210,7 +210,7 @@ def test_convolutions_of_flax_and_modules_of_equinox(key, tmp_path):
 
     found = quietly(function, params, [(x, 2.0) for x in draw(2, 50, 32)], activation_bits=4)
     found.save(tmp_path / "small")
-    with pytest.raises(ValueError, match="a tree of classes; give them as `like`"):
+    with pytest.raises(ValueError, match=r"containers other than dicts.* as `like`"):
         load_pretrained(tmp_path / "small", function)
     loaded, x = load_pretrained(tmp_path / "small", function, params), draw(9, 32, seed=1)
     np.testing.assert_array_equal(

@@ -184,7 +184,7 @@ def test_a_graph_trains_on_and_goes_back_to_onnx(tmp_path):
     (found,) = session.run(None, {apply.inputs[0].name: rows[0]})
     assert error(found, jax.jit(small.apply)(changed, rows[0])) < 1e-4
     assert error(found, apply(params, rows[0])) > 0.5
-    with pytest.raises(ValueError, match="the original itself"):
+    with pytest.raises(ValueError, match="overwrite the original model"):
         trained.save_onnx(path, path)
 
 
@@ -279,10 +279,10 @@ def test_bad_input_gets_one_line_and_leaves_no_file(tmp_path, capsys, monkeypatc
     refused("takes x float32[batch, 64], got float32[4, 3]", path, "narrow.npz")
     refused("got a [40, 64], b [3]", path, "other.npz")
     refused("x must be finite", path, "nan.npz")
-    refused("is no file of arrays", path, "texts.npz")
+    refused("not a readable .npz file", path, "texts.npz")
     refused("for texts or images, give the model's name or folder", path, "texts.txt")
     refused("must end in .safetensors or .onnx", path, "fine.npz", "small.bin")
-    refused("is a file of the model itself", path, "fine.npz", "model.onnx")
+    refused("overwrite a file of the original model", path, "fine.npz", "model.onnx")
     refused("No such file", "typo.onnx", "fine.npz")
 
     folder = onnx_models.write_text_model(tmp_path / "model")

@@ -73,5 +73,5 @@ def test_nan_becomes_no_label(counts_from_two):
 def test_a_description_unpacks_within_its_limit(tmp_path):
     packed = np.frombuffer(zlib.compress(b" " * 80_000_000), np.uint8)
     describe(len, {"[description]": packed}).save(tmp_path / "small.safetensors")
-    with pytest.raises(ValueError, match="its description unpacks to more than 71,"):
+    with pytest.raises(ValueError, match="exceed the decompression limit of 71,"):
         gossamer.load_pretrained(tmp_path / "small.safetensors")

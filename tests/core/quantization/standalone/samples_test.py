@@ -120,7 +120,7 @@ def test_whole_calls_stay_whole(read_arrays):
     for batch in samples.batches:
         assert [batch[x.name].shape for x in inputs] == [(7, 1), (2, 1), (), ()]
         assert batch["x"][0] == batch["step"] == -batch["state"][0]
-    with pytest.raises(ValueError, match=r"whole calls on one more first axis, got state \[29"):
+    with pytest.raises(ValueError, match=r"got state \[29.* along a new leading axis"):
         read_arrays(inputs, state=arrays["x"][1:, :2], **arrays)
 
 

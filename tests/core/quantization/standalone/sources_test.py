@@ -63,7 +63,7 @@ def test_training_of_the_biases_alone_outdates_a_graph(exported, tmp_path):
 def test_the_logits_of_a_masked_model_are_no_embeddings(exported, tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model", "tokens")
     write_json(folder, "config.json", {"architectures": ["BertForMaskedLM"], "vocab_size": 256})
-    with pytest.raises(ValueError, match="its graph gives logits, not the last_hidden_state"):
+    with pytest.raises(ValueError, match="it returns logits, not the last_hidden_state"):
         open_source(str(folder))
     save_checkpoint(folder)
     assert open_source(str(folder)).head.output == "last_hidden_state"
@@ -72,7 +72,7 @@ def test_the_logits_of_a_masked_model_are_no_embeddings(exported, tmp_path):
 def test_the_states_of_a_classifier_are_no_logits(tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model", "tokens")
     onnx_models.write_encoder(folder / "onnx/model.onnx")
-    with pytest.raises(ValueError, match="its graph gives last_hidden_state, not the logits"):
+    with pytest.raises(ValueError, match="it returns last_hidden_state, not the logits"):
         open_source(str(folder))
 
 
