@@ -20,9 +20,11 @@ from typing import Any, ClassVar
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
+from ._runtime_format import RuntimeFormat
 from .granularity import Kind
-from .quantizer import Params, Quantizer, positive, with_gradients_of
+from .quantizer import Params, positive, with_gradients_of
 from .tensor import Quantized
 
 _E2M1, _E4M3, _BFLOAT16 = map(jnp.finfo, (jnp.float4_e2m1fn, jnp.float8_e4m3fn, jnp.bfloat16))
@@ -33,12 +35,11 @@ Encoded = tuple[jax.Array, jax.Array, jax.Array | None]
 
 
 @dataclass(frozen=True)
-class GpuFormat(Quantizer):
-    """Quantizes weights in groups of inputs, with straight-through gradients."""
+class GpuFormat(RuntimeFormat):
+    """A format of compressed-tensors. Doubled, E2M1 values are the integer codes 0 to 12."""
 
-    chooses_weights = True
-    value_dtype: ClassVar[Any]
-    scale_dtype: ClassVar[Any]
+    _largest_codes: ClassVar[tuple[float, ...]]
+    """The codes that calibration tries for a group's largest magnitude, which may clip it."""
 
     @abc.abstractmethod
     def encode(self, grouped: jax.Array) -> Encoded:
@@ -65,13 +66,20 @@ class GpuFormat(Quantizer):
         scale = self.blocks.expand(usable_scale, x.shape)
         return Quantized(codes.astype(x.dtype), scale, bits, self.max_abs_code)
 
+    def nearest_codes(self, quotients: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_codes`."""
+        if self.value_dtype == jnp.int8:
+            return jnp.clip(jnp.round(quotients), -8, 7)
+        return 2 * _round_to(quotients.astype(jnp.float32) / 2, _E2M1).astype(quotients.dtype)
+
+    def candidate_scales(self, group: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.candidate_scales`."""
+        return self.nearest_scales(_find_largest(group) / np.float32(self._largest_codes)[:, None])
+
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         matrices = blocked.reshape(*blocked.shape[:-3], -1, blocked.shape[-1])
         scale = self.codes(params, matrices).scale[..., None, :]
         return scale, -self.max_abs_code, self.max_abs_code
-
-    def _passes(self) -> bool:
-        return True
 
 
 @dataclass(frozen=True)
@@ -81,6 +89,11 @@ class Int4(GpuFormat):
     kind = "int4"
     value_dtype = jnp.int8
     scale_dtype = jnp.bfloat16  # vLLM keeps scales in the model's 16-bit dtype
+    _largest_codes = 7.0, 7.5, 8.0, 8.5, 9.1, 9.8
+
+    def nearest_scales(self, scales: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_scales`."""
+        return jax.lax.reduce_precision(positive(scales), _BFLOAT16.nexp, _BFLOAT16.nmant)
 
     def encode(self, grouped: jax.Array) -> Encoded:
         """See `GpuFormat.encode`."""
@@ -97,6 +110,11 @@ class Mxfp4(GpuFormat):
     kind = "mxfp4"
     value_dtype = jnp.float4_e2m1fn
     scale_dtype = jnp.float8_e8m0fnu
+    _largest_codes = 7.5, 15.0  # Scales are powers of two, so these are the only two that fit.
+
+    def nearest_scales(self, scales: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_scales`."""
+        return _power_of_two(_find_exponent(positive(scales) * 2**0.5))
 
     def encode(self, grouped: jax.Array) -> Encoded:
         """See `GpuFormat.encode`."""
@@ -119,6 +137,18 @@ class Nvfp4(GpuFormat):
     kind = "nvfp4"
     value_dtype = jnp.float4_e2m1fn
     scale_dtype = jnp.float8_e4m3fn
+    _largest_codes = 8.0, 9.0, 10.0, 11.0, 12.0, 13.2  # 8 and 12 are exact; E4M3's steps are 9%.
+
+    @property
+    def global_scale(self) -> jax.Array:
+        """The global scale of all matrices, in float32; it requires `max_weight`."""
+        return _find_global_scale(jnp.asarray(self.max_weight, jnp.float32))
+
+    def nearest_scales(self, scales: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_scales`; it requires `max_weight`."""
+        stored = _round_to(2 * scales * self.global_scale, _E4M3)
+        stored = jnp.maximum(stored, float(_E4M3.smallest_subnormal))
+        return _divide(stored, self.global_scale) / 2
 
     @property
     def independent_parts(self) -> Kind:
@@ -131,12 +161,17 @@ class Nvfp4(GpuFormat):
         max_weight = largest.max((-3, -1), keepdims=True)
         if self.max_weight is not None:
             max_weight = jnp.full_like(max_weight, self.max_weight)
-        global_scale = (1 / max_weight) * (float(_E4M3.max) * float(_E2M1.max))
-        global_scale = jnp.where(jnp.isfinite(global_scale), global_scale, 1)
+        global_scale = _find_global_scale(max_weight)
         scale = _round_to(global_scale * _divide(largest, float(_E2M1.max)), _E4M3)
         scale = jnp.where(scale == 0, float(_E4M3.eps), scale)
         values = _round_to(_divide(grouped, _divide(scale, global_scale)), _E2M1)
         return values, scale, global_scale
+
+
+def _find_global_scale(max_weight: jax.Array) -> jax.Array:
+    """Returns the factor that gives a weight the largest value and the largest scale of NVFP4."""
+    global_scale = (1 / max_weight) * (float(_E4M3.max) * float(_E2M1.max))
+    return jnp.where(jnp.isfinite(global_scale), global_scale, 1)
 
 
 def _find_largest(grouped: jax.Array) -> jax.Array:

@@ -19,25 +19,30 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
+from ._runtime_format import RuntimeFormat
 from .granularity import Granularity, groups
-from .quantizer import Params, Quantizer, with_gradients_of
+from .quantizer import Params, with_gradients_of
 from .tensor import Quantized
 
 _GROUPS = groups(32)
 _LOWEST_CODE, _HIGHEST_CODE = -8, 7
 _HALF = jnp.finfo(jnp.float16)
 _SMALLEST_SCALE = float(_HALF.smallest_subnormal)
+# Calibration tries these codes for a group's extreme; beyond -8, the extreme is clipped.
+_EXTREME_CODES = -7.0, -7.4, -7.7, -8.0, -8.3, -8.7, -9.2
 
 
 @dataclass(frozen=True)
-class Q4Zero(Quantizer):
+class Q4Zero(RuntimeFormat):
     """Codes from -8 to 7, with a signed scale in float16 for each 32 inputs."""
 
     blocks: Granularity = _GROUPS
 
     kind = "q4_0"
-    chooses_weights = True
+    value_dtype = jnp.int8
+    scale_dtype = jnp.float16
 
     @property
     def max_abs_code(self) -> int:
@@ -66,15 +71,29 @@ class Q4Zero(Quantizer):
         scale = self.blocks.expand(scale, x.shape)
         return Quantized(codes.astype(x.dtype), scale, self.bits, self.max_abs_code)
 
+    def nearest_codes(self, quotients: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_codes`."""
+        return jnp.clip(jnp.round(quotients), _LOWEST_CODE, _HIGHEST_CODE)
+
+    def nearest_scales(self, scales: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.nearest_scales`."""
+        halves = _round_to_half(scales)
+        return jnp.where(halves == 0, _SMALLEST_SCALE, halves)
+
+    def candidate_scales(self, group: jax.Array) -> jax.Array:
+        """See `RuntimeFormat.candidate_scales`."""
+        return self.nearest_scales(_find_extreme(group) / np.float32(_EXTREME_CODES)[:, None])
+
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         del params
-        weights = jax.lax.stop_gradient(blocked)
-        lowest, highest = weights.min(-2, keepdims=True), weights.max(-2, keepdims=True)
-        extreme = jnp.where(highest > -lowest, highest, lowest)
+        extreme = _find_extreme(jax.lax.stop_gradient(blocked))
         return extreme * (1 / _LOWEST_CODE), _LOWEST_CODE, _HIGHEST_CODE
 
-    def _passes(self) -> bool:
-        return True
+
+def _find_extreme(groups: jax.Array) -> jax.Array:
+    """Returns the weight of the largest magnitude in each group ``[..., 32, out]``, signed."""
+    lowest, highest = groups.min(-2, keepdims=True), groups.max(-2, keepdims=True)
+    return jnp.where(highest > -lowest, highest, lowest)
 
 
 def _round_to_half(x: jax.Array) -> jax.Array:

@@ -14,7 +14,7 @@ import jax.numpy as jnp
 
 from ._tracing.editions import Edition
 from ._tracing.layouts import Axes, Layout
-from ._tracing.stored import Stored, StoredWithClips
+from ._tracing.stored import Stored, StoredInFormat, StoredWithClips
 from .native.packed_codes import PackedCodes
 from .policy import decode_quantizer, encode_quantizer
 from .tensor import Quantized
@@ -30,6 +30,7 @@ _CONVERSIONS: dict[str, tuple[Conversion, Conversion]] = {
         lambda parts: parts and Layout(tuple(parts[0]), Axes(*map(tuple, parts[1:]))),
     ),
     "activation": (encode_quantizer, decode_quantizer),
+    "quantizer": (encode_quantizer, decode_quantizer),
     "edition": (int, Edition),
 }
 _UNCHANGED = (lambda x: x,) * 2
@@ -38,7 +39,7 @@ _UNCHANGED = (lambda x: x,) * 2
 @functools.cache
 def register() -> None:
     """Makes the nodes of quantized parameters known to `jax.export`."""
-    for kind in Stored, StoredWithClips, Quantized, PackedCodes:
+    for kind in Stored, StoredWithClips, StoredInFormat, Quantized, PackedCodes:
         _register(kind)
 
 

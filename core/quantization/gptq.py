@@ -11,6 +11,7 @@ References:
 """
 
 import functools
+from collections.abc import Callable
 
 import jax
 import jax.numpy as jnp
@@ -97,12 +98,27 @@ def round_rows(
         The codes ``[in, out]``, and the loss of each output.
     """
 
+    def nearest_codes(quotients: jax.Array) -> jax.Array:
+        return jnp.clip(jnp.round(quotients), *bounds)
+
+    return round_rows_to(nearest_codes, weight, steps, feedback, loss_weights)
+
+
+def round_rows_to(
+    nearest_codes: Callable[[jax.Array], jax.Array],
+    weight: jax.Array,
+    steps: jax.Array,
+    feedback: jax.Array,
+    loss_weights: jax.Array,
+) -> tuple[jax.Array, jax.Array]:
+    """Is `round_rows` for any grid; `nearest_codes` rounds weights in units of their steps."""
+
     def round_row(carry: tuple[jax.Array, jax.Array], of_row: tuple[jax.Array, ...]):
         errors, loss = carry
         row, exact, row_feedback, loss_weight = of_row
         step = steps[row] if len(steps) > 1 else steps[0]
         target = exact + row_feedback @ errors
-        codes = jnp.clip(jnp.round(target / step), *bounds)
+        codes = nearest_codes(target / step)
         loss += loss_weight * (target - codes * step) ** 2
         # Without the checks of the index that `at[row].set` makes, since a row is little work.
         errors = jax.lax.dynamic_update_index_in_dim(

@@ -6,11 +6,13 @@ from typing import NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ._gpu_formats import GpuFormat
+from ._gpu_formats import GpuFormat, Nvfp4
 from ._q4_0 import Q4Zero
 from ._tracing import sharding
-from ._tracing.layouts import Axes, Layout
-from ._tracing.trainable import Recipe, Trainable
+from ._tracing.layouts import Layout
+from ._tracing.stored import StoredInFormat
+from ._tracing.traced import as_stored
+from ._tracing.trainable import Grid, Recipe, Trainable
 
 
 class ScaledWeight(NamedTuple):
@@ -37,13 +39,17 @@ class ScaledWeight(NamedTuple):
 
 
 def as_scaled(weight: object, name: str) -> ScaledWeight:
-    """Quantizes a weight as training did; `name` is its path, for errors."""
+    """Exports a calibrated weight, or quantizes one as training did; `name` is for errors."""
+    is_on_grid = isinstance(weight, Trainable) and isinstance(weight.rounding, Grid)
+    stored = as_stored(weight) if is_on_grid else weight
+    if isinstance(stored, StoredInFormat):
+        return _unpack(jax.tree.map(sharding.replicate, stored))
     recipe = weight.rounding if isinstance(weight, Trainable) else None
     if not isinstance(recipe, Recipe) or not isinstance(recipe.quantizer, GpuFormat | Q4Zero):
         raise ValueError(
             f"cannot export {name}: it is already packed, or in a format that only gossamer runs. "
             "Pass the float parameters of a model trained with the `int4()`, `mxfp4()`, `nvfp4()` "
-            "or `q4_0()` policy."
+            "or `q4_0()` policy, or the result of `quantize_pretrained` with such a policy."
         )
     assert isinstance(weight, Trainable)
     inputs, group_size = recipe.layout.matrices[-2], recipe.quantizer.blocks.size
@@ -52,16 +58,28 @@ def as_scaled(weight: object, name: str) -> ScaledWeight:
             f"cannot export {name}: it has {inputs} inputs, which is not a multiple of "
             f"{group_size}, the group size. Add it to `keep` to leave it in float."
         )
-    # The parameter's own order of axes, whichever order the model's matmul has.
-    axes = Axes(*(tuple(sorted(role)) for role in recipe.layout.axes))
-    if axes.inputs != recipe.layout.axes.inputs:
+    layout = recipe.layout.in_parameter_order()
+    if layout.axes.inputs != recipe.layout.axes.inputs:
         raise ValueError(
             f"cannot export {name}: its quantization groups follow the layout of gossamer 0.7.0, "
             'which no other runtime reads. Pass release="0.8.0" to `quantize` or '
             "`straight_through`, and fine-tune the model briefly."
         )
-    layout = Layout(recipe.layout.shape, axes)
     return _encode(sharding.replicate(weight.weight), recipe.quantizer, layout)
+
+
+@jax.jit
+def _unpack(stored: StoredInFormat) -> ScaledWeight:
+    quantizer, global_scale = stored.quantizer, None
+    values, scales = stored.codes.codes.astype(jnp.float32).mT, stored.codes.scale.mT
+    if quantizer.value_dtype != jnp.int8:  # The codes of 4-bit floats are their doubles.
+        values, scales = values / 2, scales * 2
+    if isinstance(quantizer, Nvfp4):
+        global_scale = jnp.full((*values.shape[:-2], 1, 1), quantizer.global_scale)
+        scales *= global_scale
+    return ScaledWeight(
+        values.astype(quantizer.value_dtype), scales.astype(quantizer.scale_dtype), global_scale
+    )
 
 
 @functools.partial(jax.jit, static_argnums=(1, 2))

@@ -6,7 +6,7 @@ one global scale for each result, so the other matrices are scaled wrongly.
 
 import collections
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from ...guards import user_warnings
@@ -30,16 +30,8 @@ def warn(decisions: Mapping[str, Any], survey: Survey, paths: Mapping[str, str])
         survey: the uses of the weights.
         paths: the path of each key of the survey, where they differ.
     """
-    groups: dict[Any, set[str]] = collections.defaultdict(set)
-    for key, uses in survey.uses.items():
-        path = paths.get(key, key)
-        if not _has_own_global_scale(decisions.get(path)):
-            continue
-        for operand, _ in filter(None, (use.contraction for use in uses)):
-            groups[id(survey.adapter_search.find_origin(operand))].add(path)
-        for pattern in _FUSED_NAMES:
-            groups[pattern, pattern.sub("", path)].add(path)
-    fused = next((sorted(group) for group in groups.values() if len(group) > 1), None)
+    names = [path for path, decision in decisions.items() if _has_own_global_scale(decision)]
+    fused = next(map(sorted, find_groups(names, survey, paths)), None)
     if fused:
         user_warnings.warn(
             f"`nvfp4()` gives each of {abridge(fused)} its own global scale. vLLM fuses matrices "
@@ -47,6 +39,20 @@ def warn(decisions: Mapping[str, Any], survey: Survey, paths: Mapping[str, str])
             "Use `nvfp4(max_weight=...)`, with about twice your model's largest weight."
         )
     return bool(fused)
+
+
+def find_groups(names: Collection[str], survey: Survey, paths: Mapping[str, str]) -> list[set[str]]:
+    """Finds the sets among some weights that vLLM may fuse; the sets can overlap."""
+    groups: dict[Any, set[str]] = collections.defaultdict(set)
+    for key, uses in survey.uses.items():
+        path = paths.get(key, key)
+        if path not in names:
+            continue
+        for operand, _ in filter(None, (use.contraction for use in uses)):
+            groups[id(survey.adapter_search.find_origin(operand))].add(path)
+        for pattern in _FUSED_NAMES:
+            groups[pattern, pattern.sub("", path)].add(path)
+    return [group for group in groups.values() if len(group) > 1]
 
 
 def _has_own_global_scale(decision: Any) -> bool:

@@ -71,6 +71,10 @@ class Layout:
         """The number of elements."""
         return math.prod(self.shape)
 
+    def in_parameter_order(self) -> "Layout":
+        """Returns the layout with each role's axes in the parameter's order, not the matmul's."""
+        return Layout(self.shape, Axes(*(tuple(sorted(role)) for role in self.axes)))
+
     def arrange(self, parameter: Any) -> Any:
         """A parameter as its stack of matrices ``[..., in, out]``."""
         return parameter.reshape(self.shape).transpose(sum(self.axes, ())).reshape(self.matrices)

@@ -33,6 +33,14 @@ class Update:
     layout: Layout = dataclasses.field(metadata={"static": True})
     """Maps the base weight to the axes of their product."""
 
+    def of_layer(self, layer: int) -> "Update":
+        """Returns the update of ``weight[layer : layer + 1]``, whose first axis is of layers."""
+        axis = self.layout.axes.stack.index(0)
+        down, up = (
+            jax.lax.slice_in_dim(x, layer, layer + 1, axis=axis) for x in (self.down, self.up)
+        )
+        return Update(down, up, dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:])))
+
     def add_to(self, weight: jax.Array) -> jax.Array:
         """Returns the merged weight, with the dtype and the sharding of the base weight."""
         placement = jax.typeof(weight).sharding

@@ -77,9 +77,7 @@ def choose(
                 return "convolved, but this format quantizes only matrices, not convolution kernels"
             layout, group_size = judged.layout, quantizer.blocks.size
             if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
-                return (
-                    f"a matrix whose input size is not a multiple of the group size, {group_size}"
-                )
+                return describe_partial_group(group_size)
             if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
                 inputs = tuple(sorted(layout.axes.inputs))
                 layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
@@ -108,6 +106,11 @@ def choose(
     return Recipe(adapted, layout, packs, "", *of_inputs)
 
 
+def describe_partial_group(group_size: int) -> str:
+    """Returns the reason why a matrix that does not fill its last group stays in float."""
+    return f"a matrix whose input size is not a multiple of the group size, {group_size}"
+
+
 def list_required(policy: Policy, names: Iterable[str]) -> list[str]:
     """Lists the weights among `names` that a policy does not allow to stay in float."""
     return sorted(name for name in names if not _chooses(policy.weight(name)))
@@ -118,9 +121,8 @@ def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
     in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
     if missed := list_required(policy, in_float):
         raise ValueError(
-            "every parameter that `policy` quantizes must be used in a matmul, convolution or "
-            f"embedding lookup, but `function` did not multiply {', '.join(missed)}; leave it out "
-            "of the rules of `policy`."
+            f"`policy` quantizes {', '.join(missed)}, which `function` uses in no matmul, "
+            "convolution or embedding lookup. Remove it from the policy's rules."
         )
 
 

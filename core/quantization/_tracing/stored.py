@@ -19,6 +19,7 @@ from jax.tree_util import Partial
 
 from ...jaxprs import WEIGHT_BASIS
 from ...kernels import library
+from .._runtime_format import RuntimeFormat
 from .._stepped import Stepped
 from ..granularity import CHANNEL
 from ..native import few_rows
@@ -71,6 +72,15 @@ class StoredWithClips(Stored):
 
     clips: Params = dataclasses.field(default_factory=dict)
     """The parameters of `activation`."""
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class StoredInFormat(Stored):
+    """A stored weight whose codes and scales another runtime can store exactly."""
+
+    quantizer: RuntimeFormat = dataclasses.field(kw_only=True, metadata=_STATIC)
+    """The runtime's format."""
 
 
 def attach_clips(stored: Stored, clips: Params) -> Stored:

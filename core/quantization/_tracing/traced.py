@@ -126,8 +126,9 @@ class Traced:
         """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
         suited = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
         self._watched = [*stored, *suited]
-        self._adapters = {} if stored else self._find_adapters()
-        factors = list_factors(self._adapters)
+        self.adapters = {} if stored else self._find_adapters()
+        """If the plan merges them, the LoRA adapters of all weights, quantized or not."""
+        factors = list_factors(self.adapters)
 
         # Only weights that are rounded have sites, so the others must be known first.
         optional = [name for name in suited if wanted[name].chooses_weights or name in factors]
@@ -152,8 +153,8 @@ class Traced:
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {name: x for name, x in chosen.items() if isinstance(x, Recipe)}
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
-        if plan.lora is not None and self._adapters:
-            merged = plan.lora.record(self._adapters, self.recipes, {x: x for x in self.types})
+        if plan.lora is not None and self.adapters:
+            merged = plan.lora.record(self.adapters, self.recipes, {x: x for x in self.types})
             self._program = dataclasses.replace(self._program, adapters=merged)
         self.decisions: Decisions = {
             (name, self.types[name].shape): decision
@@ -310,7 +311,7 @@ class Traced:
         return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
 
     def _survey_by(self, edition: Edition) -> Survey:
-        program = dataclasses.replace(self._program, adapters=self._adapters)
+        program = dataclasses.replace(self._program, adapters=self.adapters)
         return program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:

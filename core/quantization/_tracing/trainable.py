@@ -20,13 +20,14 @@ import numpy as np
 from ...jaxprs import mark_matrices
 from .._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
-from ..quantizer import Params, Quantizer, round_clip
+from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions, rotation, sharding, weights
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .stored import (
     Stored,
+    StoredInFormat,
     attach_clips,
     from_code_basis,
     input_clips,
@@ -162,7 +163,10 @@ def apply_gains(stored: Stored, gains: Params) -> Stored:
         of_inputs = jnp.exp(_tie_taps(gains["smoothing"].reshape(smoothing.shape), stored))
         smoothing = smoothing * of_inputs
         numbers = None if numbers is None else numbers * of_inputs[..., None]
-    codes = codes.replace(codes.codes, codes.scale * of_scales)
+    scale = codes.scale * of_scales
+    if isinstance(stored, StoredInFormat):  # The runtime must be able to store the trained scales.
+        scale = with_gradients_of(stored.quantizer.nearest_scales(scale), scale)
+    codes = codes.replace(codes.codes, scale)
     return dataclasses.replace(stored, codes=codes, smoothing=smoothing, numbers=numbers)
 
 
@@ -235,6 +239,8 @@ def _round_to_grid(
         scale = _follow_growth(scale, jax.lax.stop_gradient(evened), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
     codes = round_clip(evened, spacings, low, high, True, False)
+    if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.
+        codes = with_gradients_of(start.quantizer.nearest_codes(evened / spacings), codes)
     rounded = show_non_finite(start.codes.replace(codes, scale), evened)
     stored = dataclasses.replace(start, codes=rounded)
     if packs:

@@ -21,11 +21,12 @@ import numpy as np
 
 from ... import integers
 from ...files import whole_file
+from .._runtime_format import RuntimeFormat
 from .._tracing import convolutions
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.reader import is_stored
-from .._tracing.stored import Stored
+from .._tracing.stored import Stored, StoredInFormat
 from ..native.packed_codes import PackedCodes
 from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
 from ..tensor import Quantized, pack_leaf
@@ -108,6 +109,8 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     # A reader that knows no methods multiplies patches by the same weight, and is only slower.
     if stored.convolution:
         fields["convolution"] = stored.convolution
+    if isinstance(stored, StoredInFormat):  # A reader that ignores this still multiplies correctly.
+        fields["quantizer"] = encode_quantizer(stored.quantizer)
     if stored.edition != _UNNAMED_EDITION:
         fields["edition"] = int(stored.edition)
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
@@ -130,7 +133,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
     layout = [*map(tuple, fields["layout"] or ())]
     if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
         raise ValueError(f"the file header names an unknown convolution method {method!r}")
-    return Stored(
+    stored = Stored(
         pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(values)),
         tuple(fields["shape"]),
         jnp.dtype(fields["dtype"]),
@@ -142,6 +145,10 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         convolution=method,
         edition=Edition(fields.get("edition", _UNNAMED_EDITION)),
     )
+    quantizer = decode_quantizer(fields.get("quantizer"))
+    if isinstance(quantizer, RuntimeFormat):
+        return StoredInFormat(**vars(stored), quantizer=quantizer)
+    return stored
 
 
 def _take_out(tensors: Tensors, name: str) -> jax.Array:

@@ -20,6 +20,7 @@ import numpy as np
 from ...training.host_memory import release_freed_memory
 from ...trees import named_leaves
 from .._tracing.candidates import Batch, Candidate
+from .._tracing.lora import Adapters
 from .._tracing.program import Program
 from . import _graph
 from ._graph import Graph, Part, Step, Value
@@ -39,6 +40,21 @@ class Block:
     crossing: frozenset[Value]  # the activations that later blocks need, also of earlier blocks
     steps: list[Step]
     is_last: bool
+    adapters: Adapters = dataclasses.field(default_factory=dict)  # that are merged, by path
+
+    def trace(self, weights: Sequence[Any], inputs: Sequence[Any]) -> Program:
+        """Returns the block's program, in which each weight is named by its place."""
+        places = {part: str(place) for place, part in enumerate(self.parts)}
+        adapters = {}  # With these, the reader sees W in ``x @ (W + A @ B)`` as a matmul's weight.
+        for part, place in places.items():
+            if (adapter := self.adapters.get(part.name)) and adapter.is_added_to_weight:
+                down, up = (
+                    places.get(Part(name, part.layer)) or places.get(Part(name))
+                    for name in (adapter.down, adapter.up)
+                )
+                if down and up:
+                    adapters[place] = adapter._replace(down=down, up=up)
+        return dataclasses.replace(Program.of(self, weights, [inputs]), adapters=adapters)
 
     def __call__(self, weights: Sequence[Any], inputs: Sequence[Any]) -> list[Any]:
         of_parts = dict(zip(self.parts, weights, strict=True))
@@ -84,8 +100,9 @@ class CutFunction:
         params: Any,
         batches: Sequence[Batch],
         candidates: Mapping[str, Candidate],
+        adapters: Adapters | None = None,
     ):
-        self._leaves = dict(named_leaves(params))
+        self._leaves, self._adapters = dict(named_leaves(params)), adapters or {}
         examples = {_describe(batch): batch for batch in batches}
         programs = [Program.of(function, params, batch) for batch in examples.values()]
         graphs, stacked = _flatten_all(programs, candidates)
@@ -100,7 +117,10 @@ class CutFunction:
         # All shapes are cut between the same weights, so that they pass each weight together.
         timelines = [*map(_Timeline, graphs)]
         gaps = timelines[0].choose_gaps(self.candidates)
-        blocks = [timeline.cut(gaps) for timeline in timelines]
+        blocks = [
+            [dataclasses.replace(block, adapters=self._adapters) for block in timeline.cut(gaps)]
+            for timeline in timelines
+        ]
         self._by_shape = dict(zip(examples, zip(graphs, blocks, strict=True), strict=True))
         self.block_parts = [
             [*dict.fromkeys(part for block in of_shapes for part in block.parts)]
@@ -115,9 +135,15 @@ class CutFunction:
         return Stream(blocks, dict(zip(graph.inputs, jax.tree.leaves(batch), strict=True)))
 
     def read(self, part: Part) -> jax.Array:
-        """Returns a part of the float parameters, on the device."""
+        """Returns a part of the float parameters on the device, with its LoRA adapter merged."""
         leaf = self._leaves[part.name]
-        return to_device(leaf if part.layer is None else leaf[part.layer : part.layer + 1])
+        array = to_device(leaf if part.layer is None else leaf[part.layer : part.layer + 1])
+        if any(part.name == adapter.up for adapter in self._adapters.values()):
+            return jnp.zeros_like(array)
+        if (adapter := self._adapters.get(part.name)) is None:
+            return array
+        update = adapter.make_update(self._leaves[adapter.down], self._leaves[adapter.up])
+        return (update if part.layer is None else update.of_layer(part.layer)).add_to(array)
 
     def read_block(self, number: int) -> dict[Part, jax.Array]:
         """Reads a block's float parameters, once the memory of the block before is given back."""

@@ -13,7 +13,6 @@ from .._tracing import products
 from .._tracing.candidates import Candidate
 from .._tracing.layouts import Layout, elements
 from .._tracing.products import Use
-from .._tracing.program import Program
 from .._tracing.stored import widen
 from ._blocks import Block, CutFunction, Stream
 from ._graph import Part
@@ -46,16 +45,16 @@ def pass_block(
         alike = [stream for stream in streams if stream.blocks[number] is block]
         arrays = [weights[part] for part in block.parts]
         # Weights with the same inputs, as those of queries, keys and values, share one Gram matrix.
-        groups = _group_by_input(cut, block, arrays, alike[0].inputs(block), wanted)
+        groups = group_by_input(cut, block, arrays, alike[0].inputs(block), wanted)
         leaders = [cut.candidates[group[0]] for group in groups]
         places = [block.parts.index(group[0]) for group in groups]
         add = _AddGrams(tuple(zip(map(str, places), (x.layout for x in leaders), strict=True)))
-        grams = [_zero_panels(leader, damping) for leader in leaders]
+        grams = [zero_panels(leader, damping) for leader in leaders]
         for stream in alike:
             grams, outputs = cut.run(add, block, grams, arrays, stream.inputs(block), donate=True)
             stream.advance(block, outputs)
         for group in groups:
-            gram = _join_panels(grams.pop(0))
+            gram = join_panels(grams.pop(0))
             totals |= {part: totals[part] + gram if part in totals else gram for part in group}
     return totals
 
@@ -77,10 +76,10 @@ class _AddGrams:
                 return grams
             matrices, rows, _ = places
             x = widen(use.rows().astype(jnp.float32), rows, _find_ends(grams[use.name])[-1])
-            return grams | {use.name: _add_lower(grams[use.name], matrices, x)}
+            return grams | {use.name: add_lower(grams[use.name], matrices, x)}
 
         notes = dict(zip(layouts, grams, strict=True))
-        program = Program.of(block, weights, [inputs])
+        program = block.trace(weights, inputs)
         outputs, notes = program.run(
             weights, [inputs], watched=layouts, watch=watch, notes=notes, merge=_add_devices
         )
@@ -93,7 +92,8 @@ def _add_devices(before: jax.Array, of_devices: jax.Array) -> jax.Array:
     return before + (of_devices - before[None]).sum(0)
 
 
-def _zero_panels(candidate: Candidate, damping: float) -> Panels:
+def zero_panels(candidate: Candidate, damping: float = DAMPING) -> Panels:
+    """Returns empty Gram matrices for a weight; strong damping leaves out some elements."""
     assert candidate.gram_shape is not None
     matrices, _, inputs = candidate.gram_shape
     section = find_section(inputs, damping) or inputs
@@ -109,7 +109,7 @@ def _find_ends(panels: Panels) -> list[int]:
     return [*itertools.accumulate(panel.shape[1] for panel in panels)]
 
 
-def _add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
+def add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
     """Adds x^T x to the Gram matrices with the indices `matrices`."""
     transposed = jax.lax.optimization_barrier(x.mT)  # once, which a CPU multiplies fastest
     added = []
@@ -126,7 +126,7 @@ def _add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
 
 
 @jax.jit
-def _join_panels(panels: Panels) -> jax.Array:
+def join_panels(panels: Panels) -> jax.Array:
     """Returns the whole symmetric matrices."""
     # Written panel by panel: XLA's CPU compiler of jax 0.10.2 crashes on a concatenation of padded
     # panels and its transpose, at 2,048 inputs.
@@ -141,15 +141,15 @@ def _join_panels(panels: Panels) -> jax.Array:
     return grams
 
 
-def _group_by_input(
+def group_by_input(
     cut: CutFunction, block: Block, weights: list[Any], inputs: list[Any], wanted: Collection[Part]
 ) -> list[list[Part]]:
     """Groups the wanted parts that a block multiplies by their input rows."""
     parts = {str(place): part for place, part in enumerate(block.parts) if part in wanted}
-    uses_by_name = Program.of(block, weights, [inputs]).survey(weights, [inputs], parts).uses
+    uses_by_name = block.trace(weights, inputs).survey(weights, [inputs], parts).uses
     groups: dict[Any, list[Part]] = {}
-    for name, uses in uses_by_name.items():
-        part, multiplying = parts[name], [use for use in uses if use.axes]
+    for name in filter(parts.__contains__, uses_by_name):  # without the matrices of adapters
+        part, multiplying = parts[name], [use for use in uses_by_name[name] if use.axes]
         candidate = cut.candidates[part]
         if multiplying and candidate.gram_shape:
             is_simple = len(multiplying) == 1 == candidate.gram_shape[0]

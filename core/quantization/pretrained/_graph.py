@@ -6,6 +6,7 @@ stack is then a `Part` of its own, which is read and rounded without the other l
 
 import dataclasses
 import functools
+import itertools
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
@@ -44,6 +45,7 @@ class Value:
     step: "Step | None" = None
     part: Part | None = None
     constant: Any = None
+    shape: tuple[int, ...] | None = None  # of the result of an equation
 
 
 @dataclasses.dataclass(eq=False, repr=False)
@@ -135,13 +137,17 @@ class _Builder:
         function: Callable[[list[Any]], Sequence[Any]],
         operands: Sequence[Value],
         sizes: Iterable[int],
+        shapes: Iterable[tuple[int, ...] | None] = (),
     ) -> list[Value]:
         """Adds a step, and returns its results, which have `sizes` bytes."""
         self._steps += 1
         step = Step(self._steps, name, function, operands)
         is_activation = any(operand.is_activation for operand in operands)
         weights = frozenset() if is_activation else step.weights
-        step.results = [Value(size, is_activation, weights, step) for size in sizes]
+        step.results = [
+            Value(size, is_activation, weights, step, shape=shape)
+            for size, shape in itertools.zip_longest(sizes, shapes)
+        ]
         return step.results
 
     def inline(self, closed: Any, arguments: Sequence[Value]) -> list[Value]:
@@ -164,7 +170,8 @@ class _Builder:
 
         sizes = [_count_bytes(variable.aval) for variable in equation.outvars]
         run = functools.partial(bind, depthwise.specialize(equation))
-        results = self.add(name, run, operands, sizes)
+        shapes = [getattr(variable.aval, "shape", None) for variable in equation.outvars]
+        results = self.add(name, run, operands, sizes, shapes)
         if name in _REARRANGING:
             return self._rearranged.setdefault((name, *options.items(), *operands), results)
         return results

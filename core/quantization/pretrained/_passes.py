@@ -163,7 +163,7 @@ class Rounder:
             gathered = _grams.pass_block(cut, number, streams, weights, wanted, self.damping)
             journal.flush()  # the block before, which was rounded meanwhile
             for part, gram in gathered.items():
-                _check_gram(part, gram)
+                check_gram(part, gram)
                 grams[part] = grams[part] + gram if part in grams else gram
             gathered.clear()  # so that each matrix is freed once it has been used
             for part in due:
@@ -239,13 +239,12 @@ def is_finite(array: Any) -> bool:
     return all(np.isfinite(to_device(piece)).all() for piece in pieces)
 
 
-def _check_gram(part: Part, gram: jax.Array) -> None:
+def check_gram(part: Part, gram: jax.Array) -> None:
+    """Raises a ValueError if the inputs of a weight were not finite."""
     # Each element is at most as large as the diagonal's largest, so that tells for all.
     if not is_finite(jnp.diagonal(gram, axis1=1, axis2=2)):
         raise ValueError(
-            f"`batches` must produce finite activations, but those that meet {part.name} are not: "
-            "the input to that layer contains NaN or infinite values. Check the calibration "
-            "batches for NaN."
+            f"the input of {part.name} contains NaN or infinity. Check the calibration `batches`."
         )
 
 

@@ -5,8 +5,7 @@ transforms; see `_tracing.stored`. A weight of 4 bits is then
 
     code (-8 to 7)  x  step of its group of 32 inputs (-15 to 15)  x  scale of its output.
 
-Rows are rounded by GPTQ, a group at a time. Each group tries several steps, and each output keeps
-the step with the least loss.
+`_group_gptq` finds the codes and the steps.
 
 References:
     G. Xiao et al., "SmoothQuant", 2022, arXiv:2211.10438.
@@ -17,14 +16,12 @@ References:
 
 import functools
 import math
-from typing import NamedTuple, cast
+from typing import cast
 
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.scipy.linalg import solve_triangular
 
-from .. import gptq
 from .._tracing import convolutions
 from .._tracing.layouts import Layout
 from .._tracing.rotation import cut_inputs, draw_signs
@@ -35,14 +32,11 @@ from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import positive
 from ..quantizers import max_abs
 from ..tensor import Quantized
+from . import _group_gptq
 
 _LOWEST_CODE, _HIGHEST_CODE = -8, 7
 _MAX_STEP = 15  # so that a code times its step fits a byte
 _MAX_VALUE = -_LOWEST_CODE * _MAX_STEP
-# Outputs are rounded together as far as their errors stay in the cache, but at least 256. Each
-# group reads all errors, and a core of a Xeon keeps 1 MB: with 4 MB that product takes 2.5 times as
-# long. An accelerator gets wider panels, which start fewer kernels.
-_CPU_PANEL_ERRORS, _PANEL_ERRORS, _MIN_COLUMNS = 2**18, 2**20, 256
 
 # Chosen by the divergence of SmolLM2-135M on development text.
 _WEIGHT_POWER, _INPUT_POWER = 0.7, 0.3  # exponents of the two RMS values in a smoothing factor
@@ -57,12 +51,20 @@ _LEAST_GAIN_OF_UNITS = 4.0
 _STRONG_DAMPING, _SECTION = 0.1, 1024
 
 
-class _Feedback(NamedTuple):
-    """How GPTQ passes on rounding errors, for each group of rows; see `gptq.factorize`."""
+class _Steps:
+    """The `GroupFormat` of weights in units of their output's scale: its scales are the steps."""
 
-    within: jax.Array  # [groups, 32, 32], among the rows of a group
-    from_later: jax.Array | None  # [groups, 32, section], of the groups that are rounded already
-    loss_weights: jax.Array  # [groups, 32]
+    def nearest_codes(self, quotients: jax.Array) -> jax.Array:
+        return jnp.clip(jnp.round(quotients), _LOWEST_CODE, _HIGHEST_CODE)
+
+    def candidate_scales(self, group: jax.Array) -> jax.Array:
+        """Lists steps ``[candidates, out]`` around the one that just covers an output's extreme."""
+        lowest, highest = group.min(0, keepdims=True), group.max(0, keepdims=True)
+        covering = jnp.round(jnp.maximum(highest, -lowest) / -_LOWEST_CODE)
+        covering = jnp.minimum(covering, _MAX_STEP)
+        steps = jnp.clip(covering + np.array(_STEP_OFFSETS, np.float32)[:, None], 1, _MAX_STEP)
+        # The code -8 has no positive counterpart. A negative step gives it to a positive extreme.
+        return jnp.where(highest > -lowest, -steps, steps)
 
 
 def find_section(inputs: int, damping: float) -> int | None:
@@ -112,13 +114,14 @@ def round_weight(
             nearest = max_abs(max_byte_code.bit_length() + 1, CHANNEL).codes({}, weight)
             return [nearest.codes.astype(jnp.int8), None, nearest.scale, factors]
         if gram is None:
-            return [*_round_matrix(weight, _no_feedback(len(weight))), factors]
+            return [*_round_matrix(weight, _group_gptq.no_feedback(len(weight), GROUP)), factors]
         gram = jnp.pad(gram, (0, padding))
         parts = [slice(start, start + section) for start in range(0, len(gram), section)]
         # [sections, section, section], in the basis of the smoothed and rotated inputs
         hessians = jnp.stack([gram[x, x] * jnp.outer(factors[x], factors[x]) for x in parts])
         hessians = rotate(rotate(hessians, rotation).mT, rotation)
-        return [*_round_matrix(weight, _find_feedback(hessians, damping)), factors]
+        feedback = _group_gptq.find_feedback(hessians, damping, GROUP)
+        return [*_round_matrix(weight, feedback), factors]
 
     matrices = layout.arrange(parameter).reshape(-1, inputs, outputs)  # [matrices, in, out]
     if smoothing is not None:
@@ -182,98 +185,8 @@ def _allow_for_units(
     return jnp.where(gains, standardized, log_factors)
 
 
-def _no_feedback(inputs: int) -> _Feedback:
-    """Makes the feedback that passes on no error, which rounds to the nearest codes."""
-    groups = inputs // GROUP
-    return _Feedback(jnp.zeros((groups, GROUP, GROUP)), None, jnp.ones((groups, GROUP)))
-
-
-def _find_feedback(hessians: jax.Array, damping: float) -> _Feedback:
-    """Damps and factorizes the Hessian of each section, ``[sections, section, section]``."""
-    section = hessians.shape[-1]
-    groups = section // GROUP
-    mean_diagonal = positive(jnp.mean(jnp.diagonal(hessians, axis1=1, axis2=2)))
-
-    def factorize(hessian: jax.Array) -> _Feedback:
-        damped = hessian / mean_diagonal + damping * jnp.eye(section, dtype=hessian.dtype)
-        feedback, loss_weights = gptq.factorize(damped)
-        feedback = feedback.reshape(groups, GROUP, section)
-        diagonal = np.arange(groups)
-        within = feedback.reshape(groups, GROUP, groups, GROUP)[diagonal, :, diagonal]
-        # The errors of later groups move a group's optimum once; its own rows then aim at that.
-        from_later = solve_triangular(within, feedback, unit_diagonal=True)
-        return _Feedback(within, from_later, loss_weights.reshape(groups, GROUP))
-
-    # The groups of all sections follow each other on one axis.
-    return jax.tree.map(lambda x: x.reshape(-1, *x.shape[2:]), jax.lax.map(factorize, hessians))
-
-
-def _round_matrix(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
+def _round_matrix(weight: jax.Array, feedback: _group_gptq.Feedback) -> list[jax.Array]:
     """Returns codes ``[in, out]``, steps ``[in / 32, out]`` and scales ``[1, out]``."""
-    inputs, outputs = weight.shape
-    section = inputs if feedback.from_later is None else feedback.from_later.shape[-1]
-    panel_errors = _CPU_PANEL_ERRORS if jax.default_backend() == "cpu" else _PANEL_ERRORS
-    num_panels = math.ceil(outputs / max(_MIN_COLUMNS, panel_errors // section))
-    columns = math.ceil(outputs / num_panels)
-    round_panel = functools.partial(_round_columns, feedback=feedback)
-    # [in, panels, columns]. Outputs do not affect each other, so each panel is rounded alone.
-    panels = jnp.pad(weight, ((0, 0), (0, -outputs % columns))).reshape(inputs, -1, columns)
-    of_panels = jax.lax.map(round_panel, panels.swapaxes(0, 1))
-    return [x.swapaxes(0, 1).reshape(x.shape[1], -1)[:, :outputs] for x in of_panels]
-
-
-def _round_columns(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
-    """Rounds some outputs to codes, steps and scales, from the last group to the first."""
-    inputs, columns = weight.shape
     scale = positive(jnp.abs(weight).max(0, keepdims=True) / _MAX_VALUE)
-
-    def round_next(
-        errors: jax.Array, group: tuple[jax.Array, jax.Array, _Feedback]
-    ) -> tuple[jax.Array, list[jax.Array]]:
-        first_row, rows, (within, from_later, loss_weights) = group
-        optimum = rows
-        if from_later is not None:
-            section = from_later.shape[1]
-            section_start = first_row - first_row % section
-            optimum += from_later @ jax.lax.dynamic_slice_in_dim(errors, section_start, section)
-        codes, steps = _round_group(optimum, within, loss_weights)
-        # [in, columns], in units of the scale; zero for the groups that are still to be rounded.
-        errors = jax.lax.dynamic_update_slice_in_dim(errors, rows - codes * steps, first_row, 0)
-        return errors, [codes.astype(jnp.int8), steps.astype(jnp.int8)]
-
-    groups = jnp.arange(0, inputs, GROUP), (weight / scale).reshape(-1, GROUP, columns), feedback
-    _, (codes, steps) = jax.lax.scan(round_next, jnp.zeros_like(weight), groups, reverse=True)
-    return [codes.reshape(-1, columns), steps.reshape(-1, columns), scale]
-
-
-def _round_group(
-    rows: jax.Array, feedback: jax.Array, loss_weights: jax.Array
-) -> tuple[jax.Array, jax.Array]:
-    """Runs GPTQ on 32 rows with each candidate step; every output keeps its best one.
-
-    Returns:
-        Codes ``[32, out]`` and steps ``[1, out]``.
-    """
-    steps = _candidate_steps(rows)
-    # To GPTQ the candidates are just more columns; that is faster than a `vmap` over them.
-    copies = jnp.tile(rows, (1, len(steps)))
-    codes, losses = gptq.round_rows(
-        copies,
-        steps.reshape(1, -1),
-        (_LOWEST_CODE, _HIGHEST_CODE),
-        feedback.astype(rows.dtype),
-        loss_weights.astype(rows.dtype),
-    )
-    best = losses.reshape(steps.shape).argmin(0, keepdims=True)  # [1, out]
-    codes = jnp.take_along_axis(codes.reshape(GROUP, *steps.shape), best[None], axis=1)
-    return codes[:, 0], jnp.take_along_axis(steps, best, axis=0)
-
-
-def _candidate_steps(rows: jax.Array) -> jax.Array:
-    """Lists steps ``[candidates, out]`` around the one that just covers an output's extreme."""
-    lowest, highest = rows.min(0, keepdims=True), rows.max(0, keepdims=True)
-    covering = jnp.round(jnp.maximum(highest, -lowest) / -_LOWEST_CODE)
-    covering = jnp.minimum(covering, _MAX_STEP)
-    steps = jnp.clip(covering + np.array(_STEP_OFFSETS, np.float32)[:, None], 1, _MAX_STEP)
-    # The code -8 has no positive counterpart. A negative step gives it to a positive extreme.
-    return jnp.where(highest > -lowest, -steps, steps)
+    codes, steps = _group_gptq.round_matrix(weight / scale, feedback, _Steps())
+    return [codes, steps.astype(jnp.int8), scale]

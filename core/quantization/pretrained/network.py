@@ -17,6 +17,7 @@ from .. import _serialization
 from .._tracing import convolutions, eager
 from .._tracing.call import run_call
 from .._tracing.reader import is_stored
+from .._tracing.stored import StoredInFormat
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..any_network import QuantizedNetwork, find_function, quantize
 from ..files import network_file
@@ -38,7 +39,8 @@ class Report:
     bits_per_weight: float
     """The mean width of all parameters, including scales."""
     bytes: int
-    """The size of all arrays, excluding the file's header."""
+    """The size of all arrays, excluding the file's header. Weights in another runtime's format
+    count with their size in that runtime."""
     float_bytes: int
     """The size of the original parameters."""
     divergence: float
@@ -206,9 +208,7 @@ def load_pretrained(
     """Loads any file of quantized weights for its function or module; see `standalone.model`."""
     if isinstance(apply, type):
         name = apply.__name__
-        raise TypeError(
-            f"`apply` must be an instance, got the class {name}; write {name}(...) to create one."
-        )
+        raise TypeError(f"`apply` must be an instance, got the class {name}. Pass `{name}(...)`.")
     if isinstance(apply, QuantizedNetwork):
         apply = find_function(apply).function
     function = as_function(apply)
@@ -237,14 +237,28 @@ def make_report(params: Any, float_bytes: int, divergence: float, *, logits: boo
     """Counts the bits and bytes of quantized parameters."""
     leaves = dict(named_leaves(params, is_stored))
     bits = {
-        name: leaf.codes.bits if is_stored(leaf) else 8 * leaf.dtype.itemsize
+        name: _count_bits(leaf)
         for name, leaf in leaves.items()
         if len(leaf.shape) > 1 and jnp.issubdtype(leaf.dtype, jnp.floating)
     }
-    size = count_bytes(params)
+    size = sum(map(_count_deployed_bytes, leaves.values()))
     elements = sum(math.prod(leaf.shape) for leaf in leaves.values())
     in_float = _name_float_convolutions(params)
     return Report(bits, 8 * size / elements, size, float_bytes, divergence, logits, in_float)
+
+
+def _count_bits(leaf: Any) -> int:
+    if isinstance(leaf, StoredInFormat):
+        return leaf.quantizer.bits
+    return leaf.codes.bits if is_stored(leaf) else 8 * leaf.dtype.itemsize
+
+
+def _count_deployed_bytes(leaf: Any) -> int:
+    """Returns the size of a parameter; for another runtime's format, its size in that runtime."""
+    if not isinstance(leaf, StoredInFormat):
+        return count_bytes(leaf)
+    scale_bytes = leaf.codes.scale.size * jnp.dtype(leaf.quantizer.scale_dtype).itemsize
+    return math.prod(leaf.shape) * leaf.quantizer.bits // 8 + scale_bytes
 
 
 def _name_float_convolutions(params: Any) -> tuple[str, ...]:

@@ -6,7 +6,8 @@
     3. Gradients estimate the cost of each rounding; the most sensitive matrices get 8 bits.
     4. Batches that were held out measure the divergence from the float network.
 
-Each step holds the float weights of one block at a time.
+Each step holds the float weights of one block at a time. For the formats of other runtimes,
+`_format_pass` replaces steps 2 and 3.
 
 References:
     E. Frantar et al., "GPTQ", 2022, arXiv:2210.17323.
@@ -16,8 +17,7 @@ References:
 import dataclasses
 import math
 import os
-import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -27,23 +27,20 @@ import numpy as np
 from rich.console import Console
 
 from ...files import locks
-from ...guards import user_warnings
 from ...guards.texts import visible
 from ...trees import named_leaves
 from .._tracing.candidates import Batch, Candidate, find_candidates
+from .._tracing.lora import list_factors
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
 from ..modules.frameworks import ModuleFunction, as_function
-from ..policy import matches_path, quantize_rows
-from . import _budget, _divergence, _passes, _rounding, _sensitivity
-from ._blocks import CutFunction, to_device
+from ..policy import Policy, matches_path, quantize_rows
+from . import _budget, _divergence, _format_choice, _own_format, _passes, _rounding
+from ._blocks import CutFunction
 from ._graph import Part
 from .network import PretrainedNetwork, count_bytes, make_report
-from .version import QUANTIZER_VERSION
 
 Item = TypeVar("Item")  # a name of release 0.3.0
-
-_PROBED_BATCHES = 6  # batches whose gradients measure costs
 
 
 @locks.holding("checkpoints")
@@ -62,6 +59,8 @@ def quantize_pretrained(
     checkpoints: str | os.PathLike[str] | None = None,
     damping: float = _rounding.DAMPING,
     compare: bool = True,
+    policy: Policy | None = None,
+    lora: bool | None = None,
 ) -> PretrainedNetwork:
     """Applies post-training quantization to a model, using sample inputs for calibration.
 
@@ -91,9 +90,15 @@ def quantize_pretrained(
             repeating an interrupted call resumes it. Delete the directory after saving the result.
         damping: the GPTQ damping factor. Larger values rely less on the input correlations measured
             on `batches`. Use 0.3 to 1 if the calibration data is scarce or differs from the inputs
-            at inference time.
+            at inference time. With `policy`, the damping is at least 0.1.
         compare: whether to evaluate the quantized model against the float model. If False, no batch
             is held out, and the report has no divergence.
+        policy: `q4_0()`, `int4()`, `mxfp4()` or `nvfp4()`, to calibrate the weights in the format
+            of llama.cpp or vLLM instead of gossamer's own. Export the result with
+            `quantized_weights`. Activations stay in float and all weights get 4 bits, so it cannot
+            be combined with `weight_bits`, `activation_bits`, `max_bytes` or `keep`.
+        lora: whether to merge each LoRA adapter into its base weight first, as in `quantize`. This
+            requires `policy`. The default behaves like False, but warns if the model has adapters.
 
     Returns:
         A `PretrainedNetwork` with the packed `params`, and a `report` of its size and its
@@ -116,6 +121,8 @@ def quantize_pretrained(
     _check_bits(weight_bits, activation_bits)
     if not 0 < damping < math.inf:
         raise ValueError(f"`damping` must be positive, got {damping}.")
+    is_default = (weight_bits, max_bytes, keep) == (4, None, None) and activation_bits in (8, 32)
+    _check_policy(policy, lora, has_other_options=not is_default)
     _refuse_other_frameworks(apply, params)
     apply, buffers = as_function(apply), set()
     if params is None and isinstance(apply, ModuleFunction):
@@ -132,35 +139,25 @@ def quantize_pretrained(
     are_logits = _divergence.are_logits(
         jax.eval_shape(compared, params, *calibration[0]), logits=logits
     )
-    found = find_candidates(apply, params, calibration[0])
-    candidates = _leave_out_kept({n: x for n, x in found.items() if n not in buffers}, leaves, keep)
-    sizes = {
-        bits: {name: _passes.count_rounded_bytes(x.layout, bits) for name, x in candidates.items()}
-        for bits in {weight_bits, 8}
-    }
-    spare_bytes = _budget.count_spare_bytes(max_bytes, leaves, sizes[weight_bits])
+    if policy is None:
+        found = find_candidates(apply, params, calibration[0])
+        found = _leave_out_kept({n: x for n, x in found.items() if n not in buffers}, leaves, keep)
+        widths = _own_format.Widths(
+            weight_bits, activation_bits, mixed and weight_bits == 4, max_bytes
+        )
+        target = _own_format.OwnFormat(found, leaves, widths, logits=logits)
+    else:
+        target = _format_choice.choose(apply, params, calibration[0], policy, lora, buffers)
+    candidates = target.candidates
+    _check_finite(leaves, [*candidates, *list_factors(target.adapters)])
 
-    is_mixed = mixed and weight_bits == 4
-    cut = CutFunction(compared, params, calibration + held_out, candidates)
+    cut = CutFunction(compared, params, calibration + held_out, candidates, target.adapters)
     console = Console(stderr=True, quiet=not show_progress)
     folder = None if checkpoints is None else _make_folder(Path(checkpoints))
+    is_mixed = isinstance(target, _own_format.OwnFormat) and target.widths.is_mixed
     skipped = ["measuring sensitivity"] * (not is_mixed) + ["comparing"] * (not compare)
-    progress = _passes.Progress(cut, console, skipped)
-    with progress, tempfile.TemporaryFile(dir=folder) as file:
-        streams = [*map(cut.start, calibration)]
-        probed = streams[:: max(1, len(streams) // _PROBED_BATCHES)][:_PROBED_BATCHES]
-        tapes = [_sensitivity.Tape(stream, file) for stream in probed if is_mixed]
-        options = weight_bits, activation_bits, damping, QUANTIZER_VERSION
-        journal = _passes.RoundedBlocks(folder, calibration, options)
-        rounder = _passes.Rounder(cut, activation_bits, damping)
-        rounded = rounder.round_all(weight_bits, streams, tapes, journal, progress)
-        if is_mixed:
-            costs = _measure_costs(cut, tapes, rounded, progress, logits=logits)
-            extra_bytes = {name: sizes[8][name] - sizes[4][name] for name in candidates}
-            promoted = set(_budget.choose_for_eight_bits(costs, extra_bytes, spare_bytes))
-            for part in (part for part in rounded if part.name in promoted):
-                wider = rounder.round(part, cut.read(part), 8, None, rounded[part].smoothing)
-                rounded[part] = jax.block_until_ready(wider)  # or all floats would be held at once
+    with _passes.Progress(cut, console, skipped) as progress:
+        rounded = target.round_all(cut, calibration, damping, folder, progress)
         divergence = math.nan
         if compare:
             divergence = _passes.compare(cut, rounded, held_out, progress, logits=logits)
@@ -173,13 +170,32 @@ def quantize_pretrained(
     small = tree.unflatten(
         _join_layers(rounded, name, leaf, candidates[name])
         if name in candidates
-        else to_device(leaf)
+        else cut.read(Part(name))
         for name, leaf in leaves.items()
     )
     float_bytes = count_bytes(jax.eval_shape(lambda params: params, params))
     report = make_report(small, float_bytes, divergence, logits=are_logits)
     console.out(visible(report), highlight=False)
     return PretrainedNetwork(apply, small, report)
+
+
+def _check_policy(policy: Policy | None, lora: bool | None, *, has_other_options: bool) -> None:
+    if lora is not None and not isinstance(lora, bool):
+        raise TypeError(f"`lora` must be True or False, got {lora!r:.80}.")
+    if policy is None:
+        if lora:
+            raise ValueError(
+                "`lora=True` requires a `policy`, such as `q4_0()`. For gossamer's own format, "
+                "add the adapters to their base weights first."
+            )
+        return
+    _format_choice.check_policy(policy)
+    if has_other_options:
+        raise ValueError(
+            "`policy` cannot be combined with `weight_bits`, `activation_bits`, `max_bytes` or "
+            "`keep`. Remove them; to leave weights in float, pass `keep` to the policy, as in "
+            "`q4_0(keep=...)`."
+        )
 
 
 def _check_bits(weight_bits: int, activation_bits: int) -> None:
@@ -246,7 +262,7 @@ def check_params(params: Any) -> Any:
 def _leave_out_kept(
     candidates: dict[str, Candidate], leaves: Mapping[str, Any], keep: str | None
 ) -> dict[str, Candidate]:
-    """The candidates that `keep` does not match; ValueError for none, or for NaN in one."""
+    """The candidates that `keep` does not match; ValueError for none."""
     kept = [name for name in leaves if keep is not None and matches_path(keep, name)]
     if keep is not None and not kept:
         raise ValueError(
@@ -261,43 +277,21 @@ def _leave_out_kept(
             "tables and parameters that match `keep`. Among all parameters, the largest are "
             f"{_budget.name_largest(leaves)}."
         )
-    for name in chosen:
+    return chosen
+
+
+def _check_finite(leaves: Mapping[str, Any], names: Iterable[str]) -> None:
+    for name in names:
         if not _passes.is_finite(leaves[name]):
             raise ValueError(
                 f"`params` must be finite, but {name} is not: it contains NaN or infinite values. "
                 "Reload the parameters."
             )
-    return chosen
 
 
 def _make_folder(folder: Path) -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     return folder
-
-
-def _measure_costs(
-    cut: CutFunction,
-    tapes: Sequence[_sensitivity.Tape],
-    rounded: Mapping[Part, Stored],
-    progress: _passes.Progress,
-    *,
-    logits: bool,
-) -> dict[str, float]:
-    """The cost of rounding each parameter; the layers of a stack share their width, and add up."""
-    on_block = progress.of_pass("measuring sensitivity")
-    try:
-        of_parts = _sensitivity.measure_costs(cut, tapes, rounded, logits=logits, on_block=on_block)
-    except (ValueError, NotImplementedError) as error:  # the forward pass has already run
-        user_warnings.warn(
-            f"`apply` has no gradients ({str(error).split('. ')[0]}), so the effect of each weight "
-            "on the outputs cannot be measured. The weights to store at 8-bit precision are chosen "
-            "by their local quantization error instead."
-        )
-        of_parts = _sensitivity.relative_errors(cut, rounded)
-    costs = dict.fromkeys((part.name for part in cut.candidates), 0.0)
-    for part, cost in of_parts.items():
-        costs[part.name] += cost
-    return costs
 
 
 def _join_layers(rounded: dict[Part, Stored], name: str, leaf: Any, whole: Candidate) -> Stored:

@@ -167,7 +167,8 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
 
     After training with `q4_0`, pass these weights to the standard llama.cpp or ONNX Runtime
     converter, which recovers the trained quantized values from them. Weights trained with other
-    policies do not lie on those converters' quantization grid.
+    policies, and weights from `quantize_pretrained`, do not lie on those converters' quantization
+    grid; export them with `quantized_weights`.
 
     Args:
         model: the trained model or optimizer, as for `pack_model`. A `PretrainedNetwork` can be
@@ -188,8 +189,6 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         >>> nn.Dense(32).apply(rounded, x).shape
         (2, 32)
     """
-    if isinstance(model, PretrainedNetwork) and params is None:
-        params = model.params
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
     warn_of_split_groups(params)
@@ -200,13 +199,13 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
 
 
 def quantized_weights(model: Any, params: Any = None) -> Any:
-    """Returns the trained quantized values and scales, for export to another runtime.
+    """Returns a model's quantized values and scales, for export to another runtime.
 
     Args:
         model: the result of `quantize` or `straight_through`, with the `int4`, `mxfp4`, `nvfp4` or
-            `q4_0` policy.
+            `q4_0` policy; or the result of `quantize_pretrained` with one of them.
         params: the trained variables, or the optimizer state for `straight_through`. Omit it for an
-            NNX or Equinox module, which stores its weights itself.
+            NNX or Equinox module, which stores its weights itself, and for a `PretrainedNetwork`.
 
     Returns:
         The parameter pytree, with a `ScaledWeight` in place of each quantized weight. For an NNX or
@@ -294,7 +293,7 @@ def _attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any
             "clipping thresholds with its parameters, so omit `clips`."
         )
     if isinstance(model, PretrainedNetwork):
-        return model.function, params
+        return model.function, model.params if params is None else params
     if (rounding := rounded_updates.find_rounding(model)) is not None:
         return rounding.function, rounding.read_state(params)
     function = as_function(model)

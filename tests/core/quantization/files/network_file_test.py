@@ -126,5 +126,5 @@ def test_no_flipped_bit_goes_unnoticed(tmp_path):
 
 
 def test_a_class_is_refused_in_place_of_its_module():
-    with pytest.raises(TypeError, match=r"write Dense\(...\)"):
+    with pytest.raises(TypeError, match=r"Pass `Dense\(...\)"):
         load_pretrained("net.safetensors", nn.Dense)

@@ -129,7 +129,7 @@ def test_panels_of_a_wide_gram_matrix_are_joined():
     x = draw(8, 2048)
     gram = x.T @ x
     panels = [gram[None, end - 512 : end, :end] for end in range(512, 2049, 512)]
-    np.testing.assert_allclose(_grams._join_panels(panels)[0], gram, atol=1e-5)
+    np.testing.assert_allclose(_grams.join_panels(panels)[0], gram, atol=1e-5)
 
 
 @pytest.mark.release

@@ -225,7 +225,7 @@ def test_convolutions_of_flax_and_modules_of_equinox(key, tmp_path):
     [
         ({"batches": [draw(4, 32)]}, "`batches` must be at least 2"),
         ({"batches": draw(4, 32)}, "`batches` must be a list"),
-        ({"batches": [draw(4, 32) * jnp.nan] * 2}, "those that meet w are not"),
+        ({"batches": [draw(4, 32) * jnp.nan] * 2}, "the input of w contains NaN"),
         ({"batches": [draw(4, 32), draw(4, 32) * jnp.nan]}, "held out"),
         ({"params": {"w": draw(32, 32) / 0}}, "but w is not"),
         ({"params": {"w": draw(32, 32), "f": print}}, "f is a builtin"),
