@@ -31,6 +31,7 @@ from .pretrained.training import pack_model as pack_model
 from .pretrained.training import quantized_weights as quantized_weights
 from .pretrained.training import round_weights as round_weights
 from .pretrained.training import trainable as trainable
+from .quantizer import Quantizer as Quantizer
 from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
 from .quantizers import lsq as lsq

@@ -1,15 +1,19 @@
-"""Quantizes any JAX function, unmodified, by replacing its products with integer products.
+"""Quantizes an unmodified JAX function, by replacing its matmuls with integer matmuls.
 
-The function's jaxpr is interpreted. Where a weight that the policy names multiplies an activation,
-in any axis order, whole or sliced, both are quantized and multiplied as in `tensor.matmul`. All
-else runs unchanged, so flax, equinox and plain JAX networks need no special layers. ``CHANNEL`` is
-one scale per output of a product (on whichever axis), per embedding row and per activation row.
+`quantize` traces the function and interprets its jaxpr. Wherever a weight that the policy selects
+multiplies an activation, both operands are quantized and multiplied as integers. The weight may be
+transposed, reshaped or sliced first. All other operations run unchanged, so Flax, Equinox and plain
+JAX models need no special layers. The granularity ``CHANNEL`` means one scale for each output
+feature of a matmul, for each row of an embedding table, and for each token of an activation.
 
     network = quantize(apply, policy)
-    outputs = network(params, inputs)                  # if the policy has no clips; else:
-    clips = network.init(params, inputs)               # calibrates activations on a batch
-    outputs = network.apply(params, clips, inputs)     # differentiable: trains in few bits
-    weights = network.deploy(params, clips, inputs)    # codes, which `apply` takes as params
+    outputs = network(params, inputs)
+
+A policy that learns clipping thresholds ("clips") needs explicit state instead:
+
+    clips = network.init(params, inputs)               # calibrates the thresholds on a batch
+    outputs = network.apply(params, clips, inputs)     # differentiable, for training
+    weights = network.deploy(params, clips, inputs)    # packed weights, which `apply` also accepts
 """
 
 import dataclasses
@@ -38,14 +42,19 @@ from .policy import Policy, low_bits
 
 _serialization.register()
 
-LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some tracked ops
+LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # a released name
 
 
 @dataclasses.dataclass(frozen=True)
 class QuantizedNetwork(Sequence[Callable[..., Any]]):
-    """What `quantize` makes of a function. Call it as that function, unless the policy has clips.
+    """The result of `quantize` for a function. Call it like the original function.
 
-    Its three fields are pure functions that keep clips apart, and pass on all further arguments.
+    If the policy learns clipping thresholds, use the three fields instead, which take and return
+    these thresholds as `clips`, and pass further arguments on to the function.
+
+    The first call fixes which weights are quantized, and along which axes. Later calls and
+    `pack_model` follow that decision. For modules, the decisions are also kept in a process-wide
+    registry, so that an equal module can be packed without being called.
 
     Example:
         >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
@@ -57,14 +66,14 @@ class QuantizedNetwork(Sequence[Callable[..., Any]]):
     """
 
     init: Callable[..., Clips]
-    """``init(params, *inputs) -> clips`` of weights and activations, from a batch."""
+    """``init(params, *inputs) -> clips`` calibrates the clipping thresholds on a batch."""
     apply: Callable[..., Any]
-    """``apply(params, clips, *inputs)``: the function's outputs, with integer products."""
+    """``apply(params, clips, *inputs)`` runs the function with integer matmuls."""
     deploy: Callable[..., Any]
-    """``deploy(params, clips, *inputs) -> params`` with packed codes in place of weights."""
+    """``deploy(params, clips, *inputs) -> params`` replaces the weights with packed integers."""
 
     def __call__(self, params: Any, /, *inputs: Any, **keywords: Any) -> Any:
-        """Returns the function's outputs, with integer products."""
+        """Runs the function with integer matmuls."""
         return find_function(self).call(params, inputs, keywords)
 
     def __repr__(self) -> str:
@@ -72,7 +81,7 @@ class QuantizedNetwork(Sequence[Callable[..., Any]]):
             return f"QuantizedNetwork{self[:]}"
         return f"quantize({quantized.function!r}, {quantized.plan.describe_bits()!r})"
 
-    # Programs use it as a named tuple. It is none, since `jax.jit` cannot take a callable tuple.
+    # It acts like the NamedTuple of earlier releases. `jax.jit` does not accept a callable tuple.
     _fields: ClassVar[tuple[str, ...]] = ("init", "apply", "deploy")
 
     def __getitem__(self, index: Any) -> Any:
@@ -92,13 +101,13 @@ class QuantizedNetwork(Sequence[Callable[..., Any]]):
 
 
 class _DataclassModule(Protocol):
-    """A module of linen or equinox, to a type checker."""
+    """Describes a Linen or Equinox module to the type checker."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
 class _NnxModule(Protocol):
-    """A module of nnx, to a type checker."""
+    """Describes an NNX module to the type checker."""
 
     def set_attributes(self, *filters: Any, **attributes: Any) -> Any: ...
 
@@ -232,30 +241,30 @@ def quantize(
     quantized = QuantizedFunction(function, policy, sites, edition)
     quantized.plan.release_check, quantized.plan.lora = plan.release_check, plan.lora
     network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
-    # `inspect.signature` follows this, by which `jax.jit` finds the places of `static_argnames`.
+    # `jax.jit` resolves `static_argnames` with `inspect.signature`, which follows this attribute.
     object.__setattr__(network, "__wrapped__", function)
     return network
 
 
 def find_function(network: QuantizedNetwork) -> "QuantizedFunction":
-    """Returns what stands behind the fields of a network."""
-    return getattr(network.apply, "__self__")  # noqa: B009, it is typed as a function
+    """Returns the object whose methods are a network's `init`, `apply` and `deploy`."""
+    return getattr(network.apply, "__self__")  # noqa: B009, its declared type has no such attribute
 
 
 @dataclasses.dataclass(eq=False)
 class QuantizedFunction:
-    """The functions of a `QuantizedNetwork`, and what `pack_model` must know of their calls."""
+    """Implements a `QuantizedNetwork`, and records the decisions that `pack_model` needs."""
 
     function: Callable[..., Any]
     policy: Policy
     sites: Callable[[str], str]
     edition: Edition
     _has_clips: bool = False
-    closed_over_shapes: Sequence[tuple[int, ...]] = ()  # of the float JAX arrays that `init` saw
+    closed_over_shapes: Sequence[tuple[int, ...]] = ()  # of float arrays in the closure
 
     @functools.cached_property
     def plan(self) -> Plan:
-        """How the calls so far have rounded each weight."""
+        """The quantizer and layout that the calls so far have chosen for each weight."""
         return Plan(self.policy, self.sites, edition=self.edition)
 
     def call(self, params: Any, inputs: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
@@ -269,9 +278,8 @@ class QuantizedFunction:
         for name, recipe in traced.recipes.items():
             if needs_clips(recipe, traced.types[name]):
                 raise ValueError(
-                    f"the policy learns clips for {name}, and calling the network directly does "
-                    "not supply these clipping thresholds. Use `clips = network.init(params, x)`, "
-                    "then `network.apply(params, clips, x)`."
+                    f"the policy learns clipping thresholds for {name}. Use "
+                    "`clips = network.init(params, x)`, then `network.apply(params, clips, x)`."
                 )
         return traced.apply({})
 
@@ -293,7 +301,7 @@ class QuantizedFunction:
         return self._trace(params, clips, inputs, keywords).deploy(clips)
 
     def attach_roundings(self, params: Any, clips: Clips | None) -> Any:
-        """Returns the parameters with weights that carry their rounding and their clips."""
+        """Wraps each quantized weight in a `Trainable`, with its quantizer and its thresholds."""
         if not self.plan.has_decisions and not has_weights(params):
             raise ValueError(
                 "cannot tell which weights to quantize, because no call has shown yet how the "
@@ -301,7 +309,7 @@ class QuantizedFunction:
             )
         if clips is None and self._has_clips:
             raise ValueError(
-                "the policy learns clips (clipping thresholds), but `clips` was not passed. Use "
+                "the policy learns clipping thresholds, but `clips` was not passed. Use "
                 "`pack_model(network, params, clips)`."
             )
         known = clips or {}
@@ -319,7 +327,7 @@ class QuantizedFunction:
             recipe = self.plan.find(name, shapes[name]) if name in shapes else None
             if not isinstance(recipe, Recipe):
                 return leaf
-            # The clips may be of a call that used more weights, and so gave each a site of its own.
+            # A call that used more weights may have stored the thresholds under a per-weight name.
             sites = recipe.site, activations.own_site(name), self.sites(name)
             of_inputs = next(filter(None, map(known.get, sites)), {})
             return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
@@ -329,7 +337,7 @@ class QuantizedFunction:
     def _trace(
         self, params: Any, clips: Clips | None, inputs: Any, keywords: Any, *, is_init: bool = False
     ) -> Traced:
-        """Traces a call, and lets the plan keep what it decides."""
+        """Traces a call, and records in the plan how that call quantizes each weight."""
         plan = self.plan
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
@@ -343,7 +351,7 @@ class QuantizedFunction:
             plan.warn_of_adapters(traced.survey, {})
         plan.compare_joined_shards(traced.decisions)
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
-        if is_first_call:  # later calls need no survey
+        if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
             plan.warn_of_fused_scales(traced.survey, {})
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
@@ -352,7 +360,7 @@ class QuantizedFunction:
         return traced
 
     def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:
-        """Calls a function whose Python needs values, as the methods of modules are called."""
+        """Runs a function that cannot be traced, because its Python code reads array values."""
         quantized = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if not quantized:
             self.plan.check(_name_arrays(params))
@@ -367,7 +375,7 @@ class QuantizedFunction:
         return run_call(quantized | self._find_parameters(params), (inputs, keywords), run)
 
     def _find_parameters(self, params: Any) -> dict[str, Parameter]:
-        """Returns the float weights that are rounded if their uses allow it, by path."""
+        """Returns, by path, the float weights that the policy selects for quantization."""
         covered = {name: x for name, x in _name_arrays(params).items() if self.plan.covers(name, x)}
         return {name: Parameter(x, self.plan, name, {}) for name, x in covered.items()}
 

@@ -1,13 +1,17 @@
-"""The base class of `quantizers`, and the straight-through estimator.
+"""Fake quantization with the straight-through estimator, and the base class of all quantizers.
 
-With u = x / s, codes q = clip(round(u), low, high) and x_hat = s q, the derivatives of q are chosen
-so that those of x_hat are
+A quantizer divides x by a scale s, rounds it to an integer q, and clips q to a range. The model
+then uses the dequantized value x_hat:
 
-    dx_hat/dx = 1 for low <= u <= high, else 0
-    dx_hat/ds = q - u inside (LSQ, PACT+) or 0 (PACT), low or high outside,
+    u = x / s,    q = clip(round(u), low, high),    x_hat = s q.
 
-and the ends, where they are arrays, have those of x_hat = s low and s high. The quotient is always
-x * (1 / s), so that programs agree on ties.
+Rounding has no useful derivative, so the straight-through estimator defines these instead:
+
+    dx_hat/dx = 1 if low <= u <= high, and 0 otherwise
+    dx_hat/ds = low or high where u is clipped; elsewhere q - u (LSQ, PACT+) or 0 (PACT)
+
+`round_clip` implements these equations. If `low` or `high` is learned, clipped values contribute to
+its gradient, as x_hat = s low or s high.
 
 References:
     Y. Bengio, N. Leonard, A. Courville, "Estimating or Propagating Gradients Through Stochastic
@@ -15,13 +19,13 @@ References:
     S. Esser et al., "Learned Step Size Quantization", 2020, arXiv:1902.08153.
 """
 
-import abc
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar
 
 import jax
 import jax.numpy as jnp
+from jax.typing import ArrayLike
 
 from ..accelerators import unfused
 from .granularity import TENSOR, Granularity, Kind
@@ -29,16 +33,20 @@ from .tensor import Quantized, dequantize
 
 
 @partial(jax.custom_jvp, nondiff_argnums=(4, 5))
-def round_clip(x, scale, low, high, passes: bool, residual: bool):
-    """The codes clip(round(x / scale), low, high), to be multiplied by `scale`.
+def round_clip(
+    x: jax.Array, scale: jax.Array, low: ArrayLike, high: ArrayLike, passes: bool, residual: bool
+) -> jax.Array:
+    """Returns the quantized values q = clip(round(x / scale), low, high), as floats.
 
     Args:
-        x: floats, any shape.
-        scale: positive, broadcastable to `x`.
-        low: lowest code, an integer or an array like `scale`.
-        high: highest code.
-        passes: whether gradients reach `x` outside the range too, and nothing else.
-        residual: whether rounding errors inside the range contribute to the scale's gradient.
+        x: a floating-point array of any shape.
+        scale: the positive step size, broadcastable to `x`.
+        low: the lowest quantized value, as an integer or an array shaped like `scale`.
+        high: the highest quantized value.
+        passes: whether gradients also reach clipped elements of `x`. If so, `scale`, `low` and
+            `high` get no gradient.
+        residual: whether the rounding errors of unclipped elements contribute to the gradient of
+            `scale`.
     """
     del passes, residual
     return jnp.clip(jnp.round(_quotient(x, scale)), low, high)
@@ -55,7 +63,7 @@ def _round_clip_jvp(passes, residual, primals, tangents):
         return codes, by_x
     by_x = jnp.where((u >= low) & (u <= high), by_x, 0)
     inside = (u > low) & (u < high)
-    # x_hat = s q: a derivative -u / s of q leaves q - u for x_hat, one of -q / s leaves nothing.
+    # Since x_hat = s q, dq/ds = -u / s gives dx_hat/ds = q - u, and dq/ds = -q / s gives 0.
     by_scale = jnp.where(inside, -(u if residual else codes) / scale, 0) * dscale
     by_ends = jnp.where(u >= high, dhigh, jnp.where(u <= low, dlow, 0))
     return codes, by_x + by_scale + by_ends
@@ -63,8 +71,8 @@ def _round_clip_jvp(passes, residual, primals, tangents):
 
 @jax.custom_jvp
 def with_gradients_of(values: jax.Array, source: jax.Array) -> jax.Array:
-    """The straight-through estimator: exactly `values`, with the derivatives of `source`."""
-    # The compiler drops this choice, and never computes `source`. The result has its type.
+    """Returns exactly `values`, with the derivatives of `source`: a straight-through estimator."""
+    # This gives the result the sharding of `source`. The compiler removes it, and `source` too.
     return jnp.where(True, values, source)
 
 
@@ -76,7 +84,7 @@ def _with_gradients_of_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.
 
 @jax.custom_jvp
 def round_through(x: jax.Array) -> jax.Array:
-    """The nearest integer, with the derivative of the identity."""
+    """Rounds to the nearest integer, with a derivative of 1."""
     return jnp.round(x)
 
 
@@ -87,7 +95,7 @@ def _round_through_jvp(primals, tangents):
 
 @partial(jax.custom_jvp, nondiff_argnums=(1,))
 def scale_gradient(x, factor: float):
-    """The identity, with gradients multiplied by `factor`."""
+    """Returns `x` unchanged, but multiplies its gradient by `factor`."""
     del factor
     return x
 
@@ -101,8 +109,8 @@ def _scale_gradient_jvp(factor, primals, tangents):
 def positive(scale: jax.Array) -> jax.Array:
     """Floors a scale at 2^-60, so that its square and inverse square stay within float32.
 
-    A block of zeros gets this floor. The derivative is the identity's, so a learned scale that
-    training pushed to zero or below can recover.
+    An all-zero block gets this minimum. The derivative is always 1, so a learned scale that
+    training has pushed to zero or below can recover.
     """
     return jnp.maximum(scale, 2.0**-60)
 
@@ -115,40 +123,56 @@ def _positive_jvp(primals, tangents):
 def widen_float16(x: jax.Array) -> jax.Array:
     """Casts float16 to float32 before quantization; other dtypes have the range of float32.
 
-    The gradient of a code is the weight's times the scale, which underflows for small weights.
+    The gradient of a quantized value is the weight's gradient times the scale, which underflows in
+    float16 for small weights.
     """
     return x.astype(jnp.float32) if x.dtype == jnp.float16 else x
 
 
 def _dense(tangent):
-    """Integer bounds have no tangent; zero, of any dtype, stands in for it."""
+    """Replaces the tangent of an integer bound, which has the dtype float0, with zero."""
     return 0.0 if tangent.dtype == jax.dtypes.float0 else tangent
 
 
 def _quotient(x, scale):
-    """The ratio x / scale, rounded as x * (1 / scale).
+    """Computes x / scale as x * (1 / scale).
 
-    XLA rewrites division by a broadcast scale to this product, but not always (jax 0.10.2), which
-    would round ties differently between programs.
+    XLA sometimes makes this rewrite itself (jax 0.10.2). A plain division would therefore round
+    ties differently in different compiled functions.
     """
     return x * (1 / scale)
 
 
-Params = dict[str, jax.Array]  # a quantizer's parameters, of the shape of its blocks' scales
+Params = dict[str, jax.Array]  # a quantizer's learned parameters, with one element per block
 
 
 @dataclass(frozen=True)
-class Quantizer(abc.ABC):
-    """Maps arrays to codes. Immutable, hashable and made of plain values."""
+class Quantizer:
+    """The base class of quantizers, which map floats to integers and scales.
+
+    To write a symmetric quantizer, subclass it as a frozen dataclass and override `threshold`. The
+    fields must be hashable, because a quantizer is a static argument of ``jax.jit``.
+
+    Example:
+        >>> import dataclasses
+        >>> from gossamer.core.quantization import Quantizer
+        >>> @dataclasses.dataclass(frozen=True)
+        ... class ThreeSigma(Quantizer):
+        ...     def threshold(self, params, x, axes):
+        ...         return 3 * jnp.sqrt(jnp.mean(x**2, axes, keepdims=True))
+        >>> ThreeSigma(bits=4).codes({}, jnp.array([1.0, -1.0])).codes.tolist()
+        [2.0, -2.0]
+    """
 
     bits: int = 4
-    """Width of a code, 2 to 8."""
+    """The bit width of a quantized value, from 2 to 8."""
     blocks: Granularity = TENSOR
-    """Which parts of a tensor have a scale of their own."""
+    """The granularity: which elements share a scale. Each such set of elements is a block."""
 
     kind: ClassVar[str] = ""
     chooses_weights: ClassVar[bool] = False
-    """Whether its rule takes only the large matrices and tables among the parameters it names."""
+    """Whether a policy rule with this quantizer skips parameters that are not large matrices or
+    embedding tables."""
 
     def __post_init__(self):
         if not 2 <= self.bits <= 8:
@@ -159,38 +183,39 @@ class Quantizer(abc.ABC):
 
     @property
     def levels(self) -> int:
-        """The largest code of a symmetric range, 2^(bits - 1) - 1."""
+        """The largest quantized value in a symmetric range, 2^(bits - 1) - 1."""
         return 2 ** (self.bits - 1) - 1
 
     @property
     def max_abs_code(self) -> int:
-        """The largest magnitude of a code, which bounds exact sums of products."""
+        """The largest magnitude of a quantized value, which bounds the integer sums."""
         return self.levels
 
     @property
     def independent_parts(self) -> Kind:
-        """The smallest parts of a tensor whose quantization depends on no other part."""
+        """The smallest pieces of a tensor that can be quantized independently."""
         return self.blocks.kind
 
     @property
     def masks_gradients(self) -> bool:
-        """Whether values beyond the clip get no gradient."""
+        """Whether values beyond the clipping threshold get a zero gradient."""
         return not self._passes()
 
     def init(self, x: jax.Array) -> Params:
-        """Initial parameters, from a weight or a sample of an activation."""
+        """Returns the quantizer's initial parameters, given a weight or a sample of activations."""
         del x
         return {}
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
-        """Quantizes; differentiable with respect to `params` and `x`.
+        """Quantizes an array. The result is differentiable with respect to `params` and `x`.
 
         Args:
-            params: from `init`, or trained.
-            x: any floating-point array; its blocks must have the shape of `params`.
+            params: the quantizer's parameters, as returned by `init` or after training.
+            x: a floating-point array, with as many blocks as the one passed to `init`.
 
         Returns:
-            Integer-valued codes of the shape and dtype of `x`, and scales, see `Quantized`.
+            An object whose `codes` are the integers q, in the shape and float dtype of `x`, and
+            whose `scale` is s.
         """
         blocked = self._split(x)
         scale, low, high = self._range(params, blocked)
@@ -198,18 +223,31 @@ class Quantizer(abc.ABC):
             blocked, scale, low, high, self._passes(), self._residual() and not self._passes()
         )
         scale = self.blocks.expand(scale, x.shape)
-        # The GPU's compiler confuses the scale of a whole matrix with a scalar when it fuses it.
+        # When fusing, XLA's GPU compiler mistakes a scale of shape [1, 1] for a scalar.
         scale = unfused(scale) if scale.shape == (1, 1) else scale
         codes = codes.reshape(x.shape).astype(x.dtype)
         return Quantized(codes, scale, self.bits, self.max_abs_code)
 
     def apply(self, params: Params, x: jax.Array) -> jax.Array:
-        """The quantized values s q, of the shape and dtype of `x`: fake quantization."""
+        """Applies fake quantization: returns x_hat = s q, in the shape and dtype of `x`."""
         return dequantize(self.codes(params, widen_float16(x))).astype(x.dtype)
 
-    @abc.abstractmethod
+    def threshold(self, params: Params, x: jax.Array, axes: tuple[int, ...]) -> jax.Array:
+        """Returns each block's clipping threshold; by default, its largest magnitude.
+
+        Args:
+            params: the quantizer's parameters, through which the threshold can be learned.
+            x: the array in float32 or wider, without gradients, reshaped so that each block
+                extends along `axes`.
+            axes: the axes to reduce over, with ``keepdims=True``.
+        """
+        return jnp.max(jnp.abs(x), axis=axes, keepdims=True, initial=0)
+
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
-        """Scale, lowest and highest code of each block, broadcastable against `blocked`."""
+        """Returns each block's scale, and its lowest and highest quantized value."""
+        threshold = self.threshold(params, jax.lax.stop_gradient(blocked), self._axes(blocked))
+        # Multiply by the reciprocal, for the reason given in `_quotient`.
+        return positive(threshold * (1 / self.levels)), -self.levels, self.levels
 
     def _passes(self) -> bool:
         return False
@@ -218,12 +256,8 @@ class Quantizer(abc.ABC):
         return True
 
     def _split(self, x: jax.Array) -> jax.Array:
-        # Moments, clips and quotients need more digits than bfloat16 has.
+        # Statistics, thresholds and quotients need more precision than bfloat16 has.
         return self.blocks.split(x).astype(jnp.promote_types(x.dtype, jnp.float32))
 
     def _axes(self, blocked: jax.Array):
         return self.blocks.axes(blocked.ndim)
-
-    def _symmetric(self, clip: jax.Array):
-        # Not clip / levels: compilers only sometimes rewrite that to this product.
-        return positive(clip * (1 / self.levels)), -self.levels, self.levels

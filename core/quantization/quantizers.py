@@ -66,25 +66,21 @@ class Sawb(Quantizer):
         super().__post_init__()
         if self.bits not in SAWB_COEFFICIENTS:
             raise ValueError(
-                f"`bits` must be 2 to 6 for SAWB, got {self.bits}: its clip (clipping threshold) "
-                "is estimated as a difference of large numbers, and at 8 bits the quantization "
-                "error on uniformly distributed weights is hundreds of times the optimum. For more "
-                "bits, use max_abs."
+                f"`bits` must be 2 to 6 for SAWB, got {self.bits}. With more bits, its estimate of "
+                "the clipping threshold is numerically unstable; use `max_abs` instead."
             )
 
     def _passes(self):
         return self.straight_through
 
-    def _range(self, params, blocked):
-        del params
-        axes = self._axes(blocked)
-        x = jax.lax.stop_gradient(blocked)
+    def threshold(self, params, x, axes):
+        """See `Quantizer.threshold`."""
         c1, c2 = SAWB_COEFFICIENTS[self.bits]
         root_mean_square = jnp.sqrt(jnp.mean(jnp.square(x), axis=axes, keepdims=True))
         clip = c1 * root_mean_square + c2 * jnp.mean(jnp.abs(x), axis=axes, keepdims=True)
         # On heavy tails the difference can leave the range of the data, at either end.
         top = calibration.max_clip(x, axes)
-        return self._symmetric(jnp.where((clip <= 0) | (clip > top), top, clip))
+        return jnp.where((clip <= 0) | (clip > top), top, clip)
 
 
 @dataclass(frozen=True)
@@ -95,12 +91,6 @@ class MaxAbs(Quantizer):
 
     def _passes(self):
         return True
-
-    def _range(self, params, blocked):
-        del params
-        return self._symmetric(
-            calibration.max_clip(jax.lax.stop_gradient(blocked), self._axes(blocked))
-        )
 
 
 @dataclass(frozen=True)
@@ -116,9 +106,9 @@ class Fixed(Quantizer):
         if not self.clip > 0:
             raise ValueError(f"`clip` must be positive, got {self.clip}.")
 
-    def _range(self, params, blocked):
-        del params
-        return self._symmetric(jnp.asarray(self.clip, blocked.dtype))
+    def threshold(self, params, x, axes):
+        """See `Quantizer.threshold`."""
+        return jnp.asarray(self.clip, x.dtype)
 
 
 @dataclass(frozen=True)
@@ -163,9 +153,10 @@ class Clipped(Quantizer):
     def _residual(self):
         return self.gradient == "residual"
 
-    def _range(self, params, blocked):
-        clip = self.blocks.unsqueeze(params["clip"], blocked.ndim)
-        return self._symmetric(clip if self.gradient != "none" else jax.lax.stop_gradient(clip))
+    def threshold(self, params, x, axes):
+        """See `Quantizer.threshold`."""
+        clip = self.blocks.unsqueeze(params["clip"], x.ndim)
+        return clip if self.gradient != "none" else jax.lax.stop_gradient(clip)
 
 
 @dataclass(frozen=True)

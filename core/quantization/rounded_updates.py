@@ -1,12 +1,13 @@
-"""Fake quantization of weights as an optax transform, for a model that stays as it is.
+"""Fake quantization of weights as an optax transform, which needs no change to the model.
 
-The program holds the rounded weights Q(w), so its gradient g is taken there. The straight-through
-estimator applies g to the float weights w, which are in the optimizer's state:
+The training loop's parameters hold the quantized weights Q(w), stored as floats, so the gradient g
+is computed at Q(w). The optimizer state holds the full-precision weights w. The straight-through
+estimator applies g to w:
 
-    w <- w + optimizer(g, w),        update = Q(w) - the program's weights
+    w <- w + optimizer(g, w),        update = Q(w) - params
 
-Whatever the wrapped optimizer does, such as weight decay or gossip, it does to w. Q is the rounding
-of `quantize`, and is decided by the same trace of the model.
+`_Transform.update` implements these equations. Everything that the wrapped optimizer does, such as
+weight decay or gossip, acts on w. Q is the same quantization as in `quantize`; see `quantizer`.
 
 References:
     M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
@@ -27,21 +28,21 @@ from .. import trees
 from ..guards import user_warnings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
-from ..replicas import outer_loop, surroundings
+from ..replicas import chain_order, outer_loop
 from ._tracing.editions import Edition
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
 from ._tracing.release_check import ReleaseCheck
-from ._tracing.trainable import Trainable, is_trainable
+from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .any_network import find_function, quantize
 from .dequantization import as_floats, warn_of_split_groups
 from .policy import Policy, low_bits
 
-# Of a matrix's largest weight. Two programs that round it differ by float32's 1e-7 times the root
-# of a rotation's 128 terms; the levels of 8 bits are 8e-3 apart.
+# Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
+# from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
 _SAME_ROUNDING = 1e-5
 _MAP_THE_FUNCTION = (
-    "give `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
+    "pass `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
     "and `update` outside `shard_map`"
 )
 
@@ -49,9 +50,9 @@ _MAP_THE_FUNCTION = (
 class StraightThroughState(NamedTuple):
     """State of `straight_through`."""
 
-    step: jax.Array  # [] int32: number of updates so far
-    float_params: Any  # all parameters, unrounded; those that get rounded are float32 or wider
-    inner_state: optax.OptState  # of the wrapped optimizer
+    step: jax.Array  # [] int32: the number of updates so far
+    float_params: Any  # all parameters, unquantized; the quantized weights in float32 or wider
+    inner_state: optax.OptState  # the wrapped optimizer's state
 
 
 def straight_through(
@@ -131,7 +132,7 @@ def straight_through(
             "optimizer and can quantize only weights. Use `low_bits(activation_bits=32)` or "
             "`q4_0()`, or apply `quantize` to the model to quantize activations too."
         )
-    if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
+    if isinstance(optimizer, optax.MultiSteps):  # optax's conversion would drop extra arguments.
         functions: Any = optimizer.init, optimizer.update
         optimizer = optax.GradientTransformationExtraArgs(*functions)
     rounding = Rounding(function, inputs, policy, release)
@@ -140,9 +141,10 @@ def straight_through(
 
 
 class Rounding:
-    """How a policy rounds the parameters of a function; the first ones that it sees decide.
+    """Records how a policy quantizes each parameter, by tracing the model once, on first use.
 
-    Parameters are known by their order and shapes, since nnx gives `init` and `update` two trees.
+    Parameters are identified by their order and shapes, not by their paths, because NNX passes
+    differently structured pytrees to `init` and `update`.
     """
 
     def __init__(
@@ -153,16 +155,16 @@ class Rounding:
         release: str | None,
     ):
         self.function, self._inputs = function, inputs
-        # The lambda keeps a module that can be called from being taken for the model itself.
+        # Without the lambda, `quantize` would treat a callable module as a model to copy.
         network = quantize(lambda *arguments: function(*arguments), policy, release=release)
         self._quantized = find_function(network)
         if release is None:
             self._quantized.plan.release_check = ReleaseCheck(policy, oldest=Edition.V0_7)
-        self._like: Any = None  # the shapes and dtypes of those parameters, in their tree
-        self._recipes: list[Any] = []  # for each array; None where it stays in float
+        self._like: Any = None  # a pytree of the parameters' shapes and dtypes
+        self._recipes: list[Recipe | Grid | None] = []  # for each array; None keeps it in float
 
-    def attach(self, params: Any) -> Any:
-        """Returns the parameters with a `Trainable` for each weight that is rounded."""
+    def attach(self, params: optax.Params) -> Any:
+        """Wraps each weight that is to be quantized in a `Trainable`, which knows its quantizer."""
         if self._like is None:
             self._recipes = self._find_recipes(params)
             self._like = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
@@ -173,8 +175,8 @@ class Rounding:
             for array, recipe in zip(arrays, self._recipes, strict=True)
         )
 
-    def read_state(self, opt_state: Any) -> Any:
-        """Returns `attach` of the float parameters, from an optimizer's state or as given."""
+    def read_state(self, opt_state: optax.OptState) -> Any:
+        """Applies `attach` to the float weights in an optimizer state, or to plain parameters."""
         states = trees.find(opt_state, StraightThroughState)
         if len(states) > 1 or not (states or self._may_be_params(opt_state)):
             raise ValueError(
@@ -182,12 +184,12 @@ class Rounding:
                 f"state, or the model's float parameters; found {len(states)} such states. Use "
                 "`pack_model(tx, opt_state)`."
             )
-        # With gossip or local steps under `across_nodes`, the model is the mean of the nodes.
+        # With gossip or local steps under `across_nodes`, average the per-node weights.
         floats = jax.tree.map_with_path(
             lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x,
             states[0].float_params if states else opt_state,
         )
-        if self._like is None:  # No shape is known, but the step count shows a leading axis.
+        if self._like is None:  # Without known shapes, only the step counter reveals replicas.
             if states and getattr(states[0].step, "ndim", 0):
                 raise ValueError(
                     "the optimizer state has a leading axis of replicas; average them with "
@@ -198,11 +200,12 @@ class Rounding:
         ranks = [like.ndim for like in jax.tree.leaves(self._like)]
         if [array.ndim for array in arrays] != ranks:
             self._check_shapes(floats)
-        # Without the boxes of a state. If `init` saw shards, the whole weights get their codes.
+        # Drop the wrappers around the state's arrays. If `init` saw only shards, the full weights
+        # are quantized as those shards were.
         return self._quantized.attach_roundings(structure.unflatten(arrays), {})
 
     def restore_dtypes(self, params: Any) -> Any:
-        """Gives what has become of `read_state`, packed or as floats, the program's dtypes."""
+        """Casts the result of `read_state`, after packing or rounding, to the model's dtypes."""
 
         def restore(like: Any, leaf: Any) -> Any:
             if is_stored(leaf):
@@ -212,7 +215,7 @@ class Rounding:
         return jax.tree.map(restore, self._like, params)
 
     def warn_of_unseen_arrays(self) -> None:
-        """Warns if the function closes over arrays that training may have replaced since."""
+        """Warns if the function closes over arrays that may be stale after training."""
         if shapes := self._quantized.closed_over_shapes:
             user_warnings.warn(
                 "The function passed to `straight_through` closes over arrays that the optimizer "
@@ -229,8 +232,10 @@ class Rounding:
             return len(arrays) == len(jax.tree.leaves(self._like))
         return bool(arrays) and all(jnp.issubdtype(jnp.result_type(x), jnp.inexact) for x in arrays)
 
-    def _find_recipes(self, params: Any) -> list[Any]:
-        if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):  # beside real ones they stay float
+    def _find_recipes(self, params: optax.Params) -> list[Recipe | Grid | None]:
+        if all(
+            map(jnp.iscomplexobj, jax.tree.leaves(params))
+        ):  # If only some are, they stay float.
             trees.refuse_complex(params, "`straight_through`")
         try:
             clips = self._quantized.init(params, *self._inputs)
@@ -244,13 +249,12 @@ class Rounding:
             ) from error
         if clips:
             raise ValueError(
-                "for `straight_through`, `policy` must have no learned or calibrated clips "
-                f"(clipping thresholds), but it has one for {min(clips)}. To train clipping "
-                "thresholds, apply `quantize` to the model instead."
+                "for `straight_through`, `policy` must have no learned or calibrated clipping "
+                f"thresholds, got one for {min(clips)}. Apply `quantize` to the model instead."
             )
         try:
             weights = self._quantized.attach_roundings(params, clips)
-        except ValueError as error:  # the weights that it has rounded are larger than these
+        except ValueError as error:  # The function used larger weights than those in `params`.
             raise ValueError(
                 "`function` gathers its weights from shards, but the optimizer needs the full "
                 f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
@@ -259,7 +263,7 @@ class Rounding:
         leaves = jax.tree.leaves(weights, is_trainable)
         return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
 
-    def _check_shapes(self, params: Any) -> None:
+    def _check_shapes(self, params: optax.Params) -> None:
         arrays = trees.named_leaves(params)
         shapes = [like.shape for like in jax.tree.leaves(self._like)]
         if len(arrays) != len(shapes):
@@ -277,8 +281,8 @@ class Rounding:
                 )
             else:
                 remedy = (
-                    "Call `update` outside `shard_map` for sharded weights, because a weight is "
-                    "rounded whole, not shard by shard"
+                    "Call `update` outside `shard_map` for sharded weights, because each weight is "
+                    "quantized as a whole"
                 )
             raise ValueError(
                 f"{name or 'the weight'} must have the shape {shape} that `straight_through` was "
@@ -287,16 +291,16 @@ class Rounding:
 
 
 class _Transform(NamedTuple):
-    """The functions of `straight_through`, as methods, so that `find_rounding` can know them."""
+    """Implements `straight_through`. Bound methods let `find_rounding` recognize the optimizer."""
 
     inner: optax.GradientTransformationExtraArgs
     rounding: Rounding
 
-    def init(self, params: Any) -> StraightThroughState:
+    def init(self, params: optax.Params) -> StraightThroughState:
         if trees.is_placeholder(params):
             return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
         weights = self.rounding.attach(jax.tree.map(jnp.asarray, trees.materialize(params)))
-        # Copies, since a step may donate both the parameters and the state.
+        # Copy the weights, because a training step may donate both the parameters and the state.
         floats = jax.tree.map(_copy_as_floats, weights, is_leaf=is_trainable)
         return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
 
@@ -310,7 +314,7 @@ class _Transform(NamedTuple):
             )
         _check_is_last()
         params = _take_trained(params, updates)
-        self.rounding.attach(params)  # which decides, if this process has not called `init`
+        self.rounding.attach(params)  # traces the model, if this process has not called `init`
         map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
 
         weights = self.rounding.attach(state.float_params)
@@ -325,7 +329,7 @@ class _Transform(NamedTuple):
 
 
 def find_rounding(model: Any) -> Rounding | None:
-    """Returns the rounding of a result of `straight_through`; None for anything else."""
+    """Returns the `Rounding` of a `straight_through` optimizer, or None for a model."""
     if not isinstance(model, optax.GradientTransformation | optax.MultiSteps):
         return None
     transform = getattr(model.update, "__self__", None)
@@ -337,8 +341,8 @@ def find_rounding(model: Any) -> Rounding | None:
     return transform.rounding
 
 
-def _take_trained(params: Any, gradients: Any) -> Any:
-    """Leaves out what has no gradient, as the functions and sizes in a module of equinox."""
+def _take_trained(params: optax.Params, gradients: optax.Updates) -> optax.Params:
+    """Drops the leaves that have no gradient, such as an Equinox module's functions and sizes."""
 
     def take(gradient: Any, parameter: Any) -> jax.Array | None:
         return None if gradient is None else jnp.asarray(parameter)
@@ -349,28 +353,28 @@ def _take_trained(params: Any, gradients: Any) -> Any:
 def _copy_as_floats(leaf: Any) -> jax.Array:
     if not is_trainable(leaf):
         return jnp.copy(leaf)
-    # Steps of the optimizer are lost in the 8 bits of bfloat16.
+    # Small updates would be lost in bfloat16's 8 bits of precision.
     return jnp.copy(leaf.weight).astype(jnp.promote_types(leaf.weight.dtype, jnp.float32))
 
 
 def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) -> jax.Array:
-    """Returns the floats from which a step starts: those of the state, or the program's."""
+    """Returns the state's float weight, unless the user has replaced it before the first step."""
     if not is_trainable(kept):
         return parameter
     given = parameter.astype(kept.weight.dtype)
 
     def choose_first() -> jax.Array:
-        # Since `init`, the program may have rounded its weights, or loaded pretrained ones.
+        # After `init`, the user may have quantized the weights, or loaded pretrained weights.
         rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
         is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
         return jnp.where(is_rounded, kept.weight, given)
 
-    # Both branches have the type of both arrays, as `shard_map` demands.
+    # Under `shard_map`, both branches must vary over the same axes, so each reads both arrays.
     return jax.lax.cond(is_first_step, choose_first, lambda: jnp.where(True, kept.weight, given))
 
 
 def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
-    """Returns the gradient of a float weight, from that of the rounded one."""
+    """Converts the quantized weight's gradient to the float weight's: zero where it is clipped."""
     if not is_trainable(weight):
         return gradient
     gradient = gradient.astype(weight.weight.dtype)
@@ -380,13 +384,13 @@ def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
     def round_floats(floats: jax.Array) -> jax.Array:
         return as_floats(Trainable(floats, {}, {}, weight.rounding))
 
-    # No gradient reaches a clip, so the Jacobian is diagonal.
+    # The clipping thresholds get no gradient, so the Jacobian is diagonal.
     _, slopes = jax.jvp(round_floats, (weight.weight,), (jnp.ones_like(weight.weight),))
     return gradient * slopes
 
 
 def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Array:
-    """Returns what takes a parameter of the program to its new value."""
+    """Returns Q(w) - params for a quantized weight, and the plain update for any other array."""
     if not is_trainable(weight):
         return change
     return as_floats(weight).astype(parameter.dtype) - parameter
@@ -395,11 +399,11 @@ def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Ar
 def _check_is_last() -> None:
     def changes_updates(frame: FrameType) -> bool:
         takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
-        return takes_outer_steps or bool(surroundings.list_later_links(frame))
+        return takes_outer_steps or bool(chain_order.list_later_links(frame))
 
-    if any(map(changes_updates, surroundings.callers())):
+    if any(map(changes_updates, chain_order.callers())):
         raise ValueError(
-            "`straight_through` must be around the whole optimizer, but another transform modifies "
+            "`straight_through` must wrap the whole optimizer, but another transform modifies "
             "its updates, and those changes would not reach the float weights. Move gossip and all "
             "other transforms inside it: `straight_through(optax.chain(...), ...)`."
         )

@@ -51,7 +51,7 @@ def test_a_network_serves_as_a_named_tuple():
 @pytest.mark.slow
 def test_a_plain_call_asks_for_the_clips_of_its_policy():
     policy = gossamer.Policy(((".*", max_abs(4, CHANNEL)),), ((".*", pact_plus(4)),))
-    with pytest.raises(ValueError, match=r"learns clips for kernel.*network\.apply"):
+    with pytest.raises(ValueError, match=r"learns clipping thresholds for kernel.*network\.apply"):
         gossamer.quantize(dense, policy)({"kernel": draw(32, 32)}, X)
 
 

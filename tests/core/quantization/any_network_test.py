@@ -231,7 +231,7 @@ def test_weights_that_meet_nothing_are_named():
     policy = Policy(((".*", W8),))
     network = quantize(lambda params, x: x @ params["w"] + params["b"], policy)
     params = {"w": draw(6, 4), "b": jnp.zeros((1, 4))}
-    with pytest.raises(ValueError, match="did not multiply b; leave it out of the rules"):
+    with pytest.raises(ValueError, match=r"quantizes b, which .* no matmul.* Remove it"):
         network.apply(params, {}, draw(3, 6))
     policy = Policy((("w", W8),), (("inputs", X8),))
     with pytest.raises(ValueError, match="activations 'inputs' that matches no site; sites are"):

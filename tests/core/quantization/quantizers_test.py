@@ -147,7 +147,7 @@ def test_sawb_at_four_bits_is_close_to_the_best_clip(density):
 @pytest.mark.parametrize("factory", [quantizers.sawb, quantizers.sawb_plus])
 @pytest.mark.parametrize("bits", [7, 8])
 def test_sawb_is_refused_where_its_clip_is_bad(bits, factory):
-    message = f"`bits` must be 2 to 6 for SAWB, got {bits}: its clip .* error .* use max_abs"
+    message = f"`bits` must be 2 to 6 for SAWB, got {bits}. With more .* unstable; use `max_abs`"
     with pytest.raises(ValueError, match=message):
         factory(bits)
 

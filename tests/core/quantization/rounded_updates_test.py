@@ -210,7 +210,7 @@ def test_shards_that_were_updated_apart_are_packed_with_their_codes():
 
     gathered = lambda kernel, x: x @ jax.lax.all_gather(kernel, "model", tiled=True)  # noqa: E731
     tx = gossamer.straight_through(optax.sgd(0.0), gathered, X)
-    with pytest.raises(ValueError, match=r"gathers its weights.*give `jax.shard_map\(function"):
+    with pytest.raises(ValueError, match=r"gathers its weights.*pass `jax.shard_map\(function"):
         jax.eval_shape(map_over_inputs(tx.init, spec, state_specs), kernel)
 
 
@@ -284,7 +284,7 @@ def test_what_it_cannot_do_is_refused_with_the_remedy():
     with pytest.raises(ValueError, match="`params` must be given"):
         tx.update(PARAMS, state)
     shards = PARAMS | {"kernel": PARAMS["kernel"][:32]}
-    with pytest.raises(ValueError, match="a weight is rounded whole"):
+    with pytest.raises(ValueError, match="each weight is quantized as a whole"):
         tx.update(shards, state, shards)
     with pytest.raises(ValueError, match="must be the optimizer's state"):
         gossamer.pack_model(tx, state.inner_state)
@@ -296,7 +296,7 @@ def test_what_it_cannot_do_is_refused_with_the_remedy():
 def test_clips_collectives_and_links_after_it_are_refused():
     sgd = optax.sgd(1.0)
     learned = Policy(weights=(("kernel", lsq(4)),))
-    with pytest.raises(ValueError, match="no learned or calibrated clips"):
+    with pytest.raises(ValueError, match="no learned or calibrated clipping thresholds"):
         gossamer.straight_through(sgd, apply, X, policy=learned).init(PARAMS)
     with pytest.raises(ValueError, match="needs a named axis"):
         gossamer.straight_through(sgd, lambda w: jax.lax.pmean(loss(w, X), "data")).init(PARAMS)
@@ -304,5 +304,5 @@ def test_clips_collectives_and_links_after_it_are_refused():
     outer_loops = [gossamer.local_steps(wrap(sgd), 2, lean=lean) for lean in (False, True)]
     for outer in gossamer.dpsgd(wrap(sgd), ring), *outer_loops:
         start = gossamer.replicate((PARAMS, outer.init(PARAMS), X), 2)
-        with pytest.raises(ValueError, match="must be around the whole optimizer"):
+        with pytest.raises(ValueError, match="must wrap the whole optimizer"):
             gossamer.parallelize(make_step(outer), 2)(*start)

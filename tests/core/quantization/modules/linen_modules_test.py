@@ -115,7 +115,7 @@ def test_a_function_takes_keywords_and_its_file_has_the_one_loader(tmp_path):
     expected = jax.jit(network.apply)(*load(path, variables), IMAGES)
     np.testing.assert_array_equal(jax.jit(small.apply)(small.params, IMAGES), expected)
 
-    with pytest.raises(ValueError, match="learns clips"):
+    with pytest.raises(ValueError, match="learns clipping thresholds"):
         gossamer.pack_model(network, variables)
     gossamer.pack_model(network, variables, clips).save(path)
     small = gossamer.load_pretrained(path, network)
