@@ -13,6 +13,8 @@ from jax.extend import source_info_util
 from jax.extend.core import JaxprEqn, Literal, jaxprs_in_params
 from jax.interpreters import mlir
 
+from .guards import diagnostics
+
 # The primitives that call one jaxpr, by what is lost if its equations take their place.
 PLAIN_CALLS = frozenset({"jit", "closed_call", "eval_jaxpr"})  # only the shardings of `jit`
 CHECKPOINTS = frozenset({"remat2", "remat_opt"})  # what the derivative saves and recomputes
@@ -158,6 +160,7 @@ def comes_from(equation: JaxprEqn, package: ModuleType) -> bool:
     return source_info_util.summarize(equation.source_info).startswith(package.__path__[0])
 
 
+@diagnostics.optional(True)  # An exportable program has no native kernel and no host callback.
 def is_for_export(context: mlir.LoweringRuleContext) -> bool:
     """Tells a lowering rule whether ``jax.export`` calls it, for which JAX has no public way."""
     return context.module_context.lowering_parameters.for_export

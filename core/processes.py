@@ -20,7 +20,6 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax._src import distributed
 from jax.experimental import multihost_utils
 
 from . import jax_cache, simulated_devices
@@ -73,7 +72,7 @@ def join(
         raise ValueError(f"`timeout` must be a positive number of seconds, got {timeout}.")
     if partition_index is not None and not _is_index(partition_index):
         raise ValueError(
-            f"`partition_index` must be an integer from 0 on, got {partition_index!r}."
+            f"`partition_index` must be a non-negative integer, got {partition_index!r}."
         )
     if isinstance(local_device_ids, int):
         local_device_ids = [local_device_ids]
@@ -196,6 +195,13 @@ def _find_kubernetes() -> None:
         raise KeyError("KUBERNETES_SERVICE_HOST")
 
 
+def coordinator() -> Any:
+    """Returns the key-value store of ``jax.distributed``, which has no public name."""
+    from jax._src.distributed import global_state
+
+    return global_state.client
+
+
 def are_several() -> bool:
     """Whether the program has more than one process."""
     return jax.process_count() > 1
@@ -214,11 +220,10 @@ def wait(reason: str) -> None:
 
 def all_arrive(reason: str, seconds: float) -> bool:
     """Whether all processes call this in time; safe even while others wait in a collective."""
-    client = distributed.global_state.client
-    if client is None:
+    if not jax.distributed.is_initialized():
         return True
     try:
-        client.wait_at_barrier(f"gossamer/{reason}", int(1000 * seconds))
+        coordinator().wait_at_barrier(f"gossamer/{reason}", int(1000 * seconds))
     except jax.errors.JaxRuntimeError:
         return False
     return True
@@ -240,7 +245,7 @@ def exchange(topic: str, value: Any, seconds: float) -> list[Any] | None:
     """
     if not are_several():
         return [value]
-    client: Any = distributed.global_state.client
+    client = coordinator()
     prefix, deadline = f"gossamer/exchange/{topic}/", time.monotonic() + seconds
     client.key_value_set(f"{prefix}{jax.process_index()}", json.dumps(value))
     pause = 0.002
@@ -259,9 +264,8 @@ def exchange(topic: str, value: Any, seconds: float) -> list[Any] | None:
 def give_up(topic: str) -> None:
     """Tells the other processes not to wait for this one in the `exchange` of a topic."""
     if are_several():
-        client: Any = distributed.global_state.client
         key = f"gossamer/exchange/{topic}/{jax.process_index()}"
-        client.key_value_set(key, _GIVEN_UP, allow_overwrite=True)
+        coordinator().key_value_set(key, _GIVEN_UP, allow_overwrite=True)
 
 
 def collect(value: Any) -> list[Any]:

@@ -9,6 +9,7 @@ objects, which Python need not search for garbage as often as it does.
 import contextlib
 import fcntl
 import gc
+import logging
 import os
 import signal
 import socket
@@ -25,7 +26,7 @@ import pytest
 from jax.experimental.compilation_cache import compilation_cache
 
 from gossamer import testing
-from gossamer.core.guards import outside
+from gossamer.core.guards import diagnostics, outside
 from gossamer.testing.fixtures import session_mesh as session_mesh
 from gossamer.testing.fixtures import simulated_mesh as simulated_mesh
 
@@ -95,6 +96,22 @@ def set_jax_cache() -> Iterator[Callable[[bool], None]]:
 
     yield set_enabled
     set_enabled(USES_CACHE)
+
+
+@pytest.fixture(autouse=True)
+def skipped_diagnostics() -> Iterator[list[str]]:
+    """Fails a test in which a diagnostic could not read the internals of JAX or optax."""
+    messages: list[str] = []
+
+    def note(record: logging.LogRecord) -> bool:
+        messages.append(record.getMessage())
+        return True
+
+    diagnostics.LOGGER.setLevel(logging.INFO)
+    diagnostics.LOGGER.addFilter(note)
+    yield messages
+    diagnostics.LOGGER.removeFilter(note)
+    assert not messages
 
 
 @pytest.fixture

@@ -5,10 +5,6 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import optax
-from optax.schedules._inject import WrappedScheduleState  # of `inject_hyperparams`
-
-# The states in which optax counts the steps of a schedule. Adam's own count stays a learner's own.
-_SCHEDULE_STATES = optax.ScaleByScheduleState, WrappedScheduleState
 
 
 def with_statistics(
@@ -73,9 +69,10 @@ def with_common_schedule(
 
 def set_schedules(opt_state: Any, step: Any) -> Any:
     """Returns the state of one or of all learners, with each of its schedules at this step."""
+    injected_state = optax.schedules.WrappedSchedule(optax.constant_schedule(0.0)).init()
 
-    def is_schedule(node: Any) -> bool:
-        return isinstance(node, _SCHEDULE_STATES)
+    def is_schedule(node: Any) -> bool:  # Adam's step count is not one, and stays per replica.
+        return isinstance(node, (optax.ScaleByScheduleState, type(injected_state)))
 
     def at_step(node: Any) -> Any:
         return node._replace(count=jnp.full_like(node.count, step)) if is_schedule(node) else node

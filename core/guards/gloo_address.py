@@ -12,8 +12,6 @@ from typing import Any
 
 import jax
 import jax.extend.backend
-from jax._src import distributed, xla_bridge
-from jax._src.lib import _jax  # pyright: ignore[reportPrivateImportUsage]
 
 _KEY = "gossamer/address/{}"  # in the coordinator's key-value store, by process index
 _WAIT_MILLISECONDS = 300_000  # as long as JAX waits for the other processes' CPU devices
@@ -27,6 +25,9 @@ def use_coordinator_route() -> None:
 
 
 def _make_backend() -> Any:
+    from jax._src import distributed, xla_bridge
+    from jax._src.lib import _jax  # pyright: ignore[reportPrivateImportUsage]
+
     state = distributed.global_state
     if state.client is None or jax.config.values["jax_cpu_collectives_implementation"] != "gloo":
         return xla_bridge.make_cpu_client()

@@ -26,7 +26,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..guards import user_warnings
+from .. import processes
+from ..guards import diagnostics, user_warnings
 from . import paths, state
 from .jit_arguments import find_given
 from .mapping import Nodes
@@ -54,6 +55,7 @@ _WARNINGS = {
 }
 
 
+@diagnostics.optional(None)
 def warn_if_processes_differ(
     arrays: Arrays, examples: Collection[Path], batch_axis: int, nodes: Nodes
 ) -> None:
@@ -80,7 +82,7 @@ def warn_if_processes_differ(
     weights = {x: value for x, value in values.items() if x not in batch and _is_weight(x, value)}
     # Also without values there is a record: nobody shall wait for a trace that is cached by now.
     ours = {"is_call": given.is_call, "batch": _sketch_all(batch), "weights": _sketch_all(weights)}
-    _coordinator().key_value_set(f"{topic}/{own}", json.dumps(ours), allow_overwrite=True)
+    processes.coordinator().key_value_set(f"{topic}/{own}", json.dumps(ours), allow_overwrite=True)
 
     theirs = _read(topic, other, waits=given.is_call)
     if theirs.get("is_call") != given.is_call:
@@ -111,19 +113,15 @@ def _name_step(arrays: Arrays, mesh: jax.sharding.Mesh) -> str:
     return f"gossamer/agreement/{hashlib.sha256(description.encode()).hexdigest()}"
 
 
-def _coordinator() -> Any:
-    from jax._src.distributed import global_state  # JAX has no public name for its store
-
-    return global_state.client
-
-
 def _read(topic: str, process: int, waits: bool = False) -> dict[str, Any]:
     """Returns what a process has left with the coordinator; an empty record if nothing."""
     key = f"{topic}/{process}"
     try:
         if waits:
-            return json.loads(_coordinator().blocking_key_value_get(key, 1000 * _PATIENCE_SECONDS))
-        return json.loads(_coordinator().key_value_try_get(key))
+            return json.loads(
+                processes.coordinator().blocking_key_value_get(key, 1000 * _PATIENCE_SECONDS)
+            )
+        return json.loads(processes.coordinator().key_value_try_get(key))
     except jax.errors.JaxRuntimeError:  # not found, or not in time
         return {}
 

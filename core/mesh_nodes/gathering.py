@@ -11,8 +11,8 @@ from typing import Any
 import jax
 
 from .. import annotations
-from ..guards import user_warnings
-from ..replicas import surroundings
+from ..guards import diagnostics, user_warnings
+from ..replicas import chain_order
 from . import paths
 from .mapping import Nodes
 from .state import is_per_node
@@ -43,9 +43,10 @@ def _keeps_with_nodes(spec: jax.P, axis_name: str) -> bool:
     return first is jax.P.UNCONSTRAINED or axis_name in annotations.as_axes(first)
 
 
+@diagnostics.optional(None)
 def _find_out_shardings() -> Any:
     """Returns the ``out_shardings`` of the innermost ``jax.jit`` that is being traced, or None."""
-    for frame in surroundings.callers():
+    for frame in chain_order.callers():
         if frame.f_globals.get("__name__") != "jax._src.pjit":
             continue
         for value in frame.f_locals.values():

@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 
 from jax.core import Tracer
 
-from ..replicas import surroundings
+from ..guards import diagnostics
+from ..replicas import chain_order
 from .paths import Path
 
 _JIT, _TRACING = "jax._src.pjit", "jax._src.interpreters.partial_eval"  # modules of JAX
@@ -23,12 +24,13 @@ class Given(NamedTuple):
     is_call: bool  # whether the function will run on them, and is not only traced or lowered
 
 
+@diagnostics.optional(Given({}, is_call=False))
 def find_given(arrays: Mapping[Path, Any]) -> Given:
     """Finds the values of those arrays that have come through all ``jax.jit`` unchanged."""
     value_of: dict[int, Any] = {}  # by the identity of a tracer, which its frame keeps alive
     entries: list[str] = []  # the functions of `_JIT` on the stack, the outermost first
     passed: list[Any] = []  # to the latest `jax.jit`, until their tracers are found
-    for frame in reversed(list(surroundings.callers())):
+    for frame in reversed(list(chain_order.callers())):
         module = frame.f_globals.get("__name__")
         if module == _JIT:
             entries.append(frame.f_code.co_name)

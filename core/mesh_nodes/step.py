@@ -181,8 +181,8 @@ def _agree_on_nodes(given: Nodes, axis_name: str, updates: list[UpdateCall]) -> 
             raise ValueError(
                 "`across_nodes` and `per_node` must use the same mesh and inter-node axis, got "
                 f"axis {other.axis_name!r} of {other.mesh} and axis {nodes.axis_name!r} of "
-                f"{given.mesh}. Pass the same mesh to both, and name the axis to `across_nodes` "
-                "with `axis_name`; `per_node` uses that axis by default."
+                f"{given.mesh}. Pass the same mesh to both, and set `axis_name` in "
+                "`across_nodes`; `per_node` uses that axis by default."
             )
     return nodes
 

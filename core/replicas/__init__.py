@@ -21,7 +21,8 @@ Local steps:
 
 Checks of the caller:
 
-    surroundings    the axis, the devices and the rest of the optax chain
+    surroundings    the axis and the devices
+    chain_order     the transforms that follow in the optax chain
     unmapped        per-replica arrays that a map declares as replicated
     savings         a configuration that sends as much as dense training
 """

@@ -13,7 +13,8 @@ import jax
 import jax.numpy as jnp
 
 from .. import annotations, trees
-from . import surroundings
+from ..guards import diagnostics
+from . import chain_order, surroundings
 
 
 class _Call(NamedTuple):
@@ -60,13 +61,14 @@ def check(axis_name: str, state: Any, *, own_state: Any = None, own_weights: Any
     )
 
 
+@diagnostics.optional(None)
 def _find_call(axis_name: str) -> _Call | None:
     """Finds the innermost ``pmap`` or ``shard_map`` over an axis that is being traced."""
 
     def names_axis(spec: jax.P | None) -> bool:
         return spec is not None and any(annotations.restrict(spec, (axis_name,)))
 
-    for frame in surroundings.callers():
+    for frame in chain_order.callers():
         module = frame.f_globals.get("__name__")
         if module not in ("jax._src.pmap", "jax._src.shard_map"):
             continue
@@ -107,10 +109,10 @@ def check_own(params: Any, axis_name: str) -> None:
     for path, leaf in jax.tree_util.tree_leaves_with_path(params):
         if not _varies(leaf, axis_name):
             raise ValueError(
-                "`params` must be each learner's own copy (one per data-parallel replica), but the "
+                "`params` must be a separate copy on each data-parallel replica, but the "
                 f"array at {jax.tree_util.keystr(path) or 'the root'} is replicated over the axis "
                 f"{axis_name!r}. Under `jax.shard_map` with `check_vma=True`, its gradient is then "
-                "already the sum over the learners instead of a local gradient. Add a leading axis "
+                "already the sum over the replicas instead of a local gradient. Add a leading axis "
                 "of replicas to the parameters, compute the gradients at "
                 f'`jax.lax.pcast(params, "{axis_name}", to="varying")`, or use '
                 "`gossamer.parallelize`."

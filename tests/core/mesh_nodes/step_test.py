@@ -220,7 +220,7 @@ def test_results_are_those_of_the_whole_batch(summed):
         (lambda rows, g: None, {"rows": ROWS[:3]}, "multiple of the 2 nodes"),
         (lambda rows, g: None, {"mean_every": 0}, "`mean_every` must be at least 1"),
         (lambda rows, g: None, {"axis_name": "node"}, "leave it out for 'learner'"),
-        (lambda rows, g: None, {"axis_name": "fsdp"}, "name the axis to `across_nodes`"),
+        (lambda rows, g: None, {"axis_name": "fsdp"}, "set `axis_name` in `across_nodes`"),
         (lambda rows, g: None, {"batch_axis": 1}, "dimension 1 of `batch` must be a multiple"),
     ],
 )

@@ -51,7 +51,7 @@ def update(transform, engine="vmap"):
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_that_a_learner_may_skip_is_refused(name):
     lonely = optax.apply_if_finite(optax.chain(optax.trace(0.9), LINKS[name]), 3)
-    with pytest.raises(ValueError, match="around the optimizer alone"):
+    with pytest.raises(ValueError, match="Wrap only the local optimizer"):
         update(lonely, "shard_map")
     update(lonely)  # where all are in one place nobody waits
 
@@ -60,7 +60,7 @@ def test_an_exchange_that_a_learner_may_skip_is_refused(name):
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_without_learners_is_refused(name):
     params = random_tree(0, 1)
-    with pytest.raises(NameError, match="no axis of learners 'learner' here: run the step by"):
+    with pytest.raises(NameError, match=r"no axis 'learner' here\. Wrap the training step"):
         jax.jit(LINKS[name].update)(params, LINKS[name].init(params), params)
 
 
@@ -68,7 +68,7 @@ def test_an_exchange_without_learners_is_refused(name):
 @pytest.mark.parametrize("name", AVERAGES)
 def test_nothing_of_optax_follows_an_average_of_weights(name):
     for last in (optax.sgd(0.1), optax.clip_by_global_norm(1.0), optax.add_decayed_weights(0.1)):
-        with pytest.raises(ValueError, match="must be the last link of an optax chain, got optax"):
+        with pytest.raises(ValueError, match="must be last in an optax chain, got optax"):
             update(optax.chain(AVERAGES[name], last))
     with pytest.raises(ValueError, match="`params` must be given"):
         AVERAGES[name].update(random_tree(0, 4), AVERAGES[name].init(random_tree(0, 4)))
@@ -109,7 +109,7 @@ WRONG_ORDERS = {
 @pytest.mark.newest
 @pytest.mark.parametrize("name", WRONG_ORDERS)
 def test_a_wrong_order_is_refused_in_other_spellings(name):
-    with pytest.raises(ValueError, match="must be the last link of an optax chain, got optax"):
+    with pytest.raises(ValueError, match="must be last in an optax chain, got optax"):
         update(WRONG_ORDERS[name])
 
 
@@ -202,7 +202,9 @@ def test_each_transform_of_optax_is_refused_after_an_average_unless_it_keeps_it(
         with warnings.catch_warnings(action="ignore"):  # of those that optax has deprecated
             chain = optax.chain(average, factory(**required))
             state = jax.eval_shape(chain.init, params)
-        with pytest.raises((ValueError, LookupError), match=r"last link|accepted") as caught:
+        with pytest.raises(
+            (ValueError, LookupError), match=r"last in an optax chain|accepted"
+        ) as caught:
             chain.update(params, state, params)
         if caught.type is LookupError:
             accepted.add(name)

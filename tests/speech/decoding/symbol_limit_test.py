@@ -114,8 +114,8 @@ def test_executable_can_be_serialized(search):
 import jax, numpy as np
 from jax.experimental import serialize_executable
 from gossamer.speech import {search.__name__} as search
-networks = dict(predictor_step=lambda x, _: (x[:, None], ()), joiner=lambda a, b: a + b, initial_state=())
-decode = jax.jit(lambda x: search(x, 0 * x[..., 0], **networks))
+networks = dict(predictor_step=lambda x, _: (x[:, None], ()), joiner=lambda a, b: a + b)
+decode = jax.jit(lambda x: search(x, 0 * x[..., 0], **networks, initial_state=()))
 serialize_executable.serialize(decode.lower(np.ones((1, 2, 3))).compile())
 """
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -1,0 +1,27 @@
+"""Keeps a diagnostic that reads another library's internals from breaking valid training."""
+
+import functools
+import logging
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+LOGGER = logging.getLogger("gossamer.diagnostics")  # The test suite fails on any of its messages.
+
+
+def optional(fallback: object) -> Callable[[Function], Function]:
+    """Makes a function log and return `fallback` if the internals that it reads have changed."""
+
+    def decorate(read: Function) -> Function:
+        @functools.wraps(read)
+        def guarded(*arguments: Any, **keywords: Any) -> Any:
+            try:
+                return read(*arguments, **keywords)
+            except (AttributeError, ImportError, LookupError, TypeError, ValueError) as error:
+                LOGGER.info("skipped the diagnostic %s: %r", read.__qualname__, error)
+                return fallback
+
+        return cast(Function, guarded)
+
+    return decorate

@@ -1,0 +1,183 @@
+"""Raises if an optax transform follows one that averages parameters, and so distorts the average.
+
+A transform cannot ask optax what surrounds it, so this module reads optax's stack frames and
+closures while JAX traces the step. If a version of optax looks different, the check is skipped.
+"""
+
+import functools
+import inspect
+import operator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import FrameType
+from typing import Any
+
+import jax
+import optax
+
+from ..guards import diagnostics
+
+# The name prefixes of optax's transforms that change the updates. All other transforms pass the
+# updates on, set them to zero, project the weights, or run a user's function.
+RULES = (
+    *("scale", "add_", "clip", "trace", "ema", "normalize", "centralize", "adaptive_grad_clip"),
+    *("reduce_on_plateau", "apply_every", "differentially_private_aggregate"),
+    *("lookahead", "mechanize", "sam", "schedule_free", "dadapt_adamw", "momo", "prodigy"),
+    "optimistic_adam",
+)
+# Wrappers that pass on what their `inner` transform returns. All but `flatten` nest its state.
+_WRAPPERS = (
+    *("apply_if_finite", "conditionally_mask", "conditionally_transform"),
+    *("flatten", "split_real_and_imaginary"),
+)
+# Wrappers that rescale what their inner optimizer returns. Around `diloco`, they leave most of the
+# distance between the replicas in place.
+_RESCALING_WRAPPERS = "schedule_free", "mechanize"
+Link = tuple[Callable[..., Any], Any]  # a transform in a chain: its update function and state
+
+
+def check_average(params: Any) -> Any:
+    """Returns `params`; raises if they are None, or if a later transform changes their average.
+
+    The check knows only the optax transforms and wrappers that this module names.
+    """
+    if params is None:
+        raise ValueError(
+            "`params` must be given to `update`, because this optimizer averages parameters across "
+            "replicas. Call `optimizer.update(grads, opt_state, params)`."
+        )
+    averaged = _list_paths(params)
+    for frame in callers():
+        for wrapper in _RESCALING_WRAPPERS:
+            if is_in(frame, wrapper):
+                raise ValueError(
+                    f"`optax.contrib.{wrapper}` must not wrap a transform that averages parameters "
+                    "across replicas, because it would rescale the averaging. Wrap the inner "
+                    f"optimizer instead, as in `local_steps(optax.contrib.{wrapper}(...), 100)`."
+                )
+        if name := _find_later_rule(frame, averaged):
+            raise ValueError(
+                "a transform that averages parameters across replicas, such as gossip, must be "
+                f"last in an optax chain, got optax.{name} after it. That would "
+                f"distort the averaged parameters. {_describe_remedy(name)}"
+            )
+    return params
+
+
+def _describe_remedy(name: str) -> str:
+    if name == "contrib.reduce_on_plateau":  # Before Adam or Muon, its factor would have no effect.
+        return (
+            "Take it out of the chain, and scale the learning rate by its `state.scale` through "
+            "`optax.inject_hyperparams`, as docs/real_steps.md shows."
+        )
+    if name in ("MultiSteps", "apply_every"):
+        return "To accumulate gradients, wrap the whole chain in `optax.MultiSteps` instead."
+    return (
+        f"Move optax.{name} before the averaging transform, or into the inner optimizer of "
+        "`local_steps` or `dpsgd` if it must act on the optimizer's updates."
+    )
+
+
+def callers() -> Iterator[FrameType]:
+    """Yields the frames of the call stack, the innermost first."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def is_in(frame: FrameType, transform: str) -> bool:
+    """Whether a stack frame runs inside the optax transform of this name."""
+    is_nested = frame.f_code.co_qualname.startswith(f"{transform}.<locals>.")
+    return is_nested and frame.f_globals.get("__name__", "").startswith("optax.")
+
+
+@diagnostics.optional(None)
+def _find_later_rule(frame: FrameType, averaged: set[Any]) -> str | None:
+    """Names the first transform that changes the updates later in the chain that a frame runs."""
+    names = (_find_rule(*x, frame.f_locals["updates"], averaged) for x in list_later_links(frame))
+    return next(filter(None, names), None)
+
+
+@diagnostics.optional(())
+def list_later_links(frame: FrameType) -> Sequence[Link]:
+    """Lists the transforms after the running one, if a frame is an optax chain's update."""
+    if is_in(frame, "chain") and frame.f_code.co_name != "init_fn":
+        updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
+        return list(zip(updates, states, strict=True))[updates.index(running) + 1 :]
+    if is_in(frame, "named_chain") and frame.f_code.co_name != "init_fn":
+        transforms, running, states = (frame.f_locals[x] for x in ("transforms", "name", "state"))
+        position = [name for name, _ in transforms].index(running)
+        return _name_links(transforms[position + 1 :], states)
+    return []
+
+
+def _name_links(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
+    return [(transform.update, states[name]) for name, transform in transforms]
+
+
+def _find_rule(update: Any, state: Any, updates: Any, averaged: set[Any]) -> str | None:
+    """Finds a transform of optax that changes the updates inside an update function.
+
+    Args:
+        update: the function.
+        state: its state.
+        updates: a tree like those that it takes.
+        averaged: the paths of the weights that gossip averages; masks may keep a rule off them.
+
+    Returns:
+        The name of the transform, or None.
+    """
+    if isinstance(getattr(update, "__self__", None), optax.MultiSteps):
+        return "MultiSteps"
+    if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
+        return None
+    name, _, _ = update.__qualname__.partition(".")
+    inside = inspect.getclosurevars(update).nonlocals
+    if name == "with_extra_args_support":
+        links = [(inside["tx"].update, state)]
+    elif name == "chain":
+        links = list(zip(inside["update_fns"], state, strict=True))
+    elif name == "named_chain":
+        links = _name_links(inside["transforms"], state)
+    elif name == "inject_hyperparams":  # which builds its transform anew in every update
+        inner = inside["inner_factory"](**inside["other_hps"], **state.hyperparams)
+        links = [(inner.update, state.inner_state)]
+    elif name == "masked":
+        updates = _apply_mask(inside["mask"], updates)
+        is_harmless = averaged.isdisjoint(_list_paths(updates))
+        links = [] if is_harmless else [(inside["inner"].update, state.inner_state)]
+    elif name == "partition":
+        labels = inside["param_labels"]
+        labels = labels(updates) if callable(labels) else labels
+        links = []
+        for group, transform in inside["transforms"].items():
+            mask = jax.tree.map(functools.partial(operator.eq, group), labels)
+            links.append((optax.masked(transform, mask).update, state.inner_states[group]))
+    elif name in _WRAPPERS:
+        links = [(inside["inner"].update, state if name == "flatten" else state.inner_state)]
+    elif not name.startswith(RULES) or _is_neutral(name, inside):
+        return None
+    else:
+        return f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
+    return next(filter(None, (_find_rule(*link, updates, averaged) for link in links)), None)
+
+
+def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
+    """Tells whether the options of a transform make it keep the updates, or freeze the weights."""
+    if name == "scale":
+        factor = options.get("step_size")
+        return isinstance(factor, int | float) and factor in (0, 1)
+    period = options.get("k")
+    return name == "apply_every" and isinstance(period, int) and period == 1
+
+
+def _apply_mask(mask: Any, updates: Any) -> Any:
+    """Returns what the transform inside ``optax.masked`` gets of a tree."""
+    # A mask that is a module of equinox can be called too, but its leaves cannot.
+    leaves = jax.tree.leaves(mask)
+    flags = mask(updates) if leaves and all(map(callable, leaves)) else mask
+    return jax.tree.map(lambda flag, part: part if flag else optax.MaskedNode(), flags, updates)
+
+
+def _list_paths(tree: Any) -> set[Any]:
+    return {path for path, _ in jax.tree.leaves_with_path(tree)}
