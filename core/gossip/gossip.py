@@ -1,24 +1,27 @@
-"""Gossip averaging as the last transform of an optax chain: decentralized SGD in two orders.
+"""Decentralized SGD: gossip averaging as the last transform of an optax chain.
 
-Each of n learners holds its own weights x_i and computes its update u_i (for SGD, -a g_i) at x_i.
-Instead of averaging gradients, learners average weights with their neighbors through a doubly
-stochastic matrix W (see `topology`).  The two orders of averaging and update are
+Each of n data-parallel replicas has its own parameters x_i, and computes an update u_i from its
+local gradient (for SGD, u_i = -a g_i). Instead of all-reducing gradients, each replica averages its
+parameters with those of its neighbors. The weights of that average form a doubly stochastic mixing
+matrix W; see `topology`. There are two orders of averaging and updating:
 
-    AWC, adapt while communicate (D-PSGD):    x_i <- sum_j W_ij x_j + u_i
-    ATC, adapt, then combine:                 x_i <- sum_j W_ij (x_j + u_j)
+    AWC, adapt while communicating (D-PSGD):    x_i <- sum_j W_ij x_j + u_i
+    ATC, adapt, then combine:                   x_i <- sum_j W_ij (x_j + u_j)
 
-AWC can overlap communication with the gradient, but on a quadratic of curvature h its consensus
-modes are lambda_k - a h, so that it needs a h < 1 + lambda_min(W): 2/3 on a ring of even n.  The
-modes of ATC are lambda_k (1 - a h), never worse than those of synchronous SGD.
+`gossip_update` implements these equations. AWC can overlap communication with the gradient
+computation, but is less stable. On a quadratic loss with curvature h, each eigenvalue lambda of W
+gives AWC a mode that is multiplied by lambda - a h in every step. AWC therefore needs
+a h < 1 + min(lambda), which is 2/3 on a ring of even n. The factors of ATC are lambda (1 - a h), so
+ATC is stable whenever synchronous SGD is.
 
-A learner is a position on a named axis; `learners` runs the same function under ``jax.vmap``,
-``jax.shard_map`` and ``jax.pmap``.  Every sum here has one fixed order, so in float32 and float64
-the engines agree bit for bit; last bits differ only in the all-reduce of the complete graph, and
-after Adam on a CPU and jax 0.12, where the compiler contracts a product with such a sum in one
-engine.  Whatever precedes `mix` sees one learner only: a clipping by global norm is local, and
-momenta are not averaged.  Statistics of batch normalization are no parameters and are not mixed:
-each learner keeps its own, of its own data, and evaluation takes their mean together with that of
-the weights, see `learners.average`.
+A replica is a position on a named axis, so the same code runs under ``jax.vmap``, ``jax.shard_map``
+and ``jax.pmap``. Sums have a fixed order, so all three agree bit for bit in float32 and float64.
+There are two exceptions: the complete graph's all-reduce, and Adam on a CPU with jax 0.12, where
+the compiler fuses a multiplication with the sum under only one of them.
+
+Transforms before `mix` see only one replica: gradient clipping is local, and momentum is not
+averaged. Batch normalization statistics are not averaged either. For evaluation, average them
+together with the parameters, using `learners.average`.
 
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
@@ -53,47 +56,56 @@ from ..replicas import (
 from . import mixing
 from .topology import Topology, complete
 
-Order = Literal["awc", "atc"]  # Whether learners average before or after their update; see `mix`.
-Form = Literal["A", "B"]  # At which weights `delay_by_one` expects the gradient.
+Order = Literal["awc", "atc"]  # Whether replicas average before or after their update.
+Form = Literal["A", "B"]  # Whether `delay_by_one` uses the current or previous parameters.
 
 
 class MixState(NamedTuple):
     """State of `mix`."""
 
-    step: jax.Array  # [] int32: number of updates so far; selects the mixing matrix
+    step: jax.Array  # [] int32: the number of updates so far, which selects the mixing matrix
 
 
 class MeanState(NamedTuple):
-    """State of `all_reduce`: none, but a chain that has it keeps its learners equal."""
+    """State of `all_reduce`. It is empty; its type shows that a chain keeps all replicas equal."""
 
 
 class DelayState(NamedTuple):
     """State of form B in `delay_by_one`."""
 
-    previous: Any  # the parameters of one step before, their tree, shapes and dtypes
+    previous: optax.Params  # the parameters of the previous step
+
+
+def gossip_update(
+    pull: Callable[[Any], Any], updates: optax.Updates, params: optax.Params, order: Order
+) -> optax.Updates:
+    """Returns u + (W - I) y, where y is x for AWC and x + u for ATC; `pull` computes (W - I) y."""
+    y = params if order == "awc" else optax.apply_updates(params, updates)
+    return jax.tree.map(lambda u, correction: (u + correction).astype(u.dtype), updates, pull(y))
 
 
 def mix(
     topology: Topology, axis_name: str | None = "learner", order: Order = "awc"
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages the parameters of neighboring learners; last in an optax chain.
+    """Averages the parameters of neighboring replicas. Put it last in an optax chain.
 
-    With y = x (AWC) or y = x + u (ATC) the transform turns the update u into
+    With y = x for AWC and y = x + u for ATC, the transform replaces the update u_i with
 
         u_i + sum_j W_ij (y_j - y_i),
 
-    which ``optax.apply_updates`` adds to x.  Written in differences, learners that agree are left
-    exactly as they are, and what one neighbor gains the other loses.  Sums run in float32 or
-    better; learners exchange the dtype of the parameters, one array for each exchange with others,
-    see `mixing.pull`: ring gossip moves as many bytes as an all-reduce around a ring, in one step.
+    which ``optax.apply_updates`` adds to x_i. Because the sum is over differences, replicas with
+    equal parameters stay exactly equal, and the mean over all replicas is preserved. Messages have
+    the dtype of the parameters, and sums use float32 or wider. On a ring, each replica sends about
+    as many bytes as in a ring all-reduce, but in a single round of messages.
 
     Args:
-        topology: who averages with whom; as many learners as `axis_name` has positions.
-        axis_name: the axis of learners; None for a single learner, where this is the identity.
-        order: "awc" for W x + u, "atc" for W (x + u).
+        topology: the communication graph. Its number of replicas must equal the size of the axis.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            updates pass through unchanged.
+        order: "awc" computes W x + u, and "atc" computes W (x + u).
 
     Returns:
-        A transform whose ``update`` needs `params` and keeps the dtype of the updates.
+        A transform whose ``update`` requires `params`, and keeps the dtype of the updates.
 
     Example:
         >>> from gossamer.core.gossip import mix
@@ -103,29 +115,30 @@ def mix(
 
     def pull(weights, step):
         axis = surroundings.resolve(str(axis_name))
-        # Old weights are ready before any gradient; new ones become ready array by array.
+        # AWC can send all arrays at once. In ATC, each array is sent when its update is ready.
         return mixing.pull(weights, topology, step, axis, together=order == "awc")
 
     return mix_by(pull, topology.num_learners, axis_name, order, elementwise=True)
 
 
 def mix_by(
-    pull: Callable[[Any, jax.Array], Any],
+    pull: Callable[[optax.Params, jax.Array], optax.Updates],
     num_learners: int,
     axis_name: str | None = "learner",
     order: Order = "awc",
     *,
     elementwise: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
-    """The transform of `mix`, for any method of exchanging weights.
+    """Builds the transform of `mix` for any method of exchanging parameters.
 
     Args:
-        pull: ``pull(y, step) -> (W - I) y``, in float32 or better, for one learner's weights y and
-            the [] number of the step.
-        num_learners: as many learners as `axis_name` must have positions.
-        axis_name: the axis of learners; None for a single learner, where this is the identity.
-        order: "awc" for W x + u, "atc" for W (x + u).
-        elementwise: whether `pull` may be given pieces of the arrays, which saves nodes memory.
+        pull: a function ``pull(y, step)`` that returns (W - I) y in float32 or wider, given one
+            replica's parameters y and the scalar step counter.
+        num_learners: the number of replicas, which must equal the size of the axis.
+        axis_name: the name of the data-parallel axis, or None for a single replica.
+        order: "awc" computes W x + u, and "atc" computes W (x + u).
+        elementwise: whether `pull` also works on chunks of the arrays, which saves memory under
+            `across_nodes`.
     """
     check_order(order)
 
@@ -148,60 +161,57 @@ def mix_by(
         mixed = exchange(frozen.hide(updates), frozen.hide(params), state.step, known_specs, axis)
         return frozen.put_back(mixed, updates), next_state
 
-    def exchange(updates: Any, params: Any, step: jax.Array, known_specs: Any, axis: str) -> Any:
+    def exchange(updates, params, step, known_specs, axis):
         operands = updates, params, step
-        num_pieces = _count_pieces(params, axis) if elementwise else 1
-        if num_pieces == 1:
+        num_chunks = _count_chunks(params, axis) if elementwise else 1
+        if num_chunks == 1:
             return add_pull(*operands)
         specs = shards.find_specs(params, known_specs or {}, axis)
-        in_pieces = functools.partial(_in_pieces, add_pull, num_pieces, specs, axis)
+        in_chunks = functools.partial(_in_chunks, add_pull, num_chunks, specs, axis)
         if order == "atc":
-            return in_pieces(*operands)
-        # Accelerators send the old weights while they compute the gradient, but not from a loop.
-        return jax.lax.platform_dependent(*operands, cpu=in_pieces, default=add_pull)
+            return in_chunks(*operands)
+        # Accelerators overlap AWC's messages with the gradient, unless a loop sends the messages.
+        return jax.lax.platform_dependent(*operands, cpu=in_chunks, default=add_pull)
 
     def add_pull(updates, params, step, packed=False):
-        weights = params if order == "awc" else optax.apply_updates(params, updates)
-        if packed:
-            corrections = buckets.map_packed(lambda vector: pull(vector, step), weights)
-        else:
-            corrections = pull(weights, step)
-        return jax.tree.map(lambda u, c: (u + c).astype(u.dtype), updates, corrections)
+        def pull_now(y):
+            return buckets.map_packed(lambda x: pull(x, step), y) if packed else pull(y, step)
+
+        return gossip_update(pull_now, updates, params, order)
 
     return optax.GradientTransformationExtraArgs(init, update)
 
 
-def _count_pieces(params: Any, axis_name: str) -> int:
-    """Counts the pieces in which a node sends its weights, to hold no whole copy of a neighbor."""
+def _count_chunks(params: optax.Params, axis_name: str) -> int:
+    """Counts the chunks in which a node sends its parameters, so no full copy is ever received."""
     if not surroundings.are_nodes() or surroundings.are_simulated(axis_name):
         return 1
     num_devices = math.prod(shards.inner_axes(axis_name).values())
     return pieces.count(sum(x.size for x in jax.tree.leaves(params)) // num_devices)
 
 
-def _in_pieces(
-    add_pull: Callable[..., Any],
-    num_pieces: int,
+def _in_chunks(
+    add_pull: Callable[..., optax.Updates],
+    num_chunks: int,
     specs: list[jax.P],
     axis_name: str,
-    updates: Any,
-    params: Any,
+    updates: optax.Updates,
+    params: optax.Params,
     step: jax.Array,
-) -> Any:
-    """Returns ``add_pull(updates, params, step)``, written over the updates piece by piece."""
+) -> optax.Updates:
+    """Computes ``add_pull(updates, params, step)`` chunk by chunk, overwriting the updates."""
 
-    def of_device(pairs: list[Any], step: jax.Array) -> list[Any]:
-        def of_piece(pairs: list[Any]) -> list[Any]:
-            moves, weights = zip(*pairs, strict=True)
-            # Packed, so that a piece is one message however many layers there are.
-            moves = add_pull(moves, weights, step, packed=True)
-            return list(zip(moves, weights, strict=True))
+    def of_device(pairs, step):
+        def of_chunk(pairs):
+            changes, weights = zip(*pairs, strict=True)
+            # Packing makes each chunk a single message, however many layers there are.
+            return list(zip(add_pull(changes, weights, step, packed=True), weights, strict=True))
 
-        return pieces.as_rows(functools.partial(pieces.on_all_pieces, of_piece, num_pieces), pairs)
+        return pieces.as_rows(functools.partial(pieces.on_all_pieces, of_chunk, num_chunks), pairs)
 
     pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
     pairs = pieces.on_devices(of_device, specs, axis_name, pairs, step)
-    return jax.tree.structure(updates).unflatten(move for move, _ in pairs)
+    return jax.tree.structure(updates).unflatten(change for change, _ in pairs)
 
 
 def check_order(order: Order) -> None:
@@ -271,7 +281,7 @@ def dpsgd(
 def of_good_gradients(
     optimizer: optax.GradientTransformationExtraArgs,
 ) -> optax.GradientTransformationExtraArgs:
-    """Wraps an optimizer so that a gradient that is not finite counts as zero; adds no state."""
+    """Wraps an optimizer so that a gradient with NaN or infinity is treated as zero."""
 
     def update(updates, state, params=None, **extra_args):
         return optimizer.update(non_finite.leave_out_bad(updates), state, params, **extra_args)
@@ -280,18 +290,19 @@ def of_good_gradients(
 
 
 def all_reduce(
-    axis_name: str | None = "learner", *, dtype: Any = None
+    axis_name: str | None = "learner", *, dtype: jax.typing.DTypeLike | None = None
 ) -> optax.GradientTransformation:
-    """Averages gradients over all learners: synchronous SGD; first in an optax chain.
+    """Averages the gradients of all replicas, as in synchronous SGD. Put it first in a chain.
 
-    Learners that start from the same parameters keep them in common.  The mean is the engine's
-    all-reduce, so that engines agree up to rounding only.  A gradient that is not finite counts as
-    zero in it.
+    Replicas that start from equal parameters keep equal parameters. The order of the sum is that of
+    JAX's all-reduce, so ``vmap``, ``shard_map`` and ``pmap`` agree only up to floating-point error.
+    A gradient that contains NaN or infinity is treated as zero.
 
     Args:
-        axis_name: the axis of learners; None for a single learner, where this is the identity.
-        dtype: of what learners send, such as ``jnp.bfloat16`` for half the bytes of float32; by
-            default that of the gradients.
+        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
+            gradients pass through unchanged.
+        dtype: the dtype of the messages. ``jnp.bfloat16`` halves the traffic of float32 gradients.
+            Defaults to the dtype of the gradients.
 
     Example:
         >>> from gossamer.core.gossip import all_reduce
@@ -386,10 +397,10 @@ def delay_by_one(
 
 
 def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Params:
-    """The weights at which an optimizer expects the gradient to be taken.
+    """Returns the parameters at which to compute the gradient for an optimizer.
 
-    They are `params`, except in form B of `delay_by_one`, which keeps the weights of the previous
-    step in `opt_state`. The first step has no previous one, and takes `params`.
+    The result is `params`, except for form B of `delay_by_one`, where it is the previous step's
+    parameters, which `opt_state` stores. In the first step, form B also uses `params`.
 
     Example:
         >>> from gossamer.core.gossip import gradient_params
@@ -403,17 +414,17 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
     place = next((i for i, node in enumerate(nodes) if isinstance(node, DelayState)), None)
     if place is None:
         return params
-    # flax and `across_nodes` put the arrays of a state into boxes of their own.
+    # Flax and `across_nodes` wrap the state's arrays, so restore the structure of `params`.
     previous = jax.tree.structure(params).unflatten(jax.tree.leaves(nodes[place]))
-    if not isinstance(nodes[place - 1], MixState):  # which counts the steps of `delay_by_one`
+    if not isinstance(nodes[place - 1], MixState):  # Without it, there is no step counter.
         return previous
-    # The weights that `init` has seen may since have been replaced by pretrained ones.
+    # The user may have loaded pretrained weights after `init`, so step 0 uses `params`.
     (step,) = jax.tree.leaves(nodes[place - 1])
     return optax.tree.where(jnp.all(step == 0), params, previous)
 
 
 def _remember() -> optax.GradientTransformation:
-    """Keeps the parameters of a step for the gradient of the next one."""
+    """Stores each step's parameters, at which the next step computes its gradient."""
 
     def init(params):
         return DelayState(previous=jax.tree.map(jnp.copy, trees.materialize(params)))
@@ -438,7 +449,7 @@ def consensus_distance(params: optax.Params, axis_name: str = "learner") -> jax.
 
     Example:
         >>> from gossamer.core.gossip import consensus_distance
-        >>> weights = jnp.array([[1.0], [3.0]])  # of two learners, each at 1 from their mean
+        >>> weights = jnp.array([[1.0], [3.0]])  # two replicas, each at distance 1 from the mean
         >>> jax.vmap(consensus_distance, axis_name="learner")(weights).tolist()
         [1.0, 1.0]
     """

@@ -1,17 +1,23 @@
-"""Local steps that keep two arrays besides the weights, and change them in place.
+"""DiLoCo's outer loop, with two arrays of state per parameter, which are updated in place.
 
-Learner i has weights x_i. All share the anchor z, and the inertia u, which is what the momentum
-adds to the next outer step. Once in H steps, with the outer learning rate a:
+Each replica i trains its local parameters x_i with an inner optimizer. All replicas share the
+global parameters z, and the momentum term u that the next outer step will add. Every H steps, they
+take an outer step with learning rate a and Nesterov momentum:
 
-    c_i = what arrives of x_i - z,    d = mean of all c_i,    u <- momentum (u + d),
+    c_i = compress(x_i - z),    d = (1/n) sum_i c_i,    u <- momentum (u + d),
     z <- z + a (d + u),    x_i <- x_i - c_i + a (d + u).
 
-That is Nesterov's outer step of `local_sgd`. What a compression rounds off stays in the learner's
-weights, and so is part of its next change: error feedback without a residual. Under `across_nodes`
-the program's weights serve as the anchor, see `mesh_nodes.anchors`.
+`nesterov_step` implements these equations. The compression error x_i - z - c_i stays in the local
+parameters and is sent in the next round, so error feedback needs no separate residual. The state
+stores z as `anchor` and u as `inertia`. Under `across_nodes`, the training script's own parameters
+serve as z; see `mesh_nodes.anchors`.
 
-With overlap, each step does this for the next H-th of every array, from the weights with which the
-step began, so that its message needs no gradient.
+With `overlap`, every step synchronizes the next 1/H of each array, using the parameters from the
+start of that step. The message then does not depend on the gradient, and can be sent meanwhile.
+
+References:
+    A. Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models", 2023,
+        arXiv:2311.08105.
 """
 
 from collections.abc import Callable
@@ -34,17 +40,17 @@ from . import (
 )
 from .outer_loop import widen
 
-# From a learner's vector and the axis to the mean over the learners, and its own share in that.
+# Maps a replica's change and the axis name to d and c_i: the mean, and what this replica has sent.
 Average = Callable[[jax.Array, str], tuple[jax.Array, jax.Array]]
 
 
 class LeanState(NamedTuple):
-    """State of `lean_steps`. Its trees are like the parameters, float32 or better."""
+    """State of `lean_steps`. Its pytrees match the parameters, in float32 or wider."""
 
-    step: jax.Array  # [] int32: number of inner steps so far
-    inner: Any  # state of the inner optimizer, each learner's own
-    anchor: Any  # z; None where the program's weights serve
-    inertia: Any  # u
+    step: jax.Array  # [] int32: the number of inner steps so far
+    inner: optax.OptState  # the inner optimizer's state, which differs between replicas
+    anchor: Any  # the global parameters z; None if `across_nodes` keeps them in the parameters
+    inertia: Any  # the outer momentum term u
 
 
 class DilocoState(LeanState):
@@ -54,17 +60,26 @@ class DilocoState(LeanState):
 
 
 class _Weight(NamedTuple):
-    """The arrays of one weight, or of a piece of it, in an outer step."""
+    """One parameter array, or a chunk of it, with its optimizer state."""
 
-    own: jax.Array  # x before this step, in the dtype of the parameters; it is only read
-    move: jax.Array  # the update that this step returns
-    anchor: jax.Array
-    inertia: jax.Array
+    local: jax.Array  # x before this step, in the dtype of the parameters; read-only
+    update: jax.Array  # the update that this step returns
+    anchor: jax.Array  # z
+    inertia: jax.Array  # u
 
 
 def exact_mean(change: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
-    """Is the `Average` that compresses nothing."""
+    """Averages the replicas' changes without compression; an `Average`."""
     return reductions.mean_over_learners(change, axis_name), change
+
+
+def nesterov_step(
+    mean: jax.Array, sent: jax.Array, u: jax.Array, learning_rate: float, momentum: float
+) -> tuple[jax.Array, jax.Array, jax.Array]:
+    """Takes an outer step from d and c_i; returns the changes of x_i and of z, and the new u."""
+    u = momentum * (u + mean)
+    outer_update = learning_rate * (mean + u)
+    return outer_update - sent, outer_update, u
 
 
 def lean_steps(
@@ -77,37 +92,39 @@ def lean_steps(
     overlap: bool = False,
     axis_name: str,
 ) -> optax.GradientTransformationExtraArgs:
-    """Wraps the optimizer of one learner in the outer steps above.
+    """Wraps a replica's inner optimizer in DiLoCo's outer loop.
 
     Args:
-        inner: the optimizer that each learner runs on its own gradients.
-        num_steps: H >= 1.
-        average: exchanges the changes.
-        learning_rate: of the outer step.
-        momentum: of the outer step.
-        overlap: whether each step exchanges a piece. The state is the same either way.
-        axis_name: the axis of learners.
+        inner: the optimizer that each replica applies to its local gradients.
+        num_steps: the number H of local steps per outer step, at least 1.
+        average: the function that compresses and averages the replicas' parameter changes.
+        learning_rate: the learning rate of the outer step.
+        momentum: the momentum of the outer step.
+        overlap: whether to synchronize 1/H of the parameters in every step, instead of all of them
+            every H steps. Both settings use the same state.
+        axis_name: the name of the data-parallel axis.
     """
     inner = optax.with_extra_args_support(inner)
 
-    def init(params: Any) -> LeanState:
+    def init(params: optax.Params) -> LeanState:
         anchor = outer_loop.copy_as_anchor(params)
         step = jnp.zeros([], jnp.int32)
         return LeanState(step, inner.init(params), anchor, optax.tree.zeros_like(anchor))
 
     def outer_step(weights: list[_Weight]) -> list[_Weight]:
-        """Takes the outer step for all elements of these arrays, in one exchange."""
+        """Takes the outer step for all these arrays as one vector, so with one exchange."""
         change = jnp.concatenate([_change(weight, overlap).ravel() for weight in weights])
         mean, sent = average(change, surroundings.resolve(axis_name))
-        inertia = momentum * (jnp.concatenate([x.inertia.ravel() for x in weights]) + mean)
-        stride = learning_rate * (mean + inertia)
-        # Behind the barrier each array is written from itself and these, which XLA does in place.
-        vectors = jax.lax.optimization_barrier((stride - sent, stride, inertia))
-        shapes = [weight.own.shape for weight in weights]
+        u = jnp.concatenate([weight.inertia.ravel() for weight in weights])
+        # The barrier lets XLA update each array in place, from itself and these three vectors.
+        vectors = jax.lax.optimization_barrier(
+            nesterov_step(mean, sent, u, learning_rate, momentum)
+        )
+        shapes = [weight.local.shape for weight in weights]
         return list(map(_advance, weights, *(buckets.split(x, shapes) for x in vectors)))
 
     def all_pieces(weights: list[_Weight]) -> list[_Weight]:
-        num_pieces = pieces.count(sum(weight.own.size for weight in weights))
+        num_pieces = pieces.count(sum(weight.local.size for weight in weights))
         return pieces.on_all_pieces(outer_step, num_pieces, weights)
 
     def if_due(weights: list[_Weight], is_due: jax.Array) -> list[_Weight]:
@@ -115,16 +132,16 @@ def lean_steps(
         return pieces.as_rows(lambda rows: in_place.only_if(is_due, exchange, rows), weights)
 
     def update(
-        updates: Any,
+        updates: optax.Updates,
         state: Any,
-        params: Any = None,
+        params: optax.Params | None = None,
         *,
         known_specs: Any = None,
         anchor_is_current: bool = False,
         **extra_args: Any,
-    ) -> tuple[Any, LeanState]:
+    ) -> tuple[optax.Updates, LeanState]:
         axis = outer_loop.check_axis(params, axis_name)
-        if not jax.tree.leaves(params):  # an empty part of an `optax.partition`
+        if not jax.tree.leaves(params):  # `optax.partition` may pass an empty group.
             return updates, state
         unmapped.check(axis, state, own_weights=params)
         step, anchor = outer_loop.begin_step(updates, state.step, axis), state.anchor
@@ -143,7 +160,7 @@ def lean_steps(
         else:
             weights = trained.apply(if_due, weights, outer_loop.is_due(step, num_steps))
 
-        return jax.tree.structure(updates).unflatten(x.move for x in weights), state._replace(
+        return jax.tree.structure(updates).unflatten(x.update for x in weights), state._replace(
             step=jnp.asarray(optax.safe_increment(state.step)),
             inner=inner_state,
             anchor=jax.tree.structure(state.anchor).unflatten(x.anchor for x in weights),
@@ -154,19 +171,21 @@ def lean_steps(
 
 
 def _change(weight: _Weight, overlap: bool) -> jax.Array:
-    """Returns x - z; weights of half precision began at the rounded anchor, which is no change."""
-    own = widen(weight.own) if overlap else weight.own + weight.move
-    return own - _as_held(weight.anchor, weight)
+    """Returns x - z. Half-precision parameters start from a rounded z, so z is rounded here too."""
+    local = widen(weight.local) if overlap else weight.local + weight.update
+    return local - _round_like(weight.anchor, weight)
 
 
-def _advance(weight: _Weight, jump: jax.Array, stride: jax.Array, inertia: jax.Array) -> _Weight:
-    """Applies an outer step, which moves the anchor by `stride`, and the weight by `jump`."""
-    anchor, move = weight.anchor + stride, weight.move + jump
-    if weight.own.dtype != weight.anchor.dtype:  # The weight follows the rounded anchor.
-        move += _as_held(anchor, weight) - _as_held(weight.anchor, weight) - stride
-    return _Weight(weight.own, *optax.tree.cast_like((move, anchor, inertia), weight[1:]))
+def _advance(
+    weight: _Weight, local_correction: jax.Array, outer_update: jax.Array, inertia: jax.Array
+) -> _Weight:
+    """Adds `outer_update` to the global parameters, and `local_correction` to the local update."""
+    anchor, update = weight.anchor + outer_update, weight.update + local_correction
+    if weight.local.dtype != weight.anchor.dtype:  # Half-precision parameters follow the rounded z.
+        update += _round_like(anchor, weight) - _round_like(weight.anchor, weight) - outer_update
+    return _Weight(weight.local, *optax.tree.cast_like((update, anchor, inertia), weight[1:]))
 
 
-def _as_held(array: jax.Array, weight: _Weight) -> jax.Array:
-    """Rounds an array as the weight's dtype does, and returns it in float32 or better."""
-    return widen(array.astype(weight.own.dtype))
+def _round_like(array: jax.Array, weight: _Weight) -> jax.Array:
+    """Rounds an array to the parameter's dtype, and returns it in float32 or wider."""
+    return widen(array.astype(weight.local.dtype))
