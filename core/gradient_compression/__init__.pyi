@@ -1,6 +1,8 @@
 from . import compressed_gossip as compressed_gossip
 from . import error_feedback as error_feedback
 from . import sparsification as sparsification
+from .compressor import Compressor as Compressor
+from .compressor import Reduced as Reduced
 from .diloco_recipe import diloco as diloco
 from .local_muon import muloco as muloco
 from .low_rank import power_sgd as power_sgd

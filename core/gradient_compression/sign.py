@@ -18,7 +18,7 @@ import jax.numpy as jnp
 from .. import trees
 from ..accelerators import precise
 from ..replicas import buckets, collectives
-from .error_feedback import Compressor, Reduced
+from .compressor import Compressor, Reduced
 
 
 def sign_compressor() -> Compressor:

@@ -1,19 +1,25 @@
 """Gradient sparsification: ScaleCom, top-k and random-k.
 
-Learner i wants to send k = p / rate of the p elements of u_i.  If each sends its own largest ones,
-the union that all must receive grows with the number of learners.  ScaleCom lets one learner, the
-leader of the step, choose for all: they send the same indices, which one all-reduce sums, and the
-bytes do not depend on the number of learners.  The leader changes in turn.
+Each of n data-parallel replicas sends k = p / rate of the p elements of its u_i, which is its
+gradient plus its residual. If each replica sends its own largest elements, their union grows with
+n. In ScaleCom, one replica, the leader, selects the indices for all of them. In step t,
 
-    clt_k           cyclic local top-k, the indices of the leader: ScaleCom    constant in n
-    random_k        random indices from a seed that all share                  constant in n
-    gtop_k          their own, merged pair by pair to k again                  grows as log n
-    local_top_k     their own, gathered by all                                 grows as n
-    global_top_k    those of the mean of u, an oracle                          a dense mean
+    leader = t mod n,    I = the indices of the k largest |u_leader|,
+    mean[I] = (1/n) sum_i u_i[I].
 
-All are compressors for `error_feedback.error_feedback`; `scalecom` is the optax transform.
-Arrays are compressed one by one, and what they send is joined into one message.  To choose from the
-whole gradient as one vector, wrap the transform: ``optax.flatten(scalecom(...))``.
+One all-reduce of k values computes that mean, so the traffic does not grow with n. `clt_k`
+implements these equations.
+
+    compressor      indices that a replica sends                     traffic
+    clt_k           the leader's top-k (ScaleCom)                    constant in n
+    random_k        random indices, from a shared seed               constant in n
+    gtop_k          its own top-k, merged pairwise back to k         grows as log n
+    local_top_k     its own top-k, gathered by all replicas          grows as n
+    global_top_k    the top-k of the mean of all u_i (an oracle)     that of a dense all-reduce
+
+These are compressors for `error_feedback.error_feedback`; `scalecom` is the complete transform.
+Each array is compressed separately, and the results share one message. To select from the whole
+gradient as a single vector, use ``optax.flatten(scalecom(...))``.
 
 References:
     C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
@@ -24,7 +30,6 @@ References:
 
 import functools
 import math
-from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -32,10 +37,10 @@ import optax
 
 from ..replicas import buckets, collectives, reductions
 from . import selection
-from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
+from .error_feedback import Compressor, Mask, Rate, Reduced, all_reduce_bytes, error_feedback
 from .selection import CHUNKWISE, SORTED, Selection
 
-VALUE_BYTES = 4  # of the float32 sums that are sent
+VALUE_BYTES = 4  # Values are sent as float32.
 
 
 def scalecom(
@@ -44,9 +49,9 @@ def scalecom(
     axis_name: str | None = "learner",
     *,
     warmup_steps: int = 0,
-    dense: Any = None,
+    dense: Mask = None,
     selection: Selection = CHUNKWISE,
-    specs: Any = None,
+    specs: optax.Params | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Builds the ScaleCom transform, which averages gradients using top-k sparsification.
 
@@ -111,15 +116,15 @@ def scalecom(
     )
 
 
-def layer_rates(operations: Any) -> Any:
-    """Rates by layer, from how much a layer computes for each gradient that it sends.
+def layer_rates(operations: optax.Params) -> optax.Params:
+    """Chooses a compression ratio for each layer from its arithmetic intensity, as ScaleCom does.
 
-    A layer that computes long for its gradients leaves time to send them and is compressed less: 25
-    from 196 operations for each element of the gradient, 50 from 128, and 400 below.
+    A layer that takes long to compute leaves more time to send its gradients, and is compressed
+    less. The ratio is 25 from 196 operations per gradient element, 50 from 128, and 400 below that.
 
     Args:
-        operations: tree of numbers, one for each array: operations of a learner's minibatch in the
-            layer, for each element of its gradient.
+        operations: a pytree with one number per parameter array: the layer's floating-point
+            operations on one replica's minibatch, divided by the size of its gradient.
 
     Example:
         >>> from gossamer.core.gradient_compression.sparsification import layer_rates
@@ -134,14 +139,14 @@ def layer_rates(operations: Any) -> Any:
 
 
 def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
-    """Cyclic local top-k, the compressor of ScaleCom: all learners send what the leader chose.
+    """Builds ScaleCom's compressor, cyclic local top-k: all replicas send the leader's indices.
 
-    It is an argument of `error_feedback.error_feedback`; `scalecom` combines the two.
+    Pass it to `error_feedback.error_feedback`, or use `scalecom`, which combines the two.
 
     Args:
-        selection: `selection.CHUNKWISE` takes the largest element of each chunk of `rate` elements,
-            whose index needs one byte up to a rate of 256 and two beyond. `selection.SORTED` takes
-            the largest elements of the whole array.
+        selection: how the leader selects indices. `selection.CHUNKWISE` selects the largest element
+            in each chunk of `rate` elements; such an index takes one byte up to a ratio of 256, and
+            two bytes beyond. `selection.SORTED` selects the largest elements of the whole array.
 
     Example:
         >>> from gossamer.core.gradient_compression import clt_k
@@ -152,12 +157,12 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
-        leads = jax.lax.axis_index(axis_name) == step % jax.lax.axis_size(axis_name)
-        indices = buckets.map_packed(
-            lambda x: collectives.psum(jnp.where(leads, x, jnp.zeros_like(x)), axis_name),
-            _choose(selection, arrays, rates),
-            axis_name,
-        )
+        is_leader = jax.lax.axis_index(axis_name) == step % jax.lax.axis_size(axis_name)
+
+        def broadcast(x):  # The other replicas add zeros to the leader's indices.
+            return collectives.psum(jnp.where(is_leader, x, jnp.zeros_like(x)), axis_name)
+
+        indices = buckets.map_packed(broadcast, _choose(selection, arrays, rates), axis_name)
         return _mean_at(_locate(selection, indices, arrays, rates), arrays, memory, axis_name)
 
     def traffic(arrays, rates, num_learners):
@@ -167,9 +172,9 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
 
 
 def local_top_k(selection: Selection = SORTED) -> Compressor:
-    """A compressor by which each learner sends its own largest elements to all others.
+    """Builds a compressor in which each replica sends its own largest elements to all others.
 
-    What is sent grows with the number of learners. Give it to `error_feedback.error_feedback`.
+    Its traffic grows with the number of replicas. Pass it to `error_feedback.error_feedback`.
 
     Example:
         >>> from gossamer.core.gradient_compression import local_top_k
@@ -204,10 +209,10 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
 
 
 def global_top_k(selection: Selection = SORTED) -> Compressor:
-    """A compressor that keeps the largest elements of the mean over the learners.
+    """Builds a compressor that keeps the largest elements of the mean over all replicas.
 
-    It saves no bytes, since the dense mean must be known: it is the oracle against which other
-    choices of elements are measured.
+    It saves no traffic, because it needs the dense mean. Use it as an ideal baseline for other
+    methods of selecting elements.
 
     Example:
         >>> from gossamer.core.gradient_compression import global_top_k
@@ -230,14 +235,14 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
 
 
 def gtop_k() -> Compressor:
-    """A compressor that merges the learners' top-k pair by pair, in log2(n) rounds: gTop-k.
+    """Builds the gTop-k compressor, which merges the replicas' top-k pairwise in log2(n) rounds.
 
-    In each round two learners add their k elements and keep the largest k of the sum. An element
-    that is not among the final k stays in its learner's residual. If it is dropped in one round
-    but reaches the end through other learners, the dropped part is lost.
+    In each round, two replicas add their k elements and keep the largest k of the sum. An element
+    that is not among the final k stays in its replica's residual. If an index is dropped in one
+    round but survives through other replicas, the dropped contribution is lost.
 
     Returns:
-        A compressor, for a power of two of learners.
+        A compressor that requires the number of replicas to be a power of two.
 
     Example:
         >>> from gossamer.core.gradient_compression import gtop_k
@@ -252,9 +257,8 @@ def gtop_k() -> Compressor:
         n = jax.lax.axis_size(axis_name)
         if n & (n - 1):
             raise ValueError(
-                "`gtop_k` merges gradients pairwise, so it needs a power of two of learners, got "
-                f"{n}. Use 2, 4, 8, ... learners (data-parallel replicas), or use `clt_k`, which "
-                "supports any number."
+                "`gtop_k` merges gradients pairwise, so the number of replicas must be a power of "
+                f"two, got {n}. `clt_k` supports any number."
             )
         own_positions = _choose(SORTED, arrays, rates)
         positions, values = own_positions, _values(arrays, own_positions)
@@ -273,7 +277,7 @@ def gtop_k() -> Compressor:
             ]
             positions = _choose(SORTED, sums, rates)
             values = _values(sums, positions)
-        # A learner's own element counts as sent only if it is among the final k.
+        # A replica's element counts as sent only if its index is among the final k.
         last = _scatter_all(
             arrays, positions, [jnp.ones(len(where), jnp.int8) for where in positions]
         )
@@ -291,9 +295,9 @@ def gtop_k() -> Compressor:
 
 
 def random_k(seed: int = 0) -> Compressor:
-    """A compressor that sends one random element of each chunk of `rate` elements.
+    """Builds a compressor that sends one random element from each chunk of `rate` elements.
 
-    All learners draw from the same `seed`, so that no indices are sent.
+    All replicas draw the indices from the same `seed`, so only the values are sent.
 
     Example:
         >>> from gossamer.core.gradient_compression import random_k
@@ -316,18 +320,18 @@ def random_k(seed: int = 0) -> Compressor:
     return Compressor(_no_memory, reduce, traffic)
 
 
-def _no_memory(arrays: Any, rates: Any) -> tuple[()]:
+def _no_memory(arrays: list[jax.Array], rates: list[float]) -> tuple[()]:
     del arrays, rates
     return ()
 
 
 def _choose(selection: Selection, arrays, rates) -> list[jax.Array]:
-    """The chosen elements of each array, in the compact form in which their indices are sent."""
+    """Selects elements of each array; returns their indices in the compact form that is sent."""
     return [selection.choose(x, rate) for x, rate in zip(arrays, rates, strict=True)]
 
 
 def _locate(selection: Selection, indices, arrays, rates) -> list[jax.Array]:
-    """The positions in each flattened array that the indices of `_choose` stand for."""
+    """Converts the compact indices from `_choose` to positions in each flattened array."""
     return [
         selection.locate(chosen, x.size, rate)
         for chosen, x, rate in zip(indices, arrays, rates, strict=True)
@@ -335,7 +339,7 @@ def _locate(selection: Selection, indices, arrays, rates) -> list[jax.Array]:
 
 
 def _message_bytes(selection: Selection, arrays, rates) -> int:
-    """Bytes of a learner's indices and values."""
+    """Returns the size in bytes of the indices and values that one replica sends."""
     return sum(
         selection.count(x.size, rate) * (selection.index_bytes(rate) + VALUE_BYTES)
         for x, rate in zip(arrays, rates, strict=True)
@@ -343,7 +347,7 @@ def _message_bytes(selection: Selection, arrays, rates) -> int:
 
 
 def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
-    """The mean over the learners of elements at common positions."""
+    """Averages the elements at `positions`, which must be equal on all replicas."""
     values = _values(arrays, positions)
     means = buckets.map_packed(
         lambda x: reductions.mean_over_learners(x, axis_name), values, axis_name
@@ -352,12 +356,12 @@ def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
 
 
 def _values(arrays, positions) -> list[jax.Array]:
-    """The elements of each array at its flat positions."""
+    """Gathers the elements at `positions` from each flattened array."""
     return [x.reshape(-1)[where] for x, where in zip(arrays, positions, strict=True)]
 
 
 def _without(arrays, positions) -> list[jax.Array]:
-    """The arrays with zeros at the given positions: what stays in the residual."""
+    """Sets the elements at `positions` to zero, which leaves the unsent part of each array."""
     return [
         x.reshape(-1).at[where].set(0.0, unique_indices=True).reshape(x.shape)
         for x, where in zip(arrays, positions, strict=True)
@@ -369,5 +373,5 @@ def _scatter_all(arrays, positions, values) -> list[jax.Array]:
 
 
 def _scatter(x: jax.Array, where: jax.Array, values: jax.Array) -> jax.Array:
-    """Zeros of the shape of `x` with values added at positions."""
+    """Returns zeros shaped like `x`, with `values` added at the flat positions `where`."""
     return jnp.zeros(x.size, values.dtype).at[where].add(values).reshape(x.shape)

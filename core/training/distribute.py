@@ -19,8 +19,9 @@ from typing import Any, NamedTuple, NoReturn
 
 import optax
 
+from .. import gradient_compression
 from ..gossip import gossip, local_sgd
-from ..gradient_compression import compressed_gossip, error_feedback, low_rank, sign, sparsification
+from ..gradient_compression import compressed_gossip, error_feedback, low_rank
 from ..gradient_compression.diloco_recipe import diloco
 from ..gradient_compression.local_muon import count_local_steps, muloco
 from ..gradient_compression.optimizers import low_rank_adamw, sparse_adamw, sparse_sgd
@@ -185,18 +186,12 @@ def _mean(
     config: CompressionConfig, num_steps: int, axis_name: str | None
 ) -> optax.GradientTransformation:
     """The mean over all learners, dense or compressed."""
-    compressors = {
-        "scalecom": sparsification.clt_k,
-        "local_top_k": sparsification.local_top_k,
-        "gtop_k": sparsification.gtop_k,
-        "random_k": sparsification.random_k,
-        "power_sgd": low_rank.power_sgd,
-        "one_bit": sign.sign_compressor,
-    }
     if config.scheme == "none":
         return gossip.all_reduce(axis_name)
+    # Every other scheme is named after the listed function that builds its compressor.
+    name = {"scalecom": "clt_k", "one_bit": "sign_compressor"}.get(config.scheme, config.scheme)
     return error_feedback.error_feedback(
-        compressors[config.scheme](),
+        getattr(gradient_compression, name)(),
         config.rate,
         beta=config.beta,
         axis_name=axis_name,

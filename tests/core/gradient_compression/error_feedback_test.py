@@ -16,21 +16,13 @@ from gossamer.core.gradient_compression.error_feedback import (
     resolve_rates,
 )
 from gossamer.core.gradient_compression.error_feedback import traffic as predicted_traffic
-from gossamer.core.gradient_compression.low_rank import power_sgd
 from gossamer.core.gradient_compression.selection import SORTED
 from gossamer.core.gradient_compression.sign import sign_compressor
 
+from .compressors import LISTED
+
 N = 8
-COMPRESSORS = {
-    "clt_k": sparsification.clt_k(),
-    "clt_k, sorted": sparsification.clt_k(SORTED),
-    "local_top_k": sparsification.local_top_k(),
-    "global_top_k": sparsification.global_top_k(),
-    "gtop_k": sparsification.gtop_k(),
-    "random_k": sparsification.random_k(),
-    "power_sgd": power_sgd(),
-    "signs": sign_compressor(),
-}
+COMPRESSORS = LISTED | {"clt_k, sorted": sparsification.clt_k(SORTED)}
 SHAPES = {"bias": (), "kernel": (3, 2, 5, 4), "matrix": (20, 30), "vector": (31,)}
 
 
@@ -358,7 +350,7 @@ def test_bad_rates_are_refused(rate):
 
 def test_gtop_k_needs_a_power_of_two():
     transform = error_feedback(sparsification.gtop_k(), 6.0)
-    with pytest.raises(ValueError, match="power of two of learners, got 3"):
+    with pytest.raises(ValueError, match="power of two, got 3"):
         learners.parallelize(transform.update, 3)(gradients(0, 3), start(transform, 3))
 
 
@@ -413,7 +405,7 @@ def test_hyperparameters_may_change():
         )
         _, state = learners.parallelize(scheduled.update, 4)(gradients, state)
         np.testing.assert_allclose(state.residual["x"], expected.residual["x"], rtol=1e-6)
-    with pytest.raises(TypeError, match="Another rate goes on from the same state"):
+    with pytest.raises(TypeError, match="can reuse the existing state"):
         run(optax.inject_hyperparams(sparsification.scalecom)(rate=4))
 
 
@@ -428,5 +420,5 @@ def test_an_array_beyond_int32_is_compressed_as_its_pieces_are(monkeypatch):
 
     run = jax.jit(jax.vmap(compress, axis_name="learner"))
     expected = run(np.split(gradients, 3, axis=1))
-    monkeypatch.setattr("gossamer.core.gradient_compression.error_feedback._LARGEST_PIECE", 1000)
+    monkeypatch.setattr("gossamer.core.gradient_compression._sharded_arrays._LARGEST_CHUNK", 1000)
     np.testing.assert_array_equal(run(gradients), expected)

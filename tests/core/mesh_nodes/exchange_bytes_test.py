@@ -13,6 +13,7 @@ from flax import nnx
 import gossamer
 from gossamer import testing
 
+from ..gradient_compression.compressors import LISTED
 from .programs import make_mesh
 from .transforms import TRANSFORMS
 
@@ -28,7 +29,13 @@ def copies_needed(name, n):
     dense, neighbors = 2 * (n - 1) / n, min(n - 1, 2)
     bias = dense * 4 * 255 / WEIGHT_BYTES  # which compressors send whole
     sparse = dense * 1.25 / 100 + bias  # a byte of index for each value
+    matrices = [np.zeros(SHAPES[key], np.float32) for key in ("layers", "out")]
     return {
+        # A compressor without its own line below is held to what its `traffic` predicts.
+        **{
+            key: x.traffic(matrices, [100.0] * 2, n) / WEIGHT_BYTES + bias
+            for key, x in LISTED.items()
+        },
         **dict.fromkeys(["all_reduce", "rate_1", "global_top_k", "delay_by_one"], dense),
         **dict.fromkeys(["sparse_adamw", "sparse_sgd"], sparse),
         **dict.fromkeys(["every", "local_steps", "lean_local_steps", "local_gossip"], dense / 10),

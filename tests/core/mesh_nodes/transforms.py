@@ -4,7 +4,6 @@ import numpy as np
 import optax
 
 import gossamer
-from gossamer.core import gradient_compression as compression
 from gossamer.core.gossip import (
     bias_correction,
     gossip,
@@ -15,6 +14,8 @@ from gossamer.core.gossip import (
     topology_algebra,
 )
 from gossamer.core.gradient_compression.compressed_gossip import compressed_mix, few_bits, largest
+
+from ..gradient_compression.compressors import LISTED
 
 ADAMW = optax.adamw(1e-3)
 
@@ -34,12 +35,8 @@ TRANSFORMS = {
     "sparse_adamw": compressed(None),
     "sparse_sgd": lambda n: gossamer.sparse_sgd(0.1, 0.9),
     "low_rank_adamw": lambda n: gossamer.low_rank_adamw(1e-3),
-    "power_sgd": compressed(compression.power_sgd()),
-    "random_k": compressed(compression.random_k()),
-    "local_top_k": compressed(compression.local_top_k()),
-    "gtop_k": compressed(compression.gtop_k()),
-    "global_top_k": compressed(compression.global_top_k()),
-    "signs": compressed(compression.sign_compressor()),
+    # `sparse_adamw` uses `clt_k` by default.
+    **{name: compressed(compressor) for name, compressor in LISTED.items() if name != "clt_k"},
     "ring": lambda n: gossamer.dpsgd(ADAMW, topology.ring(n)),
     "one_peer": lambda n: gossamer.dpsgd(ADAMW, topology.one_peer_exponential(n), order="atc"),
     "delay_by_one": lambda n: gossamer.delay_by_one(ADAMW, n),

@@ -1,0 +1,71 @@
+"""The compression ratio of each gradient array, and the arrays that are sent uncompressed."""
+
+import math
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import jax
+import jax.numpy as jnp
+import optax
+from jax.core import Tracer
+
+# Numbers or booleans in a pytree prefix of the parameters, or a function that returns them.
+Rate = optax.Params | Callable[[optax.Params], optax.Params]
+Mask = Rate | None
+Item = TypeVar("Item")
+
+SMALL = 1000  # Arrays with fewer elements are sent uncompressed by default.
+
+
+def resolve_rates(tree: optax.Params, rate: Rate, dense: Mask = None) -> list[float]:
+    """Returns the compression ratio of each leaf of a pytree; 1 for an uncompressed leaf.
+
+    `rate` and `dense` are the arguments of `error_feedback`.
+    """
+    rate = _evaluate_option(rate, tree)
+    if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):
+        raise TypeError(
+            "the compression ratio `rate` determines the shapes of the communicated arrays, so it "
+            "must be a static number, got a tracer. Use "
+            '`optax.inject_hyperparams(..., static_args=("rate",))`. To change the ratio during '
+            "training, rebuild the optimizer. The new optimizer can reuse the existing state."
+        )
+    rates = [float(r) for r in jax.tree.leaves(jax.tree.broadcast(rate, tree))]
+    for r in rates:
+        if not 1.0 <= r < math.inf:
+            raise ValueError(
+                f"the compression ratio `rate` must be at least 1 and finite, got {r}. For "
+                "example, 100 means 100x compression, and 1 disables compression."
+            )
+    # By default, small arrays are not compressed. That default does not apply if all arrays are
+    # small, or if `rate` is a pytree that already gives each array its own ratio.
+    if dense is None:
+        small = [math.prod(jnp.shape(x)) < SMALL for x in jax.tree.leaves(tree)]
+        if all(small) or not jax.tree_util.all_leaves([rate]):
+            return rates
+        dense = jax.tree.structure(tree).unflatten(small)
+    dense = jax.tree.leaves(jax.tree.broadcast(_evaluate_option(dense, tree), tree))
+    return [1.0 if is_dense else r for r, is_dense in zip(rates, dense, strict=True)]
+
+
+def compressed(items: list[Item], rates: list[float]) -> tuple[list[Item], list[float]]:
+    """Returns the items whose compression ratio is above 1, and their ratios."""
+    kept = [(x, r) for x, r in zip(items, rates, strict=True) if r > 1]
+    return [x for x, _ in kept], [r for _, r in kept]
+
+
+def uncompressed(items: list[Item], rates: list[float]) -> list[Item]:
+    """Returns the items whose compression ratio is 1."""
+    return [x for x, r in zip(items, rates, strict=True) if r == 1]
+
+
+def accumulator_dtype(x: jax.Array) -> jnp.dtype:
+    """Returns the dtype of an array's residual: float32, or the array's dtype if that is wider."""
+    return jnp.promote_types(jnp.result_type(x), jnp.float32)
+
+
+def _evaluate_option(option: Any, params: optax.Params) -> Any:
+    """Calls an option that is a function of the parameters; returns any other option unchanged."""
+    # An Equinox module is callable too, but it is a pytree whose leaves are not.
+    is_function = callable(option) and all(map(callable, jax.tree.leaves(option)))
+    return option(params) if is_function else option

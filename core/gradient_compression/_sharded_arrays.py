@@ -1,0 +1,63 @@
+"""Runs `error_feedback`'s communication on arrays that are sharded over a replica's devices."""
+
+import functools
+from collections.abc import Callable
+
+import jax
+import jax.numpy as jnp
+
+from ..replicas import reductions, shards, surroundings
+from .compressor import Reduced
+
+Reduce = Callable[..., Reduced]  # the signature of `Compressor.reduce`
+
+_PACKED = 2**16  # Each device of a replica may hold a full copy of an array with fewer elements.
+_LARGEST_CHUNK = 2**31 - 1  # elements; an index into a larger array would overflow int32
+
+
+def dense_mean(arrays: list[jax.Array], specs: list[jax.P], axis_name: str) -> list[jax.Array]:
+    """Averages uncompressed arrays. Small arrays share one message; large arrays stay sharded."""
+    mean = functools.partial(reductions.packed_mean, axis_name=axis_name)
+    if all(x.size < _PACKED for x in arrays) or not shards.inner_axes(axis_name):
+        return mean(arrays)
+    if surroundings.are_nodes():  # `across_nodes` has already sharded the large arrays.
+        return reductions.divided_mean(arrays, axis_name)
+    return shards.on_shards(mean, (specs,), specs)(arrays)
+
+
+def shard_by_shard(reduce: Reduce, specs: list[jax.P]) -> Reduce:
+    """Wraps a stateless compressor's `reduce`, so that each device compresses only its shards."""
+    reduce = _in_chunks(reduce)
+    if not any(axis for spec in specs for axis in spec) or jax.sharding.get_abstract_mesh().empty:
+        return reduce
+
+    def call(arrays, rates, memory, step, axis_name):
+        def on_shards(arrays, step):
+            return reduce(arrays, rates, memory, step, axis_name)[:2]
+
+        mean, rest = shards.on_shards(on_shards, (specs, jax.P()), (specs, specs))(arrays, step)
+        return Reduced(mean, rest, memory)
+
+    return call
+
+
+def _in_chunks(reduce: Reduce) -> Reduce:
+    """Wraps a stateless compressor's `reduce`, so that it gets a huge array as several vectors."""
+
+    def split(array: jax.Array) -> list[jax.Array]:
+        num_chunks = -(-array.size // _LARGEST_CHUNK)
+        return jnp.array_split(array.ravel(), num_chunks) if num_chunks > 1 else [array]
+
+    def call(arrays, rates, memory, step, axis_name):
+        groups = list(map(split, arrays))
+        chunks, structure = jax.tree.flatten(groups)
+        chunk_rates = [rate for rate, group in zip(rates, groups, strict=True) for _ in group]
+        reduced = reduce(chunks, chunk_rates, memory, step, axis_name)
+
+        def join(results: list[jax.Array]) -> list[jax.Array]:
+            pairs = zip(structure.unflatten(results), arrays, strict=True)
+            return [jnp.concatenate(x).reshape(like.shape) if x[1:] else x[0] for x, like in pairs]
+
+        return Reduced(join(reduced.mean), join(reduced.rest), reduced.memory)
+
+    return call

@@ -1,0 +1,46 @@
+"""Migrates error-feedback states of release 0.1.0, which also have residuals for small arrays."""
+
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import optax
+
+
+def add_residuals(template: optax.OptState, stored: optax.OptState, state_type: type) -> Any:
+    """Adds zeros to each `state_type` in `template`, wherever `stored` has a further residual."""
+    stored_leaves = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
+
+    def extend(start: jax.tree_util.KeyPath, state: Any) -> Any:
+        def as_stored(path: tuple[object, ...], default: object) -> object:
+            stored_leaf = stored_leaves.get(_name((*start, *path)))
+            if stored_leaf is None:
+                return default
+            zeros = jnp.zeros(stored_leaf.shape, stored_leaf.dtype)
+            # The step counter is sharded over the replica axis, as the residuals must be.
+            is_placed = getattr(state.step, "committed", False)
+            return jax.device_put(zeros, state.step.sharding) if is_placed else zeros
+
+        def if_masked(path: jax.tree_util.KeyPath, leaf: object) -> object:
+            return as_stored(("residual", *path), leaf) if is_masked(leaf) else leaf
+
+        residual = jax.tree.map_with_path(if_masked, state.residual, is_leaf=is_masked)
+        number, memory = len(jax.tree.leaves(residual)), state.memory
+        if isinstance(memory, list) and len(memory) < number:  # It has one entry per residual.
+            memory = [as_stored(("memory", place), None) for place in range(number)]
+        return state._replace(residual=residual, memory=memory)
+
+    return jax.tree.map_with_path(
+        lambda path, node: extend(path, node) if isinstance(node, state_type) else node,
+        template,
+        is_leaf=lambda node: isinstance(node, state_type),
+    )
+
+
+def is_masked(node: object) -> bool:
+    """Tells whether a node of the residuals stands for an uncompressed array, which has none."""
+    return isinstance(node, optax.MaskedNode)
+
+
+def _name(path: jax.tree_util.KeyPath) -> str:
+    return jax.tree_util.keystr(path, simple=True, separator=".")

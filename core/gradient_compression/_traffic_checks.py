@@ -1,0 +1,53 @@
+"""Warns if `error_feedback` saves little traffic, and names the arrays that are responsible."""
+
+from collections.abc import Iterator
+
+import jax
+import optax
+
+from .. import trees
+from ..replicas import savings
+from ..wire import notes
+from ..wire.volume import all_reduce_bytes
+from ._ratios import accumulator_dtype, compressed, uncompressed
+from .compressor import Compressor
+
+_TOLERATED = 2  # An array may take this many times the bytes of its ratio, since indices add bytes.
+_NO_SAVING = 0.9  # Above this share of the dense bytes, compression is not worth its errors.
+
+
+def report(gradients: optax.Updates, rates: list[float], compressor: Compressor, axis: str) -> None:
+    """Records the predicted traffic for `measure_traffic`, and warns if it is nearly dense."""
+    leaves, num_replicas = jax.tree.leaves(gradients), jax.lax.axis_size(axis)
+    notes.note(*_find_misses(gradients, rates, compressor, num_replicas))
+    savings.note_gradients(gradients, axis)
+    uncompressed_bytes = savings.dense_bytes(uncompressed(leaves, rates), axis)
+    compressed_bytes = compressor.traffic(*compressed(leaves, rates), num_replicas)
+    if uncompressed_bytes + compressed_bytes < _NO_SAVING * savings.dense_bytes(leaves, axis):
+        return
+    if uncompressed_bytes > compressed_bytes:
+        cause = (
+            "most of the traffic comes from arrays that are sent uncompressed. Check which arrays "
+            "the `rate` and `dense` arguments exclude from compression"
+        )
+    else:
+        cause = (
+            "the compressed messages are hardly smaller than the full gradients. Increase the "
+            "compression ratio `rate`, or use a different compressor"
+        )
+    savings.note_cause(cause, leaves, axis, warns=any(rate > 1 for rate in rates))
+
+
+def _find_misses(
+    gradients: optax.Updates, rates: list[float], compressor: Compressor, num_replicas: int
+) -> Iterator[notes.Miss]:
+    """Yields the arrays that are uncompressed, or take far more bytes than their ratio promises."""
+    for (name, x), rate in zip(trees.named_leaves(gradients), rates, strict=True):
+        if rate == 1:
+            sent = all_reduce_bytes(x.size * x.dtype.itemsize, num_replicas)
+            yield notes.Miss(name, sent, "sent whole")
+            continue
+        dense = all_reduce_bytes(x.size * accumulator_dtype(x).itemsize, num_replicas)
+        sent = compressor.traffic([x], [rate], num_replicas)
+        if sent > _TOLERATED * dense / rate:
+            yield notes.Miss(name, sent, f"reaches a rate of {dense / sent:.0f}, not {rate:g}")
