@@ -10,10 +10,10 @@ nodes, so the mean preserves what the old nodes would have contributed:
   unchanged, and includes every node's local steps.
 - Moments of a local optimizer: training continues from the nodes' mean estimate, without a new
   warmup.
-- Correction terms of D2 and gradient tracking, and the `pull` terms of compressed gossip: these
-  terms still sum to zero over the nodes, as they must on any communication graph.
+- Correction terms of D2 and gradient tracking, and compressed gossip's differences from the
+  neighbors: these terms still sum to zero over the nodes, as they must on any communication graph.
 
-A state in which all nodes are identical is valid for every topology and every grouping of nodes.
+A state in which all nodes are identical is valid whichever nodes communicate with each other.
 This would not be true if each new node inherited the state of a subset of the old nodes.
 """
 
