@@ -1,7 +1,7 @@
 """The interface between `error_feedback` and a compression method; see docs/extending.md."""
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import jax
 import optax
@@ -45,11 +45,12 @@ class Compressor(NamedTuple):
         >>> optimizer = gossamer.sparse_adamw(1e-3, rate=2, compressor=half)
     """
 
-    init: Callable[[list[jax.Array], list[float]], optax.OptState]
+    init: Callable[[list[jax.Array], list[float]], Any]
     """``init(arrays, rates)`` returns the initial state: ``()`` if the compressor is stateless, or
     a **list** with one pytree per array. The entries of frozen arrays are left out when `reduce` is
     called. Any other pytree is passed on whole, so it must not depend on the arrays. Use only the
-    shapes and dtypes of `arrays`, which may be empty."""
+    shapes and dtypes of `arrays`, which may be empty. Store seeds instead of typed random keys,
+    which `replicate` would split into a different key for each replica."""
     reduce: Callable[[list[jax.Array], list[float], optax.OptState, jax.Array, str], Reduced]
     """``reduce(arrays, rates, memory, step, axis_name)`` compresses and averages `arrays`, which
     are gradients plus residuals, in float32 or wider. It communicates with ``jax.lax`` collectives
