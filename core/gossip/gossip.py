@@ -122,7 +122,7 @@ def mix(
 
 
 def mix_by(
-    pull: Callable[[optax.Params, jax.Array], optax.Updates],
+    pull: Callable[[Any, jax.Array], Any],
     num_learners: int,
     axis_name: str | None = "learner",
     order: Order = "awc",
@@ -191,7 +191,7 @@ def _count_chunks(params: optax.Params, axis_name: str) -> int:
 
 
 def _in_chunks(
-    add_pull: Callable[..., optax.Updates],
+    add_pull: Callable[..., Any],
     num_chunks: int,
     specs: list[jax.P],
     axis_name: str,
@@ -429,7 +429,7 @@ def _remember() -> optax.GradientTransformation:
     def init(params):
         return DelayState(previous=jax.tree.map(jnp.copy, trees.materialize(params)))
 
-    def update(updates, state, params=None):
+    def update(updates, state, params: Any = None):
         del state
         return updates, DelayState(previous=params)
 

@@ -24,7 +24,7 @@ References:
 
 import functools
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -53,7 +53,7 @@ def compress_with_feedback(
     reduce: Callable[[list[jax.Array]], Reduced],
     gradients: list[jax.Array],
     residuals: list[jax.Array],
-    beta_t: jax.typing.ArrayLike,
+    beta_t: float | jax.Array,
 ) -> tuple[list[jax.Array], list[jax.Array], optax.OptState]:
     """Runs one step of the equations above, in which `reduce` compresses and averages u.
 
@@ -160,7 +160,7 @@ def error_feedback(
             reduce = compressor.reduce
             if not jax.tree.leaves(memory):
                 reduce = _sharded_arrays.shard_by_shard(reduce, compressed(leaf_specs, rates)[0])
-            beta_t = beta(step) if callable(beta) else beta
+            beta_t: Any = beta(step) if callable(beta) else beta
             return compress_with_feedback(
                 lambda u: reduce(u, gradient_rates, memory, step, axis),
                 gradients,

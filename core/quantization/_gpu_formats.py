@@ -74,7 +74,8 @@ class GpuFormat(RuntimeFormat):
 
     def candidate_scales(self, group: jax.Array) -> jax.Array:
         """See `RuntimeFormat.candidate_scales`."""
-        return self.nearest_scales(_find_largest(group) / np.float32(self._largest_codes)[:, None])
+        largest_codes = np.array(self._largest_codes, np.float32)
+        return self.nearest_scales(_find_largest(group) / largest_codes[:, None])
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         matrices = blocked.reshape(*blocked.shape[:-3], -1, blocked.shape[-1])

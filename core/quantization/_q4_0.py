@@ -31,7 +31,7 @@ _LOWEST_CODE, _HIGHEST_CODE = -8, 7
 _HALF = jnp.finfo(jnp.float16)
 _SMALLEST_SCALE = float(_HALF.smallest_subnormal)
 # Calibration tries these codes for a group's extreme; beyond -8, the extreme is clipped.
-_EXTREME_CODES = -7.0, -7.4, -7.7, -8.0, -8.3, -8.7, -9.2
+_EXTREME_CODES = np.array([-7.0, -7.4, -7.7, -8.0, -8.3, -8.7, -9.2], np.float32)
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class Q4Zero(RuntimeFormat):
 
     def candidate_scales(self, group: jax.Array) -> jax.Array:
         """See `RuntimeFormat.candidate_scales`."""
-        return self.nearest_scales(_find_extreme(group) / np.float32(_EXTREME_CODES)[:, None])
+        return self.nearest_scales(_find_extreme(group) / _EXTREME_CODES[:, None])
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         del params

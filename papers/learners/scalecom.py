@@ -61,7 +61,7 @@ BAR = 0.5  # points of accuracy: the loss that we call significant
 COURSE = 100, 300, 1000, 3000
 
 _NOISE_DRAWS = 400  # their mean agreement is then known to a tenth of a point
-_WEIGHTS = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # of the counts of bytes and operations
+_WEIGHTS: Any = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # to count bytes and operations
 
 
 @jax.jit(static_argnames=("network", "num_learners", "rate", "beta", "steps"))
