@@ -105,7 +105,7 @@ clean:
 	@touch $@ .venv/.test .venv/.demo
 
 .venv/.release: .venv/.develop
-	@$(INSTALL) -e '.[test,torch]'
+	@$(INSTALL) -e '.[test,torch]' compressed-tensors
 	@touch $@
 
 .venv/.docs: .venv/.python $(SOURCES)

@@ -50,6 +50,7 @@ REMOVED = {
     "exported_prompts": ("0.4.0", "bench recognizers"),
     "exported_search": ("0.4.0", "bench beam_search"),
     "exported_speed": ("0.4.0", "bench onnx_products"),
+    "float_lora": ("0.8.0", "bench llm_formats"),
     "hybrid_products": ("0.4.0", "bench transformer_products"),
     "pretrained_classifier": ("0.4.0", "bench low_bit_training"),
     "prompts_hybrid": ("0.4.0", "bench hybrid_paired"),

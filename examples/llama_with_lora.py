@@ -1,9 +1,10 @@
-"""The model of `lora_qat_to_gguf.py`: SmolLM2 with LoRA adapters, in plain JAX.
+"""SmolLM2 with LoRA adapters in plain JAX, for `lora_qat_to_gguf.py` and `llama_for_vllm.py`.
 
 Nothing here knows of quantization. Weights are ``[layers, in, out]``, under their GGUF names.
 """
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -11,12 +12,15 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from safetensors.numpy import load_file
+from tokenizers import Tokenizer
 
 from gossamer.core import hub
+from gossamer.core.files.text_file import read_text
 
 Tree = dict[str, Any]
 
 LORA_SCALE = 2.0  # alpha / rank
+CALIBRATION_WINDOWS, CALIBRATION_LENGTH = 64, 128
 DEFAULT_ROPE_THETA = 10_000.0  # of transformers' `LlamaConfig`
 TOKENIZER_SETTINGS = "tokenizer_config.json", "chat_template.jinja", "chat_template.json"
 HUB_NAMES = {
@@ -81,6 +85,27 @@ def load(model: str) -> tuple[Tree, Tree, Path]:
     return config, base, find("tokenizer.json")
 
 
+def read_windows(text: Path, tokenizer: Path, length: int) -> np.ndarray:
+    """Returns the text as shuffled rows of `length` input tokens and one more target."""
+    tokens = np.array(Tokenizer.from_file(str(tokenizer)).encode(read_text(text)).ids, np.int32)
+    if len(tokens) <= length:
+        raise ValueError(f"{text} has only {len(tokens)} tokens; it needs more than {length}.")
+    windows = np.lib.stride_tricks.sliding_window_view(tokens, length + 1)[::length]
+    return np.random.default_rng(0).permutation(windows)
+
+
+def make_calibration_batches(texts: Sequence[Path], tokenizer: Path) -> list[np.ndarray]:
+    """Returns batches of up to 8,192 tokens in all, in equal shares from each text."""
+    length = CALIBRATION_LENGTH
+    windows = [
+        read_windows(text, tokenizer, length)[: CALIBRATION_WINDOWS // len(texts)] for text in texts
+    ]
+    shuffled = np.random.default_rng(0).permutation(np.concatenate(windows)[:, :-1])
+    if len(shuffled) < 2:
+        raise ValueError(f"calibration needs more than {2 * length} tokens; add text.")
+    return np.array_split(shuffled, max(2, len(shuffled) // 4))
+
+
 def init_adapters(base: Tree, rank: int) -> Tree:
     """Returns an adapter for every matrix of the layers; all processes get the same ones."""
     rng, adapters = np.random.default_rng(0), {}
@@ -114,6 +139,8 @@ def apply(config: Tree, params: Tree, tokens: jax.Array) -> jax.Array:
         weights, adapters = layer
 
         def dense(name: str, x: jax.Array) -> jax.Array:
+            if name not in adapters:
+                return x @ weights[name]
             update = x @ adapters[name]["lora_a"] @ adapters[name]["lora_b"]
             return x @ weights[name] + LORA_SCALE * update
 
@@ -128,5 +155,6 @@ def apply(config: Tree, params: Tree, tokens: jax.Array) -> jax.Array:
         return x + dense("ffn_down", hidden), None
 
     # For a larger model or batch, scan over `jax.checkpoint(run_layer)`.
-    x, _ = jax.lax.scan(run_layer, base["token_embd"][tokens], (base["layers"], params["adapters"]))
+    layers = base["layers"], params.get("adapters", {})
+    x, _ = jax.lax.scan(run_layer, base["token_embd"][tokens], layers)
     return normalize(x, base["output_norm"]) @ base["token_embd"].T

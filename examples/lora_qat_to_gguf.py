@@ -1,11 +1,13 @@
-"""Fine-tunes SmolLM2-135M on a text file with LoRA and 4-bit QAT, and writes it for llama.cpp.
+"""Fine-tunes SmolLM2 on a text file with LoRA, and writes it with 4-bit weights for llama.cpp.
 
     pip install gguf
-    python examples/lora_qat_to_gguf.py book.txt tuned.gguf --cluster localhost:12345,2,0 &
-    python examples/lora_qat_to_gguf.py book.txt tuned.gguf --cluster localhost:12345,2,1
+    python examples/lora_qat_to_gguf.py book.txt tuned.gguf --general-text varied.txt
     llama-perplexity -m tuned.gguf -f another_book.txt
 
-Without `--cluster`, one process simulates both nodes. The model is in `llama_with_lora.py`.
+It trains the adapters in float, and then calibrates the merged weights in llama.cpp's format Q4_0.
+`--qat` trains with quantized weights instead, which was less accurate in our tests. One process
+simulates two nodes; to use two processes, start it twice, with `--cluster localhost:12345,2,0` and
+`--cluster localhost:12345,2,1`. The model is in `llama_with_lora.py`.
 """
 
 import argparse
@@ -21,38 +23,30 @@ import llama_with_lora as llama
 import numpy as np
 import optax
 from jax.experimental import multihost_utils
-from llama_with_lora import Tree
-from tokenizers import Tokenizer
+from llama_with_lora import Tree, read_windows
 
 import gossamer
 from gossamer.core import processes
-from gossamer.core.files.text_file import read_text
+from gossamer.core.quantization import ScaledWeight
 
 Format = gguf.GGMLQuantizationType
-BY_LAYER = optax.contrib.MuonDimensionNumbers(1, 2)  # every adapter is [layers, in, out]
-OPTIMIZERS = {
-    "sparse_adamw": gossamer.sparse_adamw,
-    "diloco": functools.partial(gossamer.diloco, matrix_axes=lambda name, shape: BY_LAYER),
-    "dense_adamw": functools.partial(gossamer.sparse_adamw, rate=1),
-}
+OPTIMIZERS = "diloco", "sparse_adamw", "dense_adamw"
 
 
-def read_windows(text: Path, tokenizer: Path, length: int) -> np.ndarray:
-    """Returns the text as shuffled rows of `length` input tokens and one more target."""
-    tokens = np.array(Tokenizer.from_file(str(tokenizer)).encode(read_text(text)).ids, np.int32)
-    if len(tokens) <= length:
-        raise ValueError(f"{text} has only {len(tokens)} tokens; lower --length or add text.")
-    windows = np.lib.stride_tricks.sliding_window_view(tokens, length + 1)[::length]
-    return np.random.default_rng(0).permutation(windows)
+def make_optimizer(name: str, peak_rate: float, steps: int) -> optax.GradientTransformation:
+    """Returns an optimizer for the two nodes, with the settings for a short fine-tuning run."""
+    schedule = optax.warmup_cosine_decay_schedule(0, peak_rate, steps // 10, steps)
+    if name != "diloco":
+        return gossamer.sparse_adamw(schedule, rate=1 if name == "dense_adamw" else 100)
+    return gossamer.diloco(schedule, inner="adamw_fine_tuning", sync_every=max(2, steps // 20))
 
 
 def train(
     model: Callable[..., Any], base: Tree, windows: np.ndarray, mesh: Any, options: Any
 ) -> Tree:
     """Trains adapters on one window per node and step; returns them with the base weights."""
-    warmup = options.steps // 10
-    schedule = optax.warmup_cosine_decay_schedule(0, options.learning_rate, warmup, options.steps)
-    tx = gossamer.across_nodes(OPTIMIZERS[options.optimizer](schedule), mesh, compact_state=True)
+    optimizer = make_optimizer(options.optimizer, options.learning_rate, options.steps)
+    tx = gossamer.across_nodes(optimizer, mesh, compact_state=True)
 
     def loss_of(adapters: Tree, base: Tree, batch: jax.Array) -> jax.Array:
         logits = model({"base": base, "adapters": adapters}, batch[:, :-1])
@@ -102,10 +96,20 @@ def describe_model(writer: gguf.GGUFWriter, config: Tree, tokenizer: Path) -> No
     gguf.SpecialVocab(tokenizer.parent, load_merges=True).add_to_gguf(writer, quiet=True)
 
 
+def pack_q4_0(weight: ScaledWeight) -> np.ndarray:
+    """Returns the bytes ``[layers, out, in / 32 * 18]`` of Q4_0: a scale, then 32 values."""
+    *rows, _ = weight.values.shape
+    nibbles = np.uint8(weight.values + 8).reshape(*rows, -1, 2, 16)
+    scales = np.ascontiguousarray(weight.scales)[..., None].view(np.uint8)
+    # The first 16 values of a group go into the low halves of its bytes.
+    blocks = np.concatenate([scales, nibbles[..., 0, :] | nibbles[..., 1, :] << 4], axis=-1)
+    return blocks.reshape(*rows, -1)
+
+
 def write_gguf(
     path: Path, base: Tree, config: Tree, tokenizer: Path, matrix_format: Format = Format.Q4_0
 ) -> None:
-    """Writes merged weights. The embedding gets 8 bits, as `llama-quantize` gives it."""
+    """Writes merged weights, which may be quantized already. The embedding gets 8 bits."""
     unfinished = path.with_name(f"{path.name}.partial")
     writer = gguf.GGUFWriter(unfinished, "llama")
     describe_model(writer, config, tokenizer)
@@ -117,13 +121,18 @@ def write_gguf(
     add("output_norm", base["output_norm"], Format.F32)
     half_head = config["hidden_size"] // config["num_attention_heads"] // 2
     for name, stack in jax.device_get(base["layers"]).items():
+        if isinstance(stack, ScaledWeight):
+            kind, stack = Format.Q4_0, pack_q4_0(stack)
+        elif stack.ndim == 3:
+            kind, stack = matrix_format, gguf.quantize(stack.mT, matrix_format)
+        else:
+            kind = Format.F32
         # llama.cpp's rotary embedding pairs neighbors, where the model pairs the halves of a head.
-        order = np.arange(stack.shape[-1])
+        order = np.arange(stack.shape[1])
         if name in ("attn_q", "attn_k"):
             order = order.reshape(-1, 2, half_head).swapaxes(1, 2).ravel()
         for number, weight in enumerate(stack):
-            kind = matrix_format if weight.ndim == 2 else Format.F32
-            add(f"blk.{number}.{name}", np.ascontiguousarray(weight.T[order]), kind)
+            writer.add_tensor(f"blk.{number}.{name}.weight", weight[order], raw_dtype=kind)
     writer.write_header_to_file()
     writer.write_kv_data_to_file()
     writer.write_tensors_to_file()
@@ -133,12 +142,16 @@ def write_gguf(
 
 def make_parser() -> argparse.ArgumentParser:
     """Returns the parser of the command line."""
-    parser = argparse.ArgumentParser(description="LoRA and 4-bit QAT, from a text file to GGUF.")
+    parser = argparse.ArgumentParser(description="LoRA in 4 bits, from a text file to GGUF.")
     parser.add_argument("text", type=Path)
     parser.add_argument("output", type=Path)
+    parser.add_argument(
+        "--general-text", type=Path, help="varied text, for half of the calibration"
+    )
+    parser.add_argument("--qat", action="store_true", help="train in 4 bits; do not calibrate")
     parser.add_argument("--cluster", help="HOST:PORT,NUMBER,INDEX, or slurm, ompi, mpi4py, k8s")
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M", help="or a folder")
-    parser.add_argument("--optimizer", choices=OPTIMIZERS, default="sparse_adamw")
+    parser.add_argument("--optimizer", choices=OPTIMIZERS, default="diloco")
     parser.add_argument("--learning-rate", type=float, default=1e-3)
     parser.add_argument("--steps", type=int, default=56)
     parser.add_argument("--length", type=int, default=128, help="tokens per node and step")
@@ -158,16 +171,27 @@ def main() -> None:
     try:
         config, base, tokenizer = llama.load(options.model)
         windows = read_windows(options.text, tokenizer, options.length)
+        texts = [options.text, *filter(None, [options.general_text])]
+        batches = [] if options.qat else llama.make_calibration_batches(texts, tokenizer)
     except (OSError, ValueError) as error:
         parser.error(str(error))
+    if not (options.general_text or options.qat):
+        print("Without --general-text, the 4-bit model is less accurate on other kinds of text.")
 
     policy = gossamer.q4_0(keep="base/token_embd")
-    model = gossamer.quantize(functools.partial(llama.apply, config), policy, lora=True)
+    model: Any = functools.partial(llama.apply, config)
+    if options.qat:
+        model = gossamer.quantize(model, policy, lora=True)
     params = train(model, base, windows, mesh, options)
 
+    # Every process calibrates, since JAX would end one that waits for minutes at the exit.
+    if options.qat:
+        weights = gossamer.quantized_weights(model, params)
+    else:
+        small = gossamer.quantize_pretrained(model, params, batches, policy=policy, lora=True)
+        weights = gossamer.quantized_weights(small)
     if jax.process_index() == 0:
-        merged = gossamer.round_weights(model, params)  # `gguf` finds the trained values in these
-        write_gguf(options.output, merged["base"], config, tokenizer)
+        write_gguf(options.output, weights["base"], config, tokenizer)
         print(f"{options.output}: {options.output.stat().st_size:,} bytes")
     multihost_utils.sync_global_devices("the file is written")  # JAX ends a process that is late
 

@@ -1,4 +1,4 @@
-"""The LoRA example trains a tiny random model on two processes, and writes a GGUF file of it."""
+"""The examples write a tiny random Llama for llama.cpp and for vLLM."""
 
 import json
 import os
@@ -13,11 +13,14 @@ from pathlib import Path
 
 import gguf
 import jax
+import ml_dtypes
 import numpy as np
 import optax
 import pytest
 import safetensors.numpy
 import tokenizers
+
+import gossamer
 
 from .arrays import draw
 
@@ -39,18 +42,21 @@ CONFIG = {
 }
 
 
-def write_model(folder, hub_names):
+def write_model(folder, hub_names, size=32):
     """Writes the files of a hub model; returns the tokens of `TEXT`."""
     tokenizer = tokenizers.ByteLevelBPETokenizer()
     tokenizer.train_from_iterator(["zz zz"], vocab_size=257, show_progress=False)
     tokenizer.save(str(folder / "tokenizer.json"))
-    (folder / "config.json").write_text(json.dumps(CONFIG))
+    config = CONFIG | {"hidden_size": size, "intermediate_size": size}
+    (folder / "config.json").write_text(json.dumps(config))
     names = ["norm", *(f"layers.{n}.{name}" for n in range(2) for name in hub_names.values())]
     tensors = {
-        f"model.{name}.weight": np.ones(32, "f") if "norm" in name else draw(32, 32, seed=seed) / 5
+        f"model.{name}.weight": np.ones(size, "f")
+        if "norm" in name
+        else draw(size, size, seed=seed) / 5
         for seed, name in enumerate(names)
     }
-    tensors["model.embed_tokens.weight"] = draw(257, 32) / 4
+    tensors["model.embed_tokens.weight"] = draw(257, size) / 4
     safetensors.numpy.save_file(tensors, folder / "model.safetensors")
     return np.array([tokenizer.encode(TEXT).ids])
 
@@ -124,7 +130,13 @@ def test_the_file_has_the_loss_of_the_last_step(tmp_path, request):
     variables = {key: x for key, x in os.environ.items() if key != "JAX_NUM_CPU_DEVICES"}
     runs = []
     for index in 0, 1:
-        command = [sys.executable, EXAMPLE, *options, f"--cluster=localhost:{port},2,{index}"]
+        command = [
+            sys.executable,
+            EXAMPLE,
+            *options,
+            "--qat",
+            f"--cluster=localhost:{port},2,{index}",
+        ]
         runs.append(subprocess.Popen(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE))
         request.addfinalizer(runs[-1].kill)
     printed, _ = (run.communicate(timeout=600)[0].decode() for run in runs)
@@ -138,3 +150,88 @@ def test_the_file_has_the_loss_of_the_last_step(tmp_path, request):
     loss = optax.softmax_cross_entropy_with_integer_labels(logits, tokens[:, 1:]).mean()
     # The last learning rate is almost zero; what differs is the file's 8-bit embedding.
     assert loss == pytest.approx(last, abs=0.02)
+
+
+def run_main(script, monkeypatch, *arguments):
+    monkeypatch.syspath_prepend(EXAMPLE.parent)
+    monkeypatch.setattr(sys, "argv", [script, *map(str, arguments)])
+    runpy.run_path(str(EXAMPLE.with_name(script)), run_name="__main__")
+
+
+@pytest.mark.release
+def test_the_calibrated_file_has_the_loss_of_float_training(example, tmp_path, monkeypatch, capsys):
+    tokens = np.tile(write_model(tmp_path, example.llama.HUB_NAMES), 8)[:, :129]
+    (tmp_path / "text").write_text(TEXT * 200)
+    options = f"--model={tmp_path}", "--rank=4", "--steps=100", "--learning-rate=1e-2"
+    run_main(EXAMPLE.name, monkeypatch, tmp_path / "text", tmp_path / "tuned.gguf", *options)
+    first, *_, last = map(float, re.findall(r"loss ([\d.]+)", capsys.readouterr().out))
+    assert last < first - 1
+
+    params = {"base": read_gguf(tmp_path / "tuned.gguf", example.llama.HUB_NAMES)}
+    logits = jax.jit(lambda params: example.llama.apply(CONFIG, params, tokens[:, :-1]))(params)
+    loss = optax.softmax_cross_entropy_with_integer_labels(logits, tokens[:, 1:]).mean()
+    assert loss == pytest.approx(last, abs=0.1)
+
+
+def test_packed_blocks_are_those_that_gguf_decodes(example):
+    values = np.int8(np.arange(2 * 3 * 64).reshape(2, 3, 64) * 7 % 16 - 8)
+    scales = np.float16(draw(2, 3, 2))
+    blocks = example.pack_q4_0(example.ScaledWeight(values, scales, None))
+    found = gguf.dequantize(blocks, gguf.GGMLQuantizationType.Q4_0)
+    np.testing.assert_array_equal(found, values * np.float32(scales).repeat(32, -1))
+
+
+@pytest.fixture(params=["int4", "mxfp4", "nvfp4"])
+def written(request, example, tmp_path, monkeypatch):
+    """The folder of `llama_for_vllm.py`, some tokens, and the quantized model's logits."""
+    tokens = write_model(tmp_path, example.llama.HUB_NAMES, size=128)
+    (tmp_path / "text").write_text(" ".join(map(str, range(400))))
+    networks, calibrate = [], gossamer.quantize_pretrained
+
+    def keep_result(*arguments, **options):
+        networks.append(calibrate(*arguments, **options))
+        return networks[0]
+
+    monkeypatch.setattr(gossamer, "quantize_pretrained", keep_result)
+    options = f"--model={tmp_path}", f"--format={request.param}"
+    run_main("llama_for_vllm.py", monkeypatch, tmp_path / "out", tmp_path / "text", *options)
+    return tmp_path / "out", tokens, networks[0]
+
+
+def test_the_folder_for_vllm_decodes_to_the_calibrated_weights(written):
+    folder, _, small = written
+    stored = dict(safetensors.deserialize((folder / "model.safetensors").read_bytes()))
+
+    def read(suffix):
+        tensor = stored.get(f"model.layers.1.self_attn.k_proj.weight_{suffix}")
+        kinds = {"BF16": ml_dtypes.bfloat16, "F8_E4M3": ml_dtypes.float8_e4m3fn, "F32": "f4"}
+        return tensor and np.frombuffer(tensor["data"], kinds.get(tensor["dtype"], "u1"))
+
+    nibbles = np.stack([read("packed") & 15, read("packed") >> 4], axis=-1).ravel()
+    scales = read("scale")
+    if read("shape") is not None:
+        values = np.float32(nibbles) - 8
+    else:
+        values = np.float32([0, 0.5, 1, 1.5, 2, 3, 4, 6])[nibbles & 7] * np.where(
+            nibbles > 7, -1, 1
+        )
+        is_power = scales.dtype == np.uint8
+        scales = 2.0 ** (scales - 127.0) if is_power else np.float32(scales) / read("global_scale")
+    found = values.reshape(len(scales), -1) * np.float32(scales)[:, None]
+    expected = gossamer.round_weights(small)["base"]["layers"]["attn_k"][1].T
+    np.testing.assert_allclose(found.reshape(128, 128), expected, rtol=1e-6)
+
+
+@pytest.mark.release
+@pytest.mark.filterwarnings("ignore")  # of transformers and its dependencies
+def test_transformers_loads_the_folder_with_matching_logits(written):
+    pytest.importorskip("compressed_tensors")
+    import torch
+    from transformers import AutoModelForCausalLM
+
+    folder, tokens, small = written
+    with torch.no_grad():
+        found = AutoModelForCausalLM.from_pretrained(folder)(torch.tensor(tokens)).logits.float()
+    # It computes in bfloat16.
+    expected = np.asarray(small(tokens))
+    assert np.linalg.norm(found.numpy() - expected) < 0.08 * np.linalg.norm(expected)

@@ -19,7 +19,7 @@ import gossamer
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._links import transformer
 
-METHODS = "dense", "low_rank_adamw"
+METHODS = "dense", "diloco", "low_rank_adamw"
 
 
 def main() -> None:
@@ -53,7 +53,7 @@ def measure(method: str, devices_per_node: int) -> list[float]:
     if method == "dense":
         optimizer, jitted = optax.adamw(1e-3), jax.jit(step)
     else:
-        optimizer = gossamer.across_nodes(gossamer.low_rank_adamw(1e-3), mesh)
+        optimizer = gossamer.across_nodes(getattr(gossamer, method)(1e-3), mesh)
         jitted = jax.jit(gossamer.per_node(step, mesh, batch="rows"))
     state = jax.block_until_ready(optimizer.init(weights))
     times.append(time.process_time())
