@@ -58,7 +58,7 @@ def test_one_product_in_float_among_others_raises():
 def test_other_bits_than_the_policy_says_raise():
     codes = quantized(make_params)
     policy = Policy(weights=((".*/kernel", sawb_plus(2)),))
-    with pytest.raises(ValueError, match=r"did not with cell/kernel \(4 bits\)"):
+    with pytest.raises(ValueError, match=r"bit width for cell/kernel \(4 bits\)"):
         audit(network, codes, LABELS, policy=policy, params=codes)
 
 
