@@ -1,4 +1,4 @@
-"""Pytrees of parameters: names of their leaves, and Gaussian noise of their shape.
+"""Pytrees of parameters: the names, sizes and precision of their leaves, and noise of their shape.
 
 A leaf is named by its key path, joined by slashes.
 """
@@ -98,6 +98,31 @@ def materialize(tree: Any) -> Any:
         return leaf
 
     return jax.tree.map(as_array, tree)
+
+
+def wide_dtype(x: Any) -> jnp.dtype:
+    """Returns the dtype in which to sum an array: float32, or its own if that is more precise."""
+    return jnp.promote_types(jnp.result_type(x), jnp.float32)
+
+
+def widen(tree: Any) -> Any:
+    """Converts each array to float32, unless it is more precise already."""
+    return jax.tree.map(lambda x: jnp.asarray(x, wide_dtype(x)), tree)
+
+
+def wide_zeros(tree: Any) -> Any:
+    """Returns zeros like each array, in its `wide_dtype`."""
+    return jax.tree.map(lambda x: jnp.zeros_like(x, wide_dtype(x)), tree)
+
+
+def count_bytes(tree: Any) -> int:
+    """Returns the size of all arrays of a tree."""
+    return sum(x.size * x.dtype.itemsize for x in jax.tree.leaves(tree))
+
+
+def is_traced(tree: Any) -> bool:
+    """Tells whether a transformation such as `jax.jit` hides the values of any leaf."""
+    return any(isinstance(leaf, Tracer) for leaf in jax.tree.leaves(tree))
 
 
 def is_placeholder(params: Any) -> bool:

@@ -10,7 +10,6 @@ keep the images and splits that they began with, see `core.files.image_rules`.
 """
 
 import hashlib
-import logging
 import os
 import pathlib
 import re
@@ -67,8 +66,8 @@ def list_images(
     if keys is None:
         keys = holdout.draw(train).keys
         # Through the log, since nothing is wrong for a program that trains on this split.
-        logging.getLogger("gossamer").warning(
-            "gossamer: the folder has no test set, so a tenth of each class is drawn. A stored "
+        user_warnings.log(
+            "the folder has no test set, so a tenth of each class is drawn. A stored "
             "model may have been trained on these images. To score one, give `open_data` "
             "rules=model.config.data.image_rules and held_out=model.config.data.held_out."
         )

@@ -22,6 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..files import whole_file
+from ..trees import is_traced
 
 
 class Padding(NamedTuple):
@@ -173,11 +174,6 @@ class Blocks:
         folder.mkdir(parents=True, exist_ok=True)
         whole_file.write_text(fingerprint_file, expected)
         return folder
-
-
-def is_traced(tree: Any) -> bool:
-    """Whether a transformation such as `jax.jit` hides the values of any leaf."""
-    return any(isinstance(leaf, jax.core.Tracer) for leaf in jax.tree.leaves(tree))
 
 
 def describe(function: Callable) -> str:

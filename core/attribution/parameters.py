@@ -6,6 +6,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ..trees import widen as widen
+
 MODULE = (
     "hand over its parameters and put it together again in `loss`: `equinox.partition(model, "
     "equinox.is_inexact_array)` and `equinox.combine`, or `flax.nnx.split(model, flax.nnx.Param, "
@@ -34,11 +36,3 @@ def check_params(params: Any) -> None:
                 f"`params` must be floating-point arrays, got {jnp.result_type(leaf)} at {place}, "
                 "which has no gradient; leave it out of them, and let `loss` hold it."
             )
-
-
-def widen(params: Any) -> Any:
-    """Parameters in half precision as float32, for solvers that add many products."""
-    return jax.tree.map(
-        lambda leaf: jnp.asarray(leaf, jnp.promote_types(jnp.result_type(leaf), jnp.float32)),
-        params,
-    )

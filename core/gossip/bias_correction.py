@@ -31,6 +31,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import trees
 from ..replicas import non_finite, reductions, savings, surroundings, unmapped
 from . import gossip, mixing, mixing_analysis
 from .topology import Topology
@@ -162,10 +163,7 @@ def d2(
 
 
 def _init(params) -> CorrectionState:
-    def zeros(x):
-        return jnp.zeros_like(x, jnp.promote_types(x.dtype, jnp.float32))
-
-    return CorrectionState(jnp.zeros([], jnp.int32), jax.tree.map(zeros, params))
+    return CorrectionState(jnp.zeros([], jnp.int32), trees.wide_zeros(params))
 
 
 def _integrate(vectors, state, topology, axis_name) -> tuple[Any, CorrectionState]:

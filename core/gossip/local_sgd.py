@@ -36,7 +36,7 @@ from ..replicas import (
     surroundings,
     unmapped,
 )
-from ..replicas.outer_loop import widen
+from ..trees import widen
 from ..wire import notes
 from . import gossip
 from .mixing_matrix import Topology, check_positive

@@ -22,6 +22,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .. import trees
 from ..programs import collective_order
 from ..replicas import collectives, savings, surroundings
 from ..replicas.buckets import map_once, map_packed
@@ -75,7 +76,7 @@ def pull(
 
     if surroundings.are_simulated(axis_name) and (table := _list_sources(topology)) is not None:
         return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
-    if not surroundings.are_simulated(axis_name) and savings.count_bytes(tree):
+    if not surroundings.are_simulated(axis_name) and trees.count_bytes(tree):
         copies = [_count_copies(tree, mixing, axis_name) for mixing in topology.mixings]
         savings.check_gossip(tree, float(np.mean(copies)), axis_name)
     return choose(branch, topology, step, axis_name)(tree)
@@ -145,11 +146,8 @@ def _pull_by_table(
     def move(tree):
         return jax.tree.map(lambda x: _pull_to_neighbors(x, messages, axis_name, sources), tree)
 
-    def never(tree):
-        return jax.tree.map(lambda x: x.astype(jnp.promote_types(x.dtype, jnp.float32)), tree)
-
     # Still a branch, as on devices: XLA then fuses, and so rounds, the optimizer alike in both.
-    return jax.lax.cond(step >= 0, move, never, tree)
+    return jax.lax.cond(step >= 0, move, trees.widen, tree)
 
 
 def _prefers_all_reduce(tree: Any, axis_name: str) -> bool:
@@ -160,7 +158,7 @@ def _prefers_all_reduce(tree: Any, axis_name: str) -> bool:
     if num_learners > _FEW:
         return True
     # A gather has one round and a fixed order, but between nodes the bytes come first.
-    gathered = (num_learners - 1) * savings.count_bytes(tree)
+    gathered = (num_learners - 1) * trees.count_bytes(tree)
     return surroundings.are_nodes() and _wide_all_reduce_bytes(tree, num_learners) < gathered
 
 
@@ -173,7 +171,7 @@ def _count_copies(tree: Any, mixing: tuple[Exchange, ...], axis_name: str) -> fl
     """Counts what a learner sends in a step, on average, in units of the size of `tree`."""
     num_learners = jax.lax.axis_size(axis_name)
     if _is_uniform(mixing, num_learners) and _prefers_all_reduce(tree, axis_name):
-        return _wide_all_reduce_bytes(tree, num_learners) / savings.count_bytes(tree)
+        return _wide_all_reduce_bytes(tree, num_learners) / trees.count_bytes(tree)
     receivers = np.arange(num_learners)
     return sum(float(np.mean(receivers != x.sources)) for x in find_messages(mixing))
 
@@ -211,7 +209,7 @@ def _pull_to_neighbors(
 
 def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
     """mean_j x_j - x_i on devices; a sum of half precision would round by more than a step."""
-    wide = jax.tree.map(lambda x: x.astype(jnp.promote_types(x.dtype, jnp.float32)), tree)
+    wide = trees.widen(tree)
     return jax.tree.map(jnp.subtract, divided_mean(wide, axis_name), wide)
 
 

@@ -59,11 +59,6 @@ def uncompressed(items: list[Item], rates: list[float]) -> list[Item]:
     return [x for x, r in zip(items, rates, strict=True) if r == 1]
 
 
-def accumulator_dtype(x: jax.Array) -> jnp.dtype:
-    """Returns the dtype of an array's residual: float32, or the array's dtype if that is wider."""
-    return jnp.promote_types(jnp.result_type(x), jnp.float32)
-
-
 def _evaluate_option(option: Any, params: optax.Params) -> Any:
     """Calls an option that is a function of the parameters; returns any other option unchanged."""
     # An Equinox module is callable too, but it is a pytree whose leaves are not.

@@ -9,7 +9,7 @@ from .. import trees
 from ..replicas import savings
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes
-from ._ratios import accumulator_dtype, compressed, uncompressed
+from ._ratios import compressed, uncompressed
 from .compressor import Compressor
 
 _TOLERATED = 2  # An array may take this many times the bytes of its ratio, since indices add bytes.
@@ -47,7 +47,7 @@ def _find_misses(
             sent = all_reduce_bytes(x.size * x.dtype.itemsize, num_replicas)
             yield notes.Miss(name, sent, "sent whole")
             continue
-        dense = all_reduce_bytes(x.size * accumulator_dtype(x).itemsize, num_replicas)
+        dense = all_reduce_bytes(x.size * trees.wide_dtype(x).itemsize, num_replicas)
         sent = compressor.traffic([x], [rate], num_replicas)
         if sent > _TOLERATED * dense / rate:
             yield notes.Miss(name, sent, f"reaches a rate of {dense / sent:.0f}, not {rate:g}")

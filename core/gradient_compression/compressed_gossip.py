@@ -169,7 +169,7 @@ def compressed_mix(
         params = trees.materialize(params)
 
         def start():
-            wide = jax.tree.map(lambda x: jnp.copy(_widen(x)), params)  # none is donated twice
+            wide = jax.tree.map(jnp.copy, trees.widen(params))  # none is donated twice
             return CompressedState(wide, optax.tree.full_like(wide, _UNUSED))
 
         if len(matrices) == 1:
@@ -189,7 +189,7 @@ def compressed_mix(
         state = _begin_at(params, state, axis)
         specs = shards.find_specs(params, known_specs or {}, axis)
         updates = non_finite.leave_out_bad(updates)
-        local = optax.tree.add(jax.tree.map(_widen, params), updates)
+        local = optax.tree.add(trees.widen(params), updates)
 
         def exchange_by(matrix):
             def exchange(copies):
@@ -258,7 +258,3 @@ def _exchange(
         weight = jnp.asarray(weights)[jax.lax.axis_index(axis_name)]
         pull = optax.tree.add_scale(pull, weight, difference)
     return CompressedState(optax.tree.add(copy.public, change), pull)
-
-
-def _widen(x: jax.Array) -> jax.Array:
-    return x.astype(jnp.promote_types(x.dtype, jnp.float32))

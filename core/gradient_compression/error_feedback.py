@@ -36,7 +36,7 @@ from ..wire import notes
 from ..wire.volume import all_reduce_bytes
 from . import _sharded_arrays, _stored_residuals, _traffic_checks
 from ._ratios import SMALL as SMALL
-from ._ratios import Mask, Rate, accumulator_dtype, compressed, resolve_rates, uncompressed
+from ._ratios import Mask, Rate, compressed, resolve_rates, uncompressed
 from ._stored_residuals import is_masked
 from .compressor import Compressor, Reduced
 
@@ -116,7 +116,7 @@ def error_feedback(
         leaves, tree = jax.tree.flatten(params)
         rates = resolve_rates(params, rate, dense)
         residuals = [
-            optax.MaskedNode() if r == 1 else jnp.zeros_like(x, accumulator_dtype(x))
+            optax.MaskedNode() if r == 1 else trees.wide_zeros(x)
             for x, r in zip(leaves, rates, strict=True)
         ]
         memory = compressor.init(*compressed(leaves, rates))
@@ -140,7 +140,7 @@ def error_feedback(
         lacks_residual = jax.tree.map(is_masked, state.residual, is_leaf=is_masked)
         rates = resolve_rates(updates, rate, lacks_residual if dense is None else dense)
         gradients, gradient_rates = compressed(leaves, rates)
-        gradients = [g.astype(accumulator_dtype(g)) for g in gradients]
+        gradients = [g.astype(trees.wide_dtype(g)) for g in gradients]
         step = collectives.share_step(state.step, axis)
         if specs is None:
             leaf_specs = shards.find_specs(updates, known_specs or {}, axis)

@@ -12,7 +12,6 @@ lays out its state, which exists before any trace and must match stored checkpoi
 by names and shapes alone, and `Doubts` tells the user where the rule disagrees.
 """
 
-import logging
 import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
@@ -135,7 +134,7 @@ class Doubts:
     def log_guesses(self, names: list[str]) -> None:
         """Logs the arrays whose axes are a guess; the guess may well be right."""
         self._tell(
-            _log,
+            user_warnings.log,
             names,
             "`diloco` has guessed the rows and columns of {} from shapes alone, and may "
             f"join layers or experts into one matrix. To be sure, pass {_REMEDY} to `diloco`.",
@@ -146,10 +145,6 @@ class Doubts:
             more = f" and {len(new) - _MAX_NAMES} more" if new[_MAX_NAMES:] else ""
             tell(template.format(one_line(", ".join(new[:_MAX_NAMES])) + more))
             self._told.update(new)
-
-
-def _log(message: str) -> None:
-    logging.getLogger("gossamer").warning("gossamer: %s", message)
 
 
 def list_annotations(params: Any) -> dict[str, Evidence]:
@@ -182,7 +177,7 @@ def read_defaults(
             ambiguous.append(weight.name)
     if doubts is not None:
         doubts.tell_of_roles(misplaced, user_warnings.warn)
-        doubts.tell_of_roles(small_heads, _log)
+        doubts.tell_of_roles(small_heads, user_warnings.log)
         doubts.log_guesses(ambiguous)
     return _as_function(found)
 

@@ -30,7 +30,7 @@ from ..replicas import (
     outer_loop,
     unmapped,
 )
-from ..replicas.outer_loop import widen
+from ..trees import widen
 from ..wire import notes
 from . import four_bits
 

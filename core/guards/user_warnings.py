@@ -5,6 +5,7 @@ frames of JAX, optax and flax.
 """
 
 import inspect
+import logging
 import sys
 import warnings
 from types import FrameType
@@ -40,6 +41,11 @@ def warn(message: str) -> None:
     warning = GossamerUserWarning(message)
     warning._origin = callers[0].f_code.co_filename
     warnings.warn(warning, stacklevel=depth + 2)
+
+
+def log(message: str) -> None:
+    """Shows a notice that a correct program may get, and which ``-W error`` must not raise."""
+    logging.getLogger("gossamer").warning("gossamer: %s", message)
 
 
 def find_origin(warning: Warning | str, reported_file: str) -> str:

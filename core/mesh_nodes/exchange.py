@@ -18,7 +18,7 @@ import optax
 from .. import annotations, trees
 from ..gradient_compression.matrices import Evidence
 from ..gradient_compression.matrix_uses import Use
-from ..replicas import frozen, in_place, non_finite, reductions, savings, shards, surroundings
+from ..replicas import frozen, in_place, non_finite, reductions, shards, surroundings
 from . import paths
 from .mapping import Nodes, on_each_node
 from .paths import Arrays, Path
@@ -152,7 +152,7 @@ class Exchange:
         of nodes. Accelerators do not, and there a loop would keep messages from overlapping.
         """
         is_on_cpus = self._nodes.mesh.devices.flat[0].platform == "cpu"
-        is_large = savings.count_bytes(gradients) >= _LARGE_BYTES
+        is_large = trees.count_bytes(gradients) >= _LARGE_BYTES
         # A loop would also make the step compute the gradients of frozen weights.
         if not (is_on_cpus and is_large and all(self._sharing.differs)):
             return self._update(gradients, arrays, *others)

@@ -5,7 +5,6 @@ step's results, and arrays that are sent between nodes uncompressed. It warns if
 transfers are large enough to cancel the savings of compression.
 """
 
-import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from jax.extend.core import JaxprEqn
@@ -147,8 +146,8 @@ def has_lag(step: DividedStep) -> bool:
 
 def tell_of_lag() -> None:
     """Says so through the log: nothing is wrong yet, so a suite that fails on warnings passes."""
-    logging.getLogger("gossamer").warning(
-        "gossamer: the returned params are updated only when nodes synchronize, so they may be "
+    user_warnings.log(
+        "the returned params are updated only when nodes synchronize, so they may be "
         "stale. For validation, early stopping or export, take gossamer.mean_model(params, "
         "opt_state) as the current model. Passing `compact_state=True` to `across_nodes` disables "
         "this message."

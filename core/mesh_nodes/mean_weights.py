@@ -1,12 +1,12 @@
 """Implements `mean_model`, which averages the nodes' parameters for evaluation and export."""
 
 import functools
-import logging
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 
+from ..guards import user_warnings
 from . import paths, reassignment, skips
 from .partitioning.conversions import mean_of_nodes
 from .paths import Arrays, Path
@@ -85,8 +85,8 @@ def _add_means(root: Path, weights: tuple[Weight, ...], arrays: Arrays) -> Array
 
 @functools.cache  # once in a process
 def _tell_not_to_continue() -> None:
-    logging.getLogger("gossamer").warning(
-        "gossamer: use the result of `mean_model` only for evaluation or export. Continuing to "
+    user_warnings.log(
+        "use the result of `mean_model` only for evaluation or export. Continuing to "
         "train from it with the same optimizer state applies the nodes' recent updates twice. "
         "`across_nodes(..., compact_state=True)` makes it safe to continue, and disables this "
         "message."

@@ -8,7 +8,6 @@ which `per_node` later evaluates with `exchange`.
 
 import functools
 import itertools
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -20,7 +19,7 @@ import optax
 from .. import annotations, trees
 from ..gradient_compression.matrix_uses import Use
 from ..guards import user_warnings
-from ..replicas import frozen, savings, surroundings
+from ..replicas import frozen, surroundings
 from ..wire import notes
 from . import anchors, paths, reassignment, sharing, skips, stray_arrays
 from .exchange import Exchange
@@ -170,7 +169,7 @@ def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> Stat
     if any(stored.weights):
         weights, structure = jax.tree.flatten(params)
         pairs = zip(stored.weights, weights, strict=True)
-        zeros = structure.unflatten(_wide_zeros_like(x) if flag else None for flag, x in pairs)
+        zeros = structure.unflatten(trees.wide_zeros(x) if flag else None for flag, x in pairs)
         offsets = _stack_own([True] * sum(stored.weights), zeros, nodes)
         fingerprint = jnp.zeros(reassignment.SIZE, jnp.int32)
     num_steps = jnp.zeros([], jnp.int32)
@@ -180,8 +179,8 @@ def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> Stat
 
 
 def _tell_of_reset() -> None:
-    logging.getLogger("gossamer").warning(
-        "gossamer: reinitializing the optimizer state discards the local updates that the nodes "
+    user_warnings.log(
+        "reinitializing the optimizer state discards the local updates that the nodes "
         "have made since they last synchronized. To reset the optimizer during training without "
         "losing these updates, first assign `params = gossamer.mean_model(params, opt_state)`."
     )
@@ -240,7 +239,7 @@ def _as_call(
         average=exchange.average,
         trace=functools.cache(trace),
         names=tuple(paths.flatten(operands[0])),
-        gradient_bytes=tuple(savings.count_bytes(x) if flag else 0 for flag, x in needed),
+        gradient_bytes=tuple(trees.count_bytes(x) if flag else 0 for flag, x in needed),
         operands_vary=(
             *[not takes_mean] * num_gradients,
             *state_varies,
@@ -335,10 +334,6 @@ def _check_inside_per_node() -> None:
             "gradient and call the optimizer in one step function, and wrap it: "
             "jax.jit(gossamer.per_node(step, mesh, batch=...))."
         ) from None
-
-
-def _wide_zeros_like(weight: jax.Array) -> jax.Array:
-    return jnp.zeros_like(weight, jnp.promote_types(weight.dtype, jnp.float32))
 
 
 def _check_weights(params: Any, axis_name: str) -> None:

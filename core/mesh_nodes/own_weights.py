@@ -23,7 +23,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..replicas import in_place, savings
+from .. import trees
+from ..replicas import in_place
 from ..wire import notes, volume
 from . import paths
 from .mapping import keep_own
@@ -180,9 +181,7 @@ def _note_projections(offsets: Arrays, period: int) -> None:
         "steps"
     )
     for name, stacked in offsets.items():
-        num_bytes = volume.all_reduce_bytes(
-            savings.count_bytes(stacked) / len(stacked), len(stacked)
-        )
+        num_bytes = volume.all_reduce_bytes(trees.count_bytes(stacked) / len(stacked), len(stacked))
         notes.note(notes.Miss(paths.show(name), num_bytes / period, reason))
 
 

@@ -8,6 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
+from .. import trees
 from . import _precision
 from ._guards import Check
 from .graph import DTYPE_NUMBERS, Graph, Input
@@ -40,11 +41,6 @@ def name_inputs(wanted: Sequence[Input], inputs: Sequence[Any]) -> dict[str, Any
     raise ValueError(f"the network takes {', '.join(map(str, wanted))}, got {given}.")
 
 
-def is_traced(tree: Any) -> bool:
-    """Tells whether the values of any array of a tree are unknown."""
-    return any(isinstance(leaf, Tracer) for leaf in jax.tree.leaves(tree))
-
-
 def find_rounded(graph: Graph) -> list[str]:
     """Names the inputs of float64 that JAX rounds to float32, and the graph itself does not."""
 
@@ -72,7 +68,7 @@ def check_values(
     table_sizes = _find_table_sizes(graph, lookups, params)
     for wanted in graph.inputs:
         value = inputs[wanted.name]
-        if wanted.dtype.kind not in "iu" or is_traced(value):
+        if wanted.dtype.kind not in "iu" or trees.is_traced(value):
             continue
         x = np.asarray(value)
         if x.dtype.kind not in "iu":

@@ -11,6 +11,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .. import trees
 from ..guards import user_warnings
 from . import _guards, _inputs, _interpreter, _precision
 from ._masking import fuse_masked_softmax
@@ -37,7 +38,7 @@ class GraphFunction:
     ) -> Any:
         """See `OnnxNetwork.apply`; `tap` sees and replaces the results of products."""
         named = self.name_inputs(params, *inputs)
-        if _inputs.is_traced(named):
+        if trees.is_traced(named):
             return self._run(params, named, tap)
         return self.run_and_verify(functools.partial(self.run_with_checks, tap=tap), params, named)
 
@@ -49,13 +50,13 @@ class GraphFunction:
         """
         named = self.name_inputs(params, *inputs)
         are_plain = all(isinstance(x, np.ndarray | jax.Array) for x in params.values())
-        if not are_plain or _inputs.is_traced((params, named)):
+        if not are_plain or trees.is_traced((params, named)):
             return
         try:
             is_valid = _compute_validity(self, dict(params), named)
         except ValueError:  # A graph whose shapes depend on values runs only outside `jit`.
             is_valid = False
-        if _inputs.is_traced(is_valid):  # under a caller's `jit`
+        if trees.is_traced(is_valid):  # under a caller's `jit`
             return
         if not is_valid or self.loses_units(named):
             self(params, named)
@@ -98,13 +99,13 @@ class GraphFunction:
             named: the inputs.
         """
         outputs, checks = run(params, named)
-        known_checks = [check for check in checks if not _inputs.is_traced(check)]
+        known_checks = [check for check in checks if not trees.is_traced(check)]
         failure = _inputs.find_lost_units(self.graph, named) or _guards.find_failure(known_checks)
         if failure is None:
             return outputs
         if not failure.is_of_precision:
             raise ValueError(failure.message)
-        if _inputs.is_traced(outputs):  # as under `grad`, where they cannot be compared
+        if trees.is_traced(outputs):  # as under `grad`, where they cannot be compared
             user_warnings.warn(f"The result may be wrong: {failure.message}")
             return outputs
         # The graph may discard or clip what did not fit; a run with all bits shows whether it does.

@@ -27,6 +27,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ..trees import widen
 from ..wire import notes
 from . import (
     buckets,
@@ -38,7 +39,6 @@ from . import (
     surroundings,
     unmapped,
 )
-from .outer_loop import widen
 
 # Maps a replica's change and the axis name to d and c_i: the mean, and what this replica has sent.
 Average = Callable[[jax.Array, str], tuple[jax.Array, jax.Array]]

@@ -39,7 +39,7 @@ def local_step(
 ) -> tuple[Any, Any]:
     """Runs the inner optimizer; returns its updates, in float32 or better, and its state."""
     updates, state = inner.update(non_finite.leave_out_bad(gradients), state, params, **extra_args)
-    return widen(updates), state
+    return trees.widen(updates), state
 
 
 def is_due(step: jax.Array, period: int) -> jax.Array:
@@ -71,11 +71,4 @@ class TrainedWeights:
 
 def copy_as_anchor(params: Any) -> Any:
     """Returns the initial global parameters, in buffers that can be donated beside `params`."""
-    return jax.tree.map(jnp.copy, widen(trees.materialize(params)))
-
-
-def widen(tree: Any) -> Any:
-    """Converts each array to float32, unless it is more precise already."""
-    return jax.tree.map(
-        lambda x: jnp.asarray(x, jnp.promote_types(jnp.result_type(x), jnp.float32)), tree
-    )
+    return jax.tree.map(jnp.copy, trees.widen(trees.materialize(params)))

@@ -18,21 +18,16 @@ from . import surroundings
 _NOTABLE_BYTES = 2**20
 
 
-def count_bytes(tree: Any) -> int:
-    """Returns the size of all arrays of a tree."""
-    return sum(x.size * x.dtype.itemsize for x in jax.tree.leaves(tree))
-
-
 def dense_bytes(tree: Any, axis_name: str) -> float:
     """Counts what a learner sends if these arrays are averaged by an all-reduce."""
-    return all_reduce_bytes(count_bytes(tree), jax.lax.axis_size(axis_name))
+    return all_reduce_bytes(trees.count_bytes(tree), jax.lax.axis_size(axis_name))
 
 
 def note_gradients(gradients: Any, axis_name: str) -> None:
     """Notes what dense training would average under ``pmap`` or ``shard_map``."""
     if not surroundings.are_simulated(axis_name) and not surroundings.are_nodes():
         names = tuple(name for name, _ in trees.named_leaves(gradients))
-        notes.note(notes.Gradients(count_bytes(gradients), names))
+        notes.note(notes.Gradients(trees.count_bytes(gradients), names))
 
 
 def note_cause(cause: str, tree: Any, axis_name: str, *, warns: bool) -> None:
@@ -41,7 +36,7 @@ def note_cause(cause: str, tree: Any, axis_name: str, *, warns: bool) -> None:
     if not is_sent or not notes.is_in_every_step():
         return
     notes.note(notes.Cause(cause))
-    if warns and surroundings.are_nodes() and count_bytes(tree) >= _NOTABLE_BYTES:
+    if warns and surroundings.are_nodes() and trees.count_bytes(tree) >= _NOTABLE_BYTES:
         user_warnings.warn(
             f"this optimizer saves no bytes: {cause}. As configured, it causes about as much "
             "inter-node traffic as an uncompressed gradient all-reduce, or more."

@@ -12,7 +12,6 @@ only what a checkpoint holds: see `checkpoint` and `training.checkpointer`.
 import concurrent.futures
 import contextlib
 import itertools
-import logging
 import math
 import os
 import secrets
@@ -222,7 +221,7 @@ class Store:
             "holds NaN or infinity"
         )
         if diverged[resumed]:
-            _log(f"{problem}, and there is no earlier checkpoint without that.")
+            user_warnings.log(f"{problem}, and there is no earlier checkpoint without that.")
         else:
             user_warnings.warn(
                 f"{problem}. Resuming from step {resumed}; a lower learning rate or gradient "
@@ -243,7 +242,7 @@ class Store:
                     self._folder.remove(step)
                 elif step != self._reported_step:
                     self._reported_step = step
-                    _log(
+                    user_warnings.log(
                         f"keeping checkpoint {self._folder.path / str(step)}, because "
                         f"`{min(avoided)[0]}` has NaN or infinite values in the later ones."
                     )
@@ -283,7 +282,3 @@ def _run_into(future: concurrent.futures.Future[None], function: Callable[[], No
         future.set_result(function())
     except BaseException as error:
         future.set_exception(error)
-
-
-def _log(message: str) -> None:
-    logging.getLogger("gossamer").warning("gossamer: %s", message)

@@ -30,8 +30,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import trees
 from ..gossip import gossip
-from ..trees import normal_like
 from .diagnostics import Diagnostics, periodic
 from .step import Loss
 
@@ -159,7 +159,7 @@ def smoothed_gradient(
         scale = jnp.sqrt(gossip.consensus_distance(params, str(axis_name)) / size)
 
     def add_pair(total, key):
-        noise = normal_like(key, center)
+        noise = trees.normal_like(key, center)
         for sign in (1.0, -1.0):
             shifted = jax.tree.map(
                 lambda x, d, step=sign * scale: x + (step * d).astype(x.dtype), center, noise
@@ -167,7 +167,7 @@ def smoothed_gradient(
             total = jax.tree.map(jnp.add, total, gradient(shifted))
         return total, None
 
-    zeros = jax.tree.map(lambda x: jnp.zeros(x.shape, _wide(x)), center)
+    zeros = jax.tree.map(lambda x: jnp.zeros(x.shape, trees.wide_dtype(x)), center)
     total, _ = jax.lax.scan(add_pair, zeros, jax.random.split(key, num_pairs))
     mean = jax.tree.map(lambda x: x / (2 * num_pairs), total)
     return mean if axis_name is None else _mean(mean, axis_name)
@@ -285,19 +285,15 @@ def _along(x: Any, direction: Any) -> jax.Array:
 
 def _dot(x: Any, y: Any) -> jax.Array:
     """The inner product of two trees of arrays, summed in float32 or better."""
-    products = jax.tree.map(lambda x, y: jnp.sum(x.astype(_wide(x)) * y.astype(_wide(y))), x, y)
+    products = jax.tree.map(lambda x, y: jnp.sum(trees.widen(x) * trees.widen(y)), x, y)
     return jnp.asarray(optax.tree.sum(products))
 
 
 def _mean(tree: Any, axis_name: str) -> Any:
     """The mean over the learners, in float32 or better."""
-    return jax.tree.map(lambda x: jax.lax.pmean(x.astype(_wide(x)), axis_name), tree)
+    return jax.tree.map(lambda x: jax.lax.pmean(trees.widen(x), axis_name), tree)
 
 
 def _average(params: Any, axis_name: str) -> Any:
     """The mean weights w_a, in the dtypes of the parameters."""
     return optax.tree.cast_like(_mean(params, axis_name), params)
-
-
-def _wide(x: jax.Array) -> Any:
-    return jnp.promote_types(x.dtype, jnp.float32)

@@ -20,7 +20,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .. import learners, processes
+from .. import learners, processes, trees
 from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..replicas import collectives
@@ -253,7 +253,7 @@ def train_step(
             statistics=statistics,
         )
         report = details | measured | {"loss": value, "grad_norm": grad_norm, "finite": finite}
-        report = {name: _widen(x) for name, x in report.items()}
+        report = {name: jnp.asarray(x, trees.wide_dtype(x)) for name, x in report.items()}
         if shared is not None:
             report = jax.lax.pmean(report, shared)
             if consensus_every is not None:
@@ -300,7 +300,7 @@ def _weighted(
     loss: Loss, weight: Callable[[Any], Any], batch: Any, num_parts: int, axis_name: str | None
 ) -> Loss:
     """The loss of a microbatch times its weight, over the mean weight of all learners' ones."""
-    mean = _widen(weight(batch)) / num_parts
+    mean = trees.widen(weight(batch)) / num_parts
     mean = mean if axis_name is None else jax.lax.pmean(mean, axis_name)
 
     def weighted(params: Any, part: Any, key: jax.Array) -> tuple[jax.Array, Any]:
@@ -315,7 +315,7 @@ def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) ->
     are_equal = _keeps_learners_equal(state.opt_state)
 
     def measure(params: Any) -> jax.Array:
-        return _widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
+        return trees.widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
 
     is_due = collectives.share_step(state.step, axis_name) % every == 0 if every > 1 else True
     return measure_if(is_due, measure, state.params)
@@ -339,8 +339,3 @@ def _links(opt_state: Any) -> list[Any]:
     """The states of an optax chain, without those inside wrappers."""
     is_chain = type(opt_state) is tuple
     return [x for link in opt_state for x in _links(link)] if is_chain else [opt_state]
-
-
-def _widen(value: Any) -> jax.Array:
-    """A scalar in float32 or better."""
-    return jnp.asarray(value, jnp.promote_types(jnp.result_type(value), jnp.float32))

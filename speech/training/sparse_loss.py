@@ -15,6 +15,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ...core import trees
 from .lattice import FLOOR, Arcs, count_lengths
 from .transducer_loss import sum_alignments
 
@@ -108,9 +109,7 @@ def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tupl
 
     # In half precision, a long sum would lose its later terms.
     inputs = params, encoded, predicted
-    zeros = jax.tree.map(
-        lambda x: jnp.zeros_like(x, jnp.promote_types(x.dtype, jnp.float32)), inputs
-    )
+    zeros = trees.wide_zeros(inputs)
     sums = _fold_tiles(add_tile, zeros, is_on_path)
     return *optax.tree.cast_like(sums, inputs), None
 

@@ -32,6 +32,7 @@ import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
 from jax.core import Tracer
 
+from ...core import trees
 from .._sharding import on_automatic_axes, per_example
 from ..text import resolve_blank_id
 from .duration_lattice import duration_loss
@@ -241,7 +242,7 @@ def _node_log_probs(
     if len(set(durations)) < len(durations) or min(durations, default=-1) < 0 or not any(durations):
         raise ValueError(f"`durations` must differ, be at least 0 and not all 0, got {durations}.")
     of_tokens, of_durations = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
-    return arc_log_probs(of_tokens, labels, blank_id), jax.nn.log_softmax(_widen(of_durations))
+    return arc_log_probs(of_tokens, labels, blank_id), jax.nn.log_softmax(trees.widen(of_durations))
 
 
 def sum_alignments(
@@ -287,13 +288,13 @@ def _arcs_forward(logits, next_labels, blank_id):
     of arcs are ``[batch, T, U + 1]``. This is the forward rule of a custom gradient, which needs no
     array of all log-probabilities.
     """
-    wide = _widen(logits)
+    wide = trees.widen(logits)
     normalizer = jax.nn.logsumexp(wide, axis=-1)
     # The floor avoids inf - inf where all logits are -inf. The name lets a checkpoint policy keep
     # the normalizer while the logits are recomputed.
     normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), NORMALIZER)
     index = next_labels[:, None, :, None]
-    label = _widen(jnp.take_along_axis(logits, index, axis=-1, mode="clip")[..., 0])
+    label = trees.widen(jnp.take_along_axis(logits, index, axis=-1, mode="clip")[..., 0])
     arcs = Arcs(blank=wide[..., blank_id] - normalizer, label=label - normalizer)
     arcs = jax.tree.map(lambda x: jnp.maximum(x, FLOOR), arcs)
     return arcs, (logits, next_labels, normalizer)
@@ -307,7 +308,7 @@ def _arcs_backward(blank_id, residuals, gradients):
     gradient = jnp.where(
         total[..., None] == 0,
         0,
-        -total[..., None] * jnp.exp(_widen(logits) - normalizer[..., None]),
+        -total[..., None] * jnp.exp(trees.widen(logits) - normalizer[..., None]),
     )
     # Two scatters touch two symbols of a node; comparing every symbol with the label takes longer.
     gradient = gradient.at[..., blank_id].add(gradients.blank)
@@ -321,10 +322,6 @@ def _arcs_backward(blank_id, residuals, gradients):
 
 
 _arc_log_probs.defvjp(_arcs_forward, _arcs_backward)
-
-
-def _widen(x: jax.Array) -> jax.Array:
-    return x.astype(jnp.promote_types(x.dtype, jnp.float32))
 
 
 def _check_shapes(nodes, logit_paddings, labels, label_paddings) -> None:

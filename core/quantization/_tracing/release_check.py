@@ -8,13 +8,13 @@ that would not have followed it that far, so one survey gives the decisions of a
 
 import collections
 import dataclasses
-import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from jax.extend.core import Var
 
 from ... import jaxprs
+from ...guards import user_warnings
 from .._gpu_formats import Int4, Mxfp4, Nvfp4
 from .._q4_0 import Q4Zero
 from .._stepped import SingleStep
@@ -108,8 +108,8 @@ class ReleaseCheck:
         choices = " or ".join(f'release="{edition.release}"' for edition in self.editions)
         self.editions = []
         newest = max(Edition).release
-        logging.getLogger("gossamer").warning(
-            "gossamer: new models are unaffected, but this model was quantized differently by "
+        user_warnings.log(
+            "new models are unaffected, but this model was quantized differently by "
             f"gossamer {releases}. {details} For an older checkpoint, pass its release to "
             f'`quantize`: {choices}. Otherwise, release="{newest}" hides this message.'
         )

@@ -14,6 +14,7 @@ import jax.numpy as jnp
 import numpy as np
 from rich.console import Console
 
+from ... import trees
 from ...runs.progress import Amount
 from .._tracing import sharding
 from .._tracing.candidates import Batch
@@ -25,7 +26,7 @@ from . import _divergence, _grams, _rounding
 from ._blocks import Block, CutFunction, Stream, to_device
 from ._graph import Part
 from ._sensitivity import Tape
-from .network import count_bytes, deployed
+from .network import deployed
 
 # The time of each pass for whisper-small, in percent.
 _PASS_TIMES = {"rounding": 72, "measuring sensitivity": 20, "comparing": 8}
@@ -227,7 +228,7 @@ def count_rounded_bytes(layout: Layout, bits: int) -> int:
     """Returns the size of a quantized parameter with its steps, scales and smoothing factors."""
     round_weight = functools.partial(_rounding.round_weight, layout=layout, bits=bits)
     parameter = jax.ShapeDtypeStruct(layout.shape, jnp.float32)
-    return count_bytes(jax.eval_shape(round_weight, parameter, None, None))
+    return trees.count_bytes(jax.eval_shape(round_weight, parameter, None, None))
 
 
 def is_finite(array: Any) -> bool:

@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 
 from ...guards import user_warnings
-from ...trees import join, named_leaves
+from ...trees import count_bytes, join, named_leaves
 from .. import _serialization
 from .._tracing import convolutions, eager
 from .._tracing.call import run_call
@@ -275,8 +275,3 @@ def _name_float_convolutions(params: Any) -> tuple[str, ...]:
 def _in_megabytes(size: int) -> str:
     """Three digits, but never an exponent."""
     return f"{size / 1e6:.3g}" if size < 1e8 else f"{size / 1e6:,.0f}"
-
-
-def count_bytes(tree: Any) -> int:
-    """The size of all arrays of a tree."""
-    return sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))

@@ -28,7 +28,7 @@ from rich.console import Console
 
 from ...files import locks
 from ...guards.texts import visible
-from ...trees import named_leaves
+from ...trees import count_bytes, named_leaves
 from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
 from .._tracing.reader import is_stored
@@ -38,7 +38,7 @@ from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _own_format, _passes, _rounding
 from ._blocks import CutFunction
 from ._graph import Part
-from .network import PretrainedNetwork, count_bytes, make_report
+from .network import PretrainedNetwork, make_report
 
 Item = TypeVar("Item")  # a name of release 0.3.0
 
