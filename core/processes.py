@@ -143,8 +143,7 @@ def _meet(cluster: str, **options: Any) -> None:
             if cluster == "k8s":
                 _find_kubernetes()
             jax.distributed.initialize(
-                cluster_detection_method=None if cluster == "auto" else cluster,
-                **options,
+                cluster_detection_method=None if cluster == "auto" else cluster, **options
             )
         except Exception as error:  # JAX's own, or one of the launcher's package
             why = f"{error.args[0]} is not set" if isinstance(error, KeyError) else error
@@ -178,11 +177,7 @@ def _meet(cluster: str, **options: Any) -> None:
         ) from error
     show(f"process {index} of {number} waits for the others at {address}", file=sys.stderr)
     jax.distributed.initialize(
-        address,
-        number,
-        index,
-        cluster_detection_method="deactivate",
-        **options,
+        address, number, index, cluster_detection_method="deactivate", **options
     )
 
 

@@ -116,10 +116,7 @@ def gradient_tracking(
 
 
 def d2(
-    inner: optax.GradientTransformation,
-    topology: Topology,
-    *,
-    axis_name: str | None = "learner",
+    inner: optax.GradientTransformation, topology: Topology, *, axis_name: str | None = "learner"
 ) -> optax.GradientTransformationExtraArgs:
     """D2: no bias from different data, at the traffic of `gossip.dpsgd`.
 

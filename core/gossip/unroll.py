@@ -18,9 +18,7 @@ from .mixing_matrix import Topology
 
 
 def unroll(
-    build: Callable[[Topology], Callable[..., Any]],
-    topology: Topology,
-    axis_name: str = "learner",
+    build: Callable[[Topology], Callable[..., Any]], topology: Topology, axis_name: str = "learner"
 ) -> Callable[..., Any]:
     """The step of a changing topology as a choice between steps of static ones.
 

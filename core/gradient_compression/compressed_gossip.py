@@ -132,11 +132,7 @@ def largest(rate: float, selection: Selection = CHUNKWISE) -> Code:
 
 
 def compressed_mix(
-    topology: Topology,
-    code: Code,
-    *,
-    rate: float = 1.0,
-    axis_name: str | None = "learner",
+    topology: Topology, code: Code, *, rate: float = 1.0, axis_name: str | None = "learner"
 ) -> optax.GradientTransformationExtraArgs:
     """Averages the weights of neighbors by compressed messages; last in an optax chain.
 

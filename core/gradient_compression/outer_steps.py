@@ -24,12 +24,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..replicas import (
-    buckets,
-    first_weights,
-    outer_loop,
-    unmapped,
-)
+from ..replicas import buckets, first_weights, outer_loop, unmapped
 from ..trees import widen
 from ..wire import notes
 from . import four_bits

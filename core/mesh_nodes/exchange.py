@@ -22,15 +22,7 @@ from ..replicas import frozen, in_place, non_finite, reductions, shards, surroun
 from . import paths
 from .mapping import Nodes, on_each_node
 from .paths import Arrays, Path
-from .state import (
-    Placement,
-    Stacked,
-    State,
-    find_placements,
-    is_per_node,
-    went_apart,
-    without_mark,
-)
+from .state import Placement, Stacked, State, find_placements, is_per_node, went_apart, without_mark
 from .survey import Survey
 
 SCOPE = "across_nodes"  # in the names of the optimizer's operations in a compiled step

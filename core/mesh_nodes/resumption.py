@@ -31,12 +31,7 @@ from ..runs import checkpoint_folder, host_values, manifest
 from . import paths, replica_axes, shared_state, state_parts
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, without_mark
-from .stored_arrays import (
-    StoredArrays,
-    is_random_key,
-    open_checkpoint,
-    stored_shape,
-)
+from .stored_arrays import StoredArrays, is_random_key, open_checkpoint, stored_shape
 
 Shapes = dict[Path, tuple[int, ...]]
 

@@ -29,13 +29,7 @@ FEW_GROUPS = 4  # groups that are computed one by one
 
 
 def convolve(
-    x: Tensor,
-    kernel: Tensor,
-    *,
-    stride: int = 1,
-    padding: int = 0,
-    groups: int = 1,
-    name: str = "",
+    x: Tensor, kernel: Tensor, *, stride: int = 1, padding: int = 0, groups: int = 1, name: str = ""
 ) -> jax.Array:
     """The convolution of images with a kernel, in integers where both are quantized.
 

@@ -80,11 +80,7 @@ def residual_cosine(residual: Any, axis_name: str = "learner") -> jax.Array:
 
 
 def diagnose(
-    rate: float,
-    *,
-    every: int = 1,
-    selection: Selection = CHUNKWISE,
-    axis_name: str = "learner",
+    rate: float, *, every: int = 1, selection: Selection = CHUNKWISE, axis_name: str = "learner"
 ) -> Diagnostics:
     """Builds the `diagnostics` of `training.train_step` for an optimizer with error feedback.
 

@@ -48,11 +48,7 @@ class Noise(NamedTuple):
 
 
 def effective_learning_rate(
-    gradients: Any,
-    reference: Any,
-    *,
-    learning_rate: Any = 1.0,
-    axis_name: str = "learner",
+    gradients: Any, reference: Any, *, learning_rate: Any = 1.0, axis_name: str = "learner"
 ) -> jax.Array:
     """How far the mean weights go along the gradient: a_e = a (g_a . g) / ||g||^2.
 

@@ -16,14 +16,7 @@ from jax.extend.core import JaxprEqn
 from ... import jaxprs
 from ..mapping import MAPPED, Nodes
 from ..partitioning import control_flow, conversions, shardings
-from ..partitioning.distributions import (
-    REPLICATED,
-    VARYING,
-    Distribution,
-    is_float,
-    join,
-    shape_of,
-)
+from ..partitioning.distributions import REPLICATED, VARYING, Distribution, is_float, join, shape_of
 from ..partitioning.local_sums import LocalSums
 from ..partitioning.planning import Planner
 from ..partitioning.plans import Instruction, Value

@@ -10,17 +10,11 @@ import jax
 from jax.sharding import PartitionSpec
 
 from ...trees import named_leaves
-from . import (
-    all_gathers,
-    sharding,
-    shards,
-)
+from . import all_gathers, sharding, shards
 from .editions import PRETRAINED_EDITION, Edition
 from .layer_slices import FloatWeights
 from .lora import Adapters, list_factors
-from .operands import (
-    WeightView,
-)
+from .operands import WeightView
 from .products import Rounding, Use
 from .reader import ChangedInputs, Notes, Reader, is_stored, make_planner
 from .stored import Stored
