@@ -77,7 +77,7 @@ def test_the_gradient_of_shared_parameters_is_a_sum():
 
 @pytest.mark.slow
 def test_shared_parameters_are_refused_where_types_are_checked():
-    message = r"`params` must be each learner's own.*sum over the learners.*to=\"varying\""
+    message = r"`params` must be a separate copy.*sum over the replicas.*to=\"varying\""
     with pytest.raises(ValueError, match=message):
         train_on_mesh(jnp.ones(4), PartitionSpec())
 

@@ -324,7 +324,7 @@ def test_shared_parameters_are_refused():
         in_specs=(jax.sharding.PartitionSpec(), jax.sharding.PartitionSpec("learner")),
         out_specs=jax.sharding.PartitionSpec(),
     )
-    with pytest.raises(ValueError, match="must be each learner's own"):
+    with pytest.raises(ValueError, match="must be a separate copy on each"):
         run(params, jnp.ones(N))
 
 

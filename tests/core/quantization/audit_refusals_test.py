@@ -102,5 +102,5 @@ def test_allowed_parameters_may_be_unused():
     allow_unused = {"embedding", "cell/recurrent"}
     found = products(function, *arguments, policy=POLICY, params=params, allow_unused=allow_unused)
     assert [product.name for product in found] == ["cell/kernel"]
-    with pytest.raises(ValueError, match=r"did not with cell/recurrent \(in no"):
+    with pytest.raises(ValueError, match=r"bit width for cell/recurrent \(in no"):
         audit(function, *arguments, policy=POLICY, params=params, allow_unused=["embedding"])
