@@ -1,6 +1,6 @@
 """Quantizes a Llama folder with llm-compressor's GPTQ, in an environment that has it.
 
-    python llm_compressor_peer.py MODEL TOKENS.npy FORMAT OUTPUT.safetensors
+    python -P benchmarks/_harness/llm_compressor_peer.py MODEL TOKENS.npy FORMAT OUTPUT
 
 It writes the dequantized matrices of the layers, and prints the CPU seconds that the call took. Its
 settings are the defaults, which include activation ordering. It does not import gossamer.
