@@ -153,7 +153,7 @@ def test_fields_and_their_comments_are_read_from_the_source(api):
     state = api.top["core.gossip.gossip.MixState"]
     assert list(api.pages.fields(state)) == ["step"]
     text = api.pages.describe(state)
-    assert "   .. py:attribute:: step\n      :type: jax.Array\n\n      [] int32: number of" in text
+    assert ".. py:attribute:: step\n      :type: jax.Array\n\n      [] int32: the number of" in text
 
 
 @pytest.mark.slow

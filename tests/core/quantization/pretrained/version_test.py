@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization import quantize_pretrained
-from gossamer.core.quantization.pretrained import post_training
+from gossamer.core.quantization.pretrained import _own_format
 from gossamer.core.quantization.pretrained.version import QUANTIZER_VERSION
 
 from ....arrays import draw
@@ -40,6 +40,6 @@ def test_blocks_of_another_quantizer_are_not_resumed(tmp_path, monkeypatch):
     blocks = len([*tmp_path.iterdir()])
     quantize(checkpoints=tmp_path)
     assert len([*tmp_path.iterdir()]) == blocks
-    monkeypatch.setattr(post_training, "QUANTIZER_VERSION", QUANTIZER_VERSION + 1)
+    monkeypatch.setattr(_own_format, "QUANTIZER_VERSION", QUANTIZER_VERSION + 1)
     quantize(checkpoints=tmp_path)
     assert len([*tmp_path.iterdir()]) == 2 * blocks
