@@ -31,7 +31,7 @@ TEXTS = "novel", "wikipedia"
 SCORED_WINDOWS = {"test": 160, "validation": 32}  # of 128 tokens, from each text
 METHODS = (
     *("q4_0, nearest", "q4_0, llama.cpp", "iq4_nl, llama.cpp", "q4_0, QAT", "q4_0, calibrated"),
-    *("q4_0, distill 3e-4", "q4_0, distill 1e-3", "q4_0, trainable 1e-4", "q4_0, trainable 1e-3"),
+    *("q4_0, distill 3e-4", "q4_0, trainable 1e-4"),
     *(
         f"{name}, {method}"
         for name in ("int4", "mxfp4", "nvfp4")
