@@ -164,3 +164,18 @@ def comes_from(equation: JaxprEqn, package: ModuleType) -> bool:
 def is_for_export(context: mlir.LoweringRuleContext) -> bool:
     """Tells a lowering rule whether ``jax.export`` calls it, for which JAX has no public way."""
     return context.module_context.lowering_parameters.for_export
+
+
+@diagnostics.optional(False)
+def can_call_host(context: mlir.LoweringRuleContext) -> bool:
+    """Tells a lowering rule whether its program may have a host callback.
+
+    JAX refuses one in an export, and when it lowers for another platform than the devices'. At run
+    time, a callback needs the CPU backend, which ``JAX_PLATFORMS`` may have left out.
+    """
+    has_cpu = "cpu" in (jax.config.values["jax_platforms"] or "cpu")
+    try:
+        backend = context.module_context.get_backend(optional=True)
+    except RuntimeError:  # This machine lacks the platform.
+        return False
+    return has_cpu and backend is not None and not is_for_export(context)

@@ -146,7 +146,7 @@ def warn_on_host(arrays: Arrays, root: Path) -> None:
 
 
 def _lower(context: mlir.LoweringRuleContext, *operands: Any, names: tuple[Path, ...]) -> Any:
-    if jaxprs.is_for_export(context):  # which refuses callbacks
+    if not jaxprs.can_call_host(context):
         return operands[:1]
 
     def warn(counts: Any, node: Any) -> np.ndarray:

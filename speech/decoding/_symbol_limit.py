@@ -17,7 +17,7 @@ from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
 from ...core.guards import user_warnings
-from ...core.jaxprs import is_for_export
+from ...core.jaxprs import can_call_host
 from ..transcriber.symbol_limit import DEFAULT_LIMIT, MIN_PROBABILITY, log_notice
 
 OnLimit = Callable[[jax.Array], object]
@@ -66,7 +66,7 @@ def _report_eagerly(labels: jax.Array, blocked: jax.Array, *, limit: int) -> jax
 
 def _lower(context: mlir.LoweringRuleContext, labels: Any, blocked: Any, *, limit: int) -> Any:
     # Nothing in a lowering shows that its executable will be serialized, but this import does.
-    if is_for_export(context) or "jax.experimental.serialize_executable" in sys.modules:
+    if not can_call_host(context) or "jax.experimental.serialize_executable" in sys.modules:
         return [labels]
 
     def with_callback(labels: jax.Array, blocked: jax.Array) -> jax.Array:

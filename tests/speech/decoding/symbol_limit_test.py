@@ -108,6 +108,20 @@ def test_search_can_be_exported(search):
     )
 
 
+@pytest.mark.newest
+@pytest.mark.parametrize("platforms", ["cuda", "tpu", "cpu,cuda"])
+def test_search_can_be_lowered_for_other_platforms(search, platforms):
+    traced = jax.jit(functools.partial(decode, search)).trace(FRAMES)
+    assert "callback" in traced.lower().as_text()
+    assert "callback" not in traced.lower(lowering_platforms=(*platforms.split(","),)).as_text()
+
+
+@pytest.mark.slow
+def test_search_has_no_callback_without_the_cpu_backend(search, monkeypatch):
+    monkeypatch.setattr(type(jax.config), "values", jax.config.values | {"jax_platforms": "tpu"})
+    assert "callback" not in jax.jit(functools.partial(decode, search)).lower(FRAMES).as_text()
+
+
 @pytest.mark.slow
 def test_executable_can_be_serialized(search):
     program = f"""
