@@ -21,6 +21,8 @@ from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.runtime import packed_transducer
 from gossamer.speech.text import Vocabulary
+from gossamer.speech.transcriber.beam import LIMIT_REACHED
+from gossamer.speech.transcriber.symbol_limit import FRAME_LIMIT_REACHED
 from gossamer.speech.transcriber.transcriber import Search
 
 CONFIG = SpeechConfig(
@@ -286,4 +288,6 @@ def test_a_transcript_at_the_limit_of_labels_is_logged(
     limited = transcribe(blank_bias=-30.0, beam=2)
     assert len(transcribe(blank_bias=-30.0, beam=1)) > len(limited)  # the message's remedy
     assert transcribe(blank_bias=30.0, beam=2) == ""
-    assert caplog.text.count("may be incomplete") == 1
+    assert caplog.text.count(LIMIT_REACHED) == 1
+    # A model that never emits a blank also fills every frame, in both searches.
+    assert caplog.text.count(FRAME_LIMIT_REACHED) == 2
