@@ -184,7 +184,9 @@ print(1024 * int(peak), small.report.bytes, small.report.float_bytes)
 def test_ten_times_the_layers_take_no_memory_but_for_the_result(tmp_path):
     def measure(layers):
         # Programs that come from a cache would spare the second call the compiler's memory.
-        command = ["env", "-u", "JAX_COMPILATION_CACHE_DIR", sys.executable, "-c", MEASURE]
+        # The suite's 16 threads, for its simulated devices, would each keep freed memory.
+        unset = "-u", "JAX_COMPILATION_CACHE_DIR", "-u", "PJRT_NPROC"
+        command = ["env", *unset, sys.executable, "-c", MEASURE]
         printed = subprocess.check_output([*command, str(layers), tmp_path / "weights"])
         return np.array(printed.split(), int)
 
