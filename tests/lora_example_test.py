@@ -31,6 +31,7 @@ TEXT = "one row of tokens"
 CONFIG = {
     "model_type": "llama",
     "tie_word_embeddings": True,
+    "vocab_size": 257,
     "num_hidden_layers": 2,
     "hidden_size": 32,
     "intermediate_size": 32,
