@@ -231,7 +231,7 @@ def as_stored(template: optax.OptState, stored: optax.OptState) -> optax.OptStat
 def traffic(
     compressor: Compressor,
     rate: Rate,
-    params: optax.Params,
+    params: Any,
     num_learners: int,
     *,
     dense: Mask = None,
