@@ -161,7 +161,9 @@ def test_no_dense_collective_on_an_h100_and_the_steps_lower_for_tpus():
     assert done.returncode == 0, done.stderr
     savings = json.loads(done.stdout.splitlines()[-1])
     assert len(savings) == 6
-    assert min(savings.values()) > 95, savings
+    # The Linen model computes in bfloat16, so its unchanged program sends half of float32's bytes.
+    against_float32 = [x * (2 if "linen" in name else 1) for name, x in savings.items()]
+    assert min(against_float32) > 95, savings
 
 
 # Small programs, of which the step is the matter.
