@@ -16,6 +16,10 @@ from .quantized_programs import NAMES
 # Of outputs near 1 on another processor. The batches were chosen so that no code changes there.
 ROUNDING = 1e-4
 UPGRADED = [name for name in NAMES if name.startswith(("linen", "equinox"))]
+CHECKPOINTS = [
+    *((release, name) for release in ("0.6.0", "0.7.0") for name in NAMES),
+    *(("0.10.0", x) for x in ("linen-mixed", "function-mixed", "equinox-clips", "nnx-lstm")),
+]
 
 
 def check_outputs(name, outputs, key="outputs"):
@@ -53,8 +57,7 @@ def upgrade(name, path, like):
 
 @pytest.mark.sampled(1, 1)
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
-@pytest.mark.parametrize("name", NAMES)
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+@pytest.mark.parametrize(("release", "name"), CHECKPOINTS)
 def test_a_checkpoint_resumes(name, release, unpack):
     unpack(f"quantized-{release}", odd=False)  # orbax itself is called
     program, path = quantized_programs.create(name), Path("quantized", name, "checkpoint")
