@@ -13,7 +13,7 @@ from gossamer.core.installation import warn_of_faults as _warn_of_faults
 from gossamer.core.moved_names import MovedModules as _MovedModules
 from gossamer.core.moved_names import keep_attributes as _keep_attributes
 
-__version__ = "0.10.0.dev0"
+__version__ = "0.11.0.dev0"
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
 
 _sys.meta_path.append(_MovedModules())

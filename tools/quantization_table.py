@@ -2,9 +2,9 @@
 
     python tools/quantization_table.py
 
-Run it after adding an idiom to tests/released/quantization_idioms.py, or a release to `COMMITS` in
-released_tests.py. Each entry is computed by that release's own code from the git history, without
-native kernels. Existing entries are never rewritten.
+Run it after adding an idiom to tests/released/quantization_idioms.py, or a release to `COMMITS`.
+Each entry is computed by that release's own code from the git history, without native kernels.
+Existing entries are never rewritten.
 
 A value close to the boundary between two quantization levels may fall on either side, depending on
 the processor. So each idiom gets a seed for which small perturbations change no release's entry.
@@ -20,8 +20,15 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from released_tests import COMMITS, RELEASED, ROOT
-
+ROOT = Path(__file__).parents[1]
+RELEASED = ROOT / "tests" / "released"
+COMMITS = {
+    "0.5.0": "1e3923f",
+    "0.6.0": "258cae4",
+    "0.7.0": "2acf0b2",
+    "0.8.0": "7dff9d4",
+    "0.9.0": "766ff5f",
+}
 TABLE = RELEASED / "quantization_table.jsonl"
 PERTURBATION = 2e-6  # relative; about 30 times the rounding error of float32
 NUM_PERTURBATIONS = 3  # each is applied with both signs

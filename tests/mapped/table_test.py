@@ -11,8 +11,8 @@ import pytest
 from gossamer import testing
 from gossamer.testing import mapping
 
-from ..released import interface
 from . import attribution_rows, exemptions, network_rows, physics_rows, speech_rows  # noqa: F401
+from .public_names import list_modules, list_names
 from .table import ROWS
 
 NUM_DEVICES = 3
@@ -77,10 +77,10 @@ def test_each_public_function_has_a_row_or_a_reason():
     assert not in_table & exempt
 
     missing = []
-    for module_name, module in interface.list_modules().items():
-        for name in interface._own_names(module):
+    for module_name, module in list_modules().items():
+        for name in list_names(module):
             value = getattr(module, name)
-            # Result types, aliases and names kept for earlier releases have no example.
+            # Result types and aliases have no example.
             is_public = callable(value) and "Example:" in (inspect.getdoc(value) or "")
             is_module_exempt = id(module) in exempt and not hasattr(module, "__path__")
             if is_public and not is_module_exempt and id(value) not in in_table | exempt:

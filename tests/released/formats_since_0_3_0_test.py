@@ -28,7 +28,7 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0"]
 # In place of the fixture `release`: the first tier has each format once, of the newest release.
 newest_release_first = pytest.mark.parametrize(
     "release", [*(pytest.param(x, marks=pytest.mark.slow) for x in RELEASES[:-1]), RELEASES[-1]]

@@ -1,4 +1,4 @@
-"""Files in which release 0.9.0 stored 2- and 3-bit weights in 4 bits give what they gave."""
+"""Files of 2- and 3-bit weights give what they gave; release 0.9.0 stored them in 4 bits."""
 
 from pathlib import Path
 
@@ -43,6 +43,13 @@ def test_a_narrow_file_gives_its_outputs_and_shrinks_when_saved_anew(bits, unpac
     anew = gossamer.load_pretrained("anew.safetensors", dense)
     chex.assert_trees_all_equal(anew.params, small.params)
     assert Path("anew.safetensors").stat().st_size < Path(f"{bits}.safetensors").stat().st_size
+
+
+@pytest.mark.parametrize("bits", [2, 3])
+def test_a_densely_packed_file_gives_its_outputs(bits, unpack):
+    unpack("narrow-0.10.0")
+    small = gossamer.load_pretrained(f"{bits}.safetensors", dense)
+    np.testing.assert_allclose(small(INPUTS), np.load(f"{bits}.npy"), atol=1e-5)  # sums of 96 terms
 
 
 @pytest.mark.parametrize("bits", [4, 8])

@@ -8,7 +8,7 @@ from . import stored_loops
 from .user_programs_test import ANOTHER_CODE
 
 
-@pytest.fixture(autouse=True, params=["0.8.0", "0.9.0"])
+@pytest.fixture(autouse=True, params=["0.8.0", "0.9.0", "0.10.0"])
 def folders(request, unpack):
     unpack(f"loops-{request.param}", odd=False)
 

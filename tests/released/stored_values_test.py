@@ -1,4 +1,4 @@
-"""Host values and calibrated files that release 0.9.0 stored open with the same contents."""
+"""Host values and calibrated files that releases stored open with the same contents."""
 
 import jax
 import numpy as np
@@ -11,9 +11,9 @@ from . import stored_values
 from .stored_values import SAVED_STEP
 
 
-@pytest.fixture(autouse=True)
-def folders(unpack):
-    unpack("values-0.9.0", odd=False)
+@pytest.fixture(autouse=True, params=["0.9.0", "0.10.0"])
+def folders(request, unpack):
+    unpack(f"values-{request.param}", odd=False)
 
 
 def test_every_kind_of_host_value_is_restored():
