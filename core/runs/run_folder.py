@@ -17,7 +17,7 @@ import json
 import os
 import platform
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,9 @@ from . import data_digest
 PACKAGES = ("gossamer", "jax", "jaxlib", "flax", "optax", "orbax-checkpoint", "grain", "numpy")
 OWN_FILES = {"versions.json", "seed", data_digest.FILE}
 
+Upgrade = Callable[[dict[str, Any]], dict[str, Any]]
+"""An application's ``upgrade_config``, which completes a configuration of an earlier release."""
+
 
 def open_run(
     folder: str | Path,
@@ -39,6 +42,7 @@ def open_run(
     seed: int,
     free_fields: Collection[str] = (),
     data: data_digest.Digests | None = None,
+    upgrade: Upgrade = dict,
 ) -> Path:
     """Makes a run folder, or opens it again to continue the run in it.
 
@@ -49,6 +53,7 @@ def open_run(
         free_fields: dotted names of fields that may change when the run continues, such as
             "progress".
         data: digests of what the run is trained on, to be kept; see `data_digest.check`.
+        upgrade: applied to the stored configuration before it is compared with `config`.
 
     Raises:
         ValueError: if the folder belongs to a run with another configuration or seed, or holds
@@ -61,7 +66,7 @@ def open_run(
     folder = Path(folder)
     content = as_json(config)
     is_new = bool(processes.largest(not (folder / "config.json").exists()))
-    check_run(folder, config, seed=seed, free_fields=free_fields)
+    check_run(folder, config, seed=seed, free_fields=free_fields, upgrade=upgrade)
     if not is_new:
         if processes.is_first():
             _warn_of_other_versions(folder)
@@ -79,12 +84,17 @@ def open_run(
 
 
 def check_run(
-    folder: str | Path, config: Any, *, seed: int, free_fields: Collection[str] = ()
+    folder: str | Path,
+    config: Any,
+    *,
+    seed: int,
+    free_fields: Collection[str] = (),
+    upgrade: Upgrade = dict,
 ) -> None:
     """Raises as `open_run` would, without writing; call it before expensive work."""
     folder = Path(folder)
     if (folder / "config.json").exists() and (folder / "seed").exists():
-        _check_same_run(folder, config, seed, free_fields)
+        _check_same_run(folder, upgrade(read_config(folder)), config, seed, free_fields)
     elif folder.is_dir() and not _is_unused(folder):
         raise ValueError(
             f"`folder` must be new, empty or hold a run, got {folder} with other files; choose "
@@ -151,9 +161,9 @@ def versions() -> dict[str, Any]:
     }
 
 
-def _check_same_run(folder, config, seed, free_fields):
+def _check_same_run(folder, stored, config, seed, free_fields):
     """Refuses a seed or configuration that differs from the folder's, but in `free_fields`."""
-    stored = _with_new_fields(read_config(folder), config)
+    stored = _with_new_fields(stored, config)
     stored_seed = int((folder / "seed").read_text(encoding="utf-8"))
     stored = _fields(stored) | {"run seed": stored_seed}
     requested = _fields(as_json(config)) | {"run seed": seed}

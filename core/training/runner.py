@@ -28,6 +28,7 @@ from ..files import whole_file
 from ..guards.texts import show
 from ..runs import checkpoint, data_digest, folder_lock, run_folder
 from ..runs.data_digest import Digests
+from ..runs.run_folder import Upgrade
 from . import loop
 from .engines import describe_devices, open_engine
 from .moving_average import averaged_params
@@ -55,10 +56,11 @@ def as_begun(config: Any, folder: str | Path) -> Any:
     return dataclasses.replace(config, compression=compression)
 
 
-def check_run(config: RunConfig, folder: str | Path) -> None:
+def check_run(config: RunConfig, folder: str | Path, *, upgrade: Upgrade = dict) -> None:
     """Raises a ValueError if the learners, the compression or the folder of a run are invalid.
 
-    It writes nothing, so that a command can call it before long work.
+    It writes nothing, so that a command can call it before long work. See `open_run` for
+    `upgrade`.
 
     Example:
         >>> import dataclasses
@@ -77,17 +79,24 @@ def check_run(config: RunConfig, folder: str | Path) -> None:
     processes.check_learners(config.learners.number, config.learners.engine)
     config.compression.check(config.learners)
     run_folder.check_run(
-        folder, _described(config), seed=config.seed, free_fields=_free(config, folder)
+        folder,
+        _described(config),
+        seed=config.seed,
+        free_fields=_free(config, folder),
+        upgrade=upgrade,
     )
 
 
-def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
+def open_run(
+    config: RunConfig, folder: str | Path, data: Digests, *, upgrade: Upgrade = dict
+) -> Path:
     """Makes the folder of a run, or opens it again to continue.
 
     Args:
         config: a frozen dataclass with the fields of the example; it is stored as config.json.
         folder: where the run lives.
         data: digests of the training data, by `core.runs.data_digest.digest`.
+        upgrade: completes the stored configuration of an earlier release before it is compared.
 
     Raises:
         ValueError: if the folder belongs to another run, or the data changed since it began.
@@ -109,7 +118,12 @@ def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
         True
     """
     opened = run_folder.open_run(
-        folder, _described(config), seed=config.seed, data=data, free_fields=_free(config, folder)
+        folder,
+        _described(config),
+        seed=config.seed,
+        data=data,
+        free_fields=_free(config, folder),
+        upgrade=upgrade,
     )
     data_digest.check(opened, data)
     return opened

@@ -34,8 +34,8 @@ class FineTuningData:
     table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
     """Version of the manifest parsing rules. A run keeps the version that it started with."""
     whole_recordings: tyro.conf.Suppress[bool] = True
-    """Whether concatenated files and MP3 files are read to the end. False for runs from release
-    0.6.0 or earlier."""
+    """Whether concatenated files and MP3 files are read to the end. A run keeps the setting that it
+    started with."""
 
 
 @dataclass(frozen=True)

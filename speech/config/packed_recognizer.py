@@ -11,6 +11,7 @@ from .bundled import PACKED as PACKED
 from .bundled import shipped as shipped
 from .bundled import shipped_file as shipped_file
 from .run import SpeechConfig
+from .stored_config import upgrade_config
 
 FORMAT = "gossamer-recognizer-2"
 TRUNK_FORMAT = "gossamer-recognizer-3"  # stores a frozen encoder's digest, not its weights
@@ -37,7 +38,7 @@ def run_file(folder: str | Path) -> Path:
 def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
     """Parses the configuration and vocabulary from a file header."""
     return (
-        cattrs.structure(json.loads(header["config"]), SpeechConfig),
+        cattrs.structure(upgrade_config(json.loads(header["config"])), SpeechConfig),
         Vocabulary(tuple(json.loads(header["vocabulary"]))),
     )
 

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 import tyro
 
 from ...core import spellings
-from ...core.files.table_rules import TableRules
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.guards import limits, user_warnings
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from . import schedules
@@ -60,15 +60,15 @@ class DataConfig:
     split_by: Literal["speakers", "texts"] | None = None
     """How to group recordings when the manifest has no `split` column; a group always stays in one
     split. `speakers` groups by speaker (by recording if no speakers are listed), and `texts` groups
-    identical transcripts. New runs default to `speakers`."""
+    identical transcripts. Defaults to `speakers`, or to the choice of an initial model that was
+    trained on the same manifest."""
     letters: str | None = None
     """Output character set. Defaults to the initial model's characters, or else the corpus's."""
-    table_rules: tyro.conf.Suppress[TableRules | None] = None
-    """Version of the manifest parsing rules, set when a run starts. Runs and models from release
-    0.3.0 or earlier have None, which selects the rules of 0.3.0."""
-    whole_recordings: tyro.conf.Suppress[bool | None] = field(default=None, compare=False)
-    """Whether concatenated files and MP3 files are read to the end, set when a run starts. Runs and
-    models from release 0.6.0 or earlier have None, and keep reading the same samples."""
+    table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
+    """Version of the manifest parsing rules. A run keeps the version that it started with."""
+    whole_recordings: tyro.conf.Suppress[bool] = True
+    """Whether concatenated files and MP3 files are read to the end. A run keeps the setting that it
+    started with."""
     replicas: bool = False
     """Use fixed speed and tempo factors instead of random ones: each epoch includes every recording
     once unchanged, and once at each end of the speed and tempo ranges."""

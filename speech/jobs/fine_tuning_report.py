@@ -15,6 +15,7 @@ from ...core.models.model_files import WEIGHTS, open_model
 from ...core.runs import data_digest, metrics, run_folder
 from .. import families
 from ..config import fine_tuning_folder, stored_paths
+from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Utterance, Utterances
 from ..pipeline.engine import Result
 from ..pipeline.pipeline import Pipeline
@@ -56,7 +57,7 @@ def read_held_out(
     folder: Path, corpus: str | None = None
 ) -> tuple[written_corpus.Written, str, list[str]]:
     """Reads a run's corpus or another, the split to score (test, else dev), and its languages."""
-    data = written_corpus.as_begun(_read_config(folder).data, folder)
+    data = _read_config(folder).data
     if not is_own_corpus(folder, corpus):
         data = dataclasses.replace(data, whole_recordings=True)
     data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
@@ -114,7 +115,7 @@ def _tell_of_changes(folder: Path, written: written_corpus.Written) -> None:
 def _read_config(folder: Path) -> Any:
     """Reads a run's configuration, with paths that are valid in the working folder."""
     run_class = families.find_pretrained(folder).run_class()
-    config: Any = cattrs.structure(run_folder.read_config(folder), run_class)
+    config: Any = cattrs.structure(upgrade_config(run_folder.read_config(folder)), run_class)
     return dataclasses.replace(
         config,
         data=stored_paths.find_corpus(config.data, folder),

@@ -37,6 +37,7 @@ from ...core.training import runner
 from ..config import hybrid_folder, private_paths
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, TYING, WORDS
+from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
 from ..decoding.hybrid import Hybrid
@@ -85,7 +86,7 @@ def train(config: HybridRun) -> Hybrid:
     data = training_data.as_begun(config.data, folder, source_data)
     config = dataclasses.replace(config, data=data)
     config = runner.as_begun(config, folder)
-    runner.check_run(config, folder)
+    runner.check_run(config, folder, upgrade=upgrade_config)
     corpus = training_data.load_corpus(config.speech)
     config = training_data.fit_buckets(config, corpus)
     source = None if source is None else source._replace(data=config.data)
@@ -97,7 +98,7 @@ def train(config: HybridRun) -> Hybrid:
         run_lexicon = pronunciations.load(config.lexicon, words, language=config.data.language)
     else:
         run_lexicon = pronunciations.of_run(config.start_from, None, words)
-    folder = runner.open_run(config, folder, training_data.digest(corpus))
+    folder = runner.open_run(config, folder, training_data.digest(corpus), upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.lexicon)
     _write_words(config, folder, corpus.train.texts, run_lexicon)
     console = runner.console()

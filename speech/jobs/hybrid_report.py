@@ -8,6 +8,7 @@ import cattrs
 from ...core.runs import metrics, run_folder
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import PACKED
+from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
 from ..reports.summary import Remarks
@@ -24,7 +25,7 @@ _MMI = (
 
 def score(folder: Path, command: str) -> None:
     """Scores the run's test split, if any, prints it and writes `report.html` with `command`."""
-    config = cattrs.structure(run_folder.read_config(folder), HybridRun)
+    config = cattrs.structure(upgrade_config(run_folder.read_config(folder)), HybridRun)
     corpus = training_data.load_corpus(config.speech)
     if not len(corpus.test):
         return

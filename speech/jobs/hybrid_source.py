@@ -18,6 +18,7 @@ from ..config import stored_paths
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, WORDS
 from ..config.run import DataConfig
+from ..config.stored_config import upgrade_config
 from ..decoding.hybrid import Hybrid, read_run
 from ..graphs import lexicon
 from ..graphs.lexicon import Lexicon
@@ -95,7 +96,7 @@ def read_export(config: HybridRun) -> PackedHybrid | None:
 
 def read_data(folder: Path) -> DataConfig:
     """The data that a run was trained on."""
-    data = cattrs.structure(run_folder.read_config(folder)["data"], DataConfig)
+    data = cattrs.structure(upgrade_config(run_folder.read_config(folder))["data"], DataConfig)
     return stored_paths.find_corpus(data, folder)
 
 

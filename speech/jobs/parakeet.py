@@ -11,6 +11,7 @@ from ...core.runs import data_digest, data_paths, folder_lock, progress, run_fol
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
+from ..config.stored_config import upgrade_config
 from ..parakeet import quantized_weights
 from ..parakeet.checkpoint import Checkpoint, open_checkpoint
 from ..training.fine_tuning import adapters, written_corpus
@@ -32,16 +33,17 @@ def train(config: ParakeetRun) -> Path:
     """
     folder = config.folder
     config.check()
-    runner.check_run(config, folder)
+    config = dataclasses.replace(config, data=written_corpus.as_begun(config.data, folder))
+    runner.check_run(config, folder, upgrade=upgrade_config)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     if isinstance(checkpoint.files, QuantizedFiles):
         raise ValueError(f"{config.start_from}: has no float weights; start from its original.")
     if config.blocks > checkpoint.num_blocks:
         raise ValueError(f"`--blocks` must be at most {checkpoint.num_blocks} for this model.")
-    data = written_corpus.as_begun(config.data, folder)
-    written = written_corpus.load(data, TextTokens(checkpoint.tokens))
+    written = written_corpus.load(config.data, TextTokens(checkpoint.tokens))
     lists = fine_tuning.read_alternatives(config, written)
-    runner.open_run(config, folder, data_digest.digest(fine_tuning.describe_data(written, lists)))
+    digests = data_digest.digest(fine_tuning.describe_data(written, lists))
+    runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.start_from)
     if (folder / MODEL).exists():  # the run has finished
         return folder

@@ -25,6 +25,7 @@ from ...core.quantization.sites import WEIGHTS, deploy_variables
 from ...core.runs import metrics, run_folder
 from ..config import stored_paths
 from ..config.run import PolicyName, SpeechConfig
+from ..config.stored_config import upgrade_config
 from ..decoding.recognizer import Recognizer
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate
@@ -124,7 +125,7 @@ def load(name: str, quantize: PolicyName | None) -> tuple[SpeechConfig, dict[str
         if not Path(name).is_dir():
             transducer.find_recognizer(name)  # refuses what is not there
             raise ValueError(f"{name}: not a run that was quantized in training; add --quantize.")
-        config = cattrs.structure(run_folder.read_config(name), SpeechConfig)
+        config = cattrs.structure(upgrade_config(run_folder.read_config(name)), SpeechConfig)
         if config.quantize is None:
             raise ValueError(f"{name}: this run was trained in float; add --quantize POLICY.")
         return stored_paths.find_all(config, name), transducer.best_parameters(name)

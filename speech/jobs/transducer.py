@@ -29,6 +29,7 @@ from ...core.training.engines import Engine as Engine
 from ...core.training.runner import Model, Task
 from ..config import private_paths, stored_paths
 from ..config.run import AugmentationConfig, SpeechConfig
+from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Corpus
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
@@ -73,7 +74,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
         source = source._replace(config=stored_paths.find_all(source.config, config.start_from))
     config = warm_start.settle(config, folder, source)
     config = runner.as_begun(config, folder)
-    runner.check_run(config, folder)
+    runner.check_run(config, folder, upgrade=upgrade_config)
     config.optimizer.check(config.data, config.learners)
     config.augmentation.check()
     config.label_noise.check()
@@ -86,7 +87,8 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     params = initial_parameters(model, config.seed)
     if is_new:
         params = starting_parameters(config, model, params, data, source)
-    folder = runner.open_run(config, folder, training_data.digest(data, config.model.trunk))
+    digests = training_data.digest(data, config.model.trunk)
+    folder = runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.model.trunk)
 
     tell_of_deletions(config.augmentation)
@@ -248,7 +250,7 @@ def best_parameters(folder: str | Path) -> dict[str, Any]:
     Raises:
         ValueError: if the folder holds no run, or one that was not validated yet.
     """
-    config = cattrs.structure(run_folder.read_config(folder), SpeechConfig)
+    config = cattrs.structure(upgrade_config(run_folder.read_config(folder)), SpeechConfig)
     config = stored_paths.find_all(config, folder)
     model = build_model(config, training_data.load_corpus(config))
     template = initial_state(config, initial_parameters(model, config.seed))

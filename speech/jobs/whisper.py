@@ -12,6 +12,7 @@ from ...core.quantization import model_cache, pack_model
 from ...core.runs import data_digest, data_paths, folder_lock, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
+from ..config.stored_config import upgrade_config
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus
 from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, open_checkpoint
@@ -37,17 +38,19 @@ def train(config: WhisperRun) -> Path:
     """
     folder = config.folder
     config.check()
-    runner.check_run(config, folder)
+    config = dataclasses.replace(config, data=written_corpus.as_begun(config.data, folder))
+    runner.check_run(config, folder, upgrade=upgrade_config)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     if isinstance(checkpoint, QuantizedCheckpoint):
         raise ValueError(
             f"{checkpoint.name}: has no float weights to train; start from its original."
         )
     tokens = WhisperTokens(checkpoint)
-    written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
+    written = written_corpus.load(config.data, tokens)
     lists = fine_tuning.read_alternatives(config, written)
     languages = _settle_languages(config, written, tokens)
-    runner.open_run(config, folder, _digest(config, checkpoint, written, languages, lists))
+    digests = _digest(config, checkpoint, written, languages, lists)
+    runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.start_from)
     if (folder / MODEL).exists():  # the run has finished
         return folder

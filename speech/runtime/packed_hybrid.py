@@ -12,6 +12,7 @@ from ...core.quantization.files import packed_file
 from ..config import private_paths
 from ..config.hybrid import AcousticModelConfig
 from ..config.run import DataConfig
+from ..config.stored_config import upgrade_config
 from ..features.filter_bank import HOP_SECONDS, STACK
 from ..graphs.hmm import alignment, state_graph
 from ..graphs.hmm.alignment import Segment
@@ -130,9 +131,10 @@ def read(path: str | os.PathLike) -> PackedHybrid:
 
 def read_header(header: Mapping[str, str]) -> dict[str, Any]:
     """The fields of `hybrid.Hybrid` except its parameters."""
+    stored = upgrade_config({"data": json.loads(header["data"])})
     return {
         "config": cattrs.structure(json.loads(header["config"]), AcousticModelConfig),
-        "data": cattrs.structure(json.loads(header["data"]), DataConfig),
+        "data": cattrs.structure(stored["data"], DataConfig),
         "tying": Tying.from_json(json.loads(header["tying"])),
         "log_priors": np.array(json.loads(header["log_priors"]), np.float32),
         "quantize": json.loads(header["quantize"]),

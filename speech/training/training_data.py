@@ -14,11 +14,12 @@ from typing import Any
 
 import cattrs
 
-from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ...core.files.table_rules import CURRENT_RULES
 from ...core.runs import data_digest, run_folder
 from ...core.training.readers import count_readers
 from ..config import private_paths
 from ..config.run import DataConfig, SpeechConfig
+from ..config.stored_config import upgrade_config
 from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
 from ..corpora.records import Row
@@ -28,6 +29,7 @@ from ..text import Vocabulary
 from . import loader, sides
 from .batch_reading import Encode
 
+SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then heard in training
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
 FASTEST = 1.5  # times a bucket's characters per second; more suggests a wrong text
 SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentences come again
@@ -66,10 +68,10 @@ def _open_corpus(config: SpeechConfig) -> Corpus:
         sample_rate=config.data.sample_rate,
         language=config.data.language,
         vocabulary=vocabulary,
-        split_by=config.data.split_by or "texts",
-        rules=config.data.table_rules or TableRules.V0_3,
+        split_by=config.data.split_by or SPLIT_BY,
+        rules=config.data.table_rules,
         on_error=config.data.on_error,
-        whole=bool(config.data.whole_recordings),
+        whole=config.data.whole_recordings,
     )
 
 
@@ -111,8 +113,8 @@ def load_rows(config: SpeechConfig) -> list[Row]:
         language=config.data.language,
         split_seed=0,
         skipped=[] if config.data.on_error == "skip" else None,
-        split_by=config.data.split_by or "texts",
-        rules=config.data.table_rules or TableRules.V0_3,
+        split_by=config.data.split_by or SPLIT_BY,
+        rules=config.data.table_rules,
     )
 
 
@@ -127,17 +129,20 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
     """
     kept = source if source is not None and is_same_list(source.corpus, data.corpus) else None
     if (Path(folder) / "config.json").exists():
-        stored = run_folder.read_config(folder).get("data")
+        stored = upgrade_config(run_folder.read_config(folder)).get("data")
         if not isinstance(stored, dict) or "buckets" not in stored:
             return data  # another kind of run, which is refused
         kept = cattrs.structure(stored, DataConfig)
         if kept.buckets[: len(data.buckets)] == data.buckets:
             data = dataclasses.replace(data, buckets=kept.buckets)
         data = dataclasses.replace(data, letters=data.letters or kept.letters)
-    split_by = data.split_by or ("speakers" if kept is None else kept.split_by)
-    rules = data.table_rules or (CURRENT_RULES if kept is None else kept.table_rules)
-    whole = True if kept is None else kept.whole_recordings
-    return dataclasses.replace(data, split_by=split_by, table_rules=rules, whole_recordings=whole)
+    begun = kept or DataConfig()
+    return dataclasses.replace(
+        data,
+        split_by=data.split_by or begun.split_by or SPLIT_BY,
+        table_rules=begun.table_rules,
+        whole_recordings=begun.whole_recordings,
+    )
 
 
 def with_corpus(data: DataConfig, name: str) -> DataConfig:

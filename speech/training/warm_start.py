@@ -11,6 +11,7 @@ import jax.numpy as jnp
 from ...core.runs import run_folder
 from ..config.presets import CONFIGS
 from ..config.run import DataConfig, SpeechConfig
+from ..config.stored_config import upgrade_config
 from ..config.transducer import TransducerConfig
 from ..text import Vocabulary
 from . import training_data
@@ -60,7 +61,7 @@ def settle(config: SpeechConfig, folder: str | Path, source: Any = None) -> Spee
         if source is None:
             return config
         return take_over(config, source.config, "".join(source.vocabulary.characters))
-    stored = run_folder.read_config(folder)
+    stored = upgrade_config(run_folder.read_config(folder))
     config = _with_length_as_begun(config, stored)
     if config.start_from is None or not data.letters or stored["start_from"] != config.start_from:
         return config

@@ -61,7 +61,7 @@ def test_lists_without_splits_stay_split_by_texts(run):
     splits = {text: {row.split for row in rows if row.text == text} for text in ("ten", "f")}
     assert splits == {"ten": {"dev"}, "f": {"train"}}
     new = training_data.as_begun(data, "runs/new")
-    assert (kept.split_by, new.split_by) == (None, "speakers")
+    assert (kept.split_by, new.split_by) == ("texts", "speakers")
 
 
 @pytest.mark.release

@@ -120,7 +120,7 @@ def test_runs_of_recognizers():
     assert texts(training_data.as_begun(options, RUN)) == ["yes", "no"]
     stored = run_folder.as_json(options)
     del stored["table_rules"]
-    begin("0.3.0", {"data": stored})
+    begin("0.3.0", {"data": stored, "start_from": None, "rank": 4})  # also taken for Whisper's
     resumed = training_data.as_begun(options, RUN)
     assert texts(resumed) == ["yes", "n a"]
     assert training_data.with_corpus(resumed, "other.tsv").table_rules == CURRENT_RULES

@@ -14,7 +14,9 @@ import numpy as np
 from ....core.files.data_folder import default_data_dir
 from ....core.files.table_rules import TableRules
 from ....core.runs import run_folder
+from ...config import fine_tuning_folder
 from ...config.fine_tuning import FineTuningData
+from ...config.stored_config import upgrade_config
 from ...corpora import corpus, manifest_file, records
 from ...corpora.corpus import Corpus
 from ...features.whisper_mel import RATE
@@ -66,11 +68,10 @@ class Written(NamedTuple):
 
 def as_begun(data: FineTuningData, folder: Path) -> FineTuningData:
     """Gives data options the rules by which the run in a folder, if any, first read its list."""
-    if not (folder / "config.json").exists():
+    if fine_tuning_folder.find_network(folder) is None:  # Any other run is refused later.
         return data
-    stored = run_folder.read_config(folder)["data"]
-    rules = TableRules(stored.get("table_rules", TableRules.V0_3))  # that release stored none
-    whole = stored.get("whole_recordings", False)
+    stored = upgrade_config(run_folder.read_config(folder))["data"]
+    rules, whole = TableRules(stored["table_rules"]), stored["whole_recordings"]
     return dataclasses.replace(data, table_rules=rules, whole_recordings=whole)
 
 
