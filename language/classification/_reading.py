@@ -5,39 +5,42 @@ import dataclasses
 import functools
 from collections.abc import Iterable, Iterator
 
+import cattrs
 import numpy as np
 
-from ...core.runs import data_digest, run_folder
+from ...core.files.table_rules import TableRules
+from ...core.runs import run_folder
 from ..config import Columns, LanguageRun
 from ..hub import minilm
-from ..texts import data, stored_columns, tokens
+from ..texts import data, tokens
+from .stored_config import upgrade_config
 
 LENGTHS = (48, 64, 96, 128, 192, 256)  # in tokens: the candidates for a default `max_length`
 WHOLE = 0.95  # share of the training texts that the default `max_length` should not truncate
 _NAMED = 30  # most classes that are listed
 
 
-def columns(config: LanguageRun) -> Columns:
-    """The columns of a run's table, with the rules by which it was read when the run began."""
+def as_begun(config: LanguageRun) -> LanguageRun:
+    """Returns the configuration with the ways of reading that its run began with, if it has."""
     if not (config.folder / "config.json").exists():
-        return config.columns
-    if _is_of_early_release(config):
-        return stored_columns.of_early_release((config.folder / data_digest.FILE).exists())
-    begun = stored_columns.restore(run_folder.read_config(config.folder)["columns"])
-    return dataclasses.replace(config.columns, rules=begun.rules)
-
-
-def truncation_side(config: LanguageRun) -> str | None:
-    """The end at which a run truncates texts; None leaves that to the tokenizer of a new one."""
-    if not (config.folder / "config.json").exists():
-        return config.truncation_side
-    # Releases up to 0.5.0 recorded none, and always truncated on the right.
-    return run_folder.read_config(config.folder).get("truncation_side") or "right"
+        return config
+    stored = upgrade_config(run_folder.read_config(config.folder))
+    begun = cattrs.structure(stored["columns"], Columns)
+    columns = dataclasses.replace(config.columns, rules=begun.rules)
+    if begun.rules < TableRules.V0_3:  # These know neither pairs nor two spellings of a label.
+        columns = dataclasses.replace(columns, pair=begun.pair, exact_labels=begun.exact_labels)
+    return dataclasses.replace(
+        config,
+        columns=columns,
+        max_length=config.max_length or stored.get("max_length"),
+        truncation_side=stored["truncation_side"],
+    )
 
 
 def make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
     """The tokenizer of a run; its default length fits nearly all training texts."""
-    texts, all_scripts = [text.text for text in corpus.train], not _is_of_early_release(config)
+    texts = [text.text for text in corpus.train]
+    all_scripts = config.columns.rules >= TableRules.V0_3  # Earlier rules split by `tokens.WORDS`.
     if config.encoder == "minilm":
         vocabulary = minilm.load_minilm().tokenizer.vocabulary
     elif all_scripts:
@@ -91,9 +94,3 @@ def describe(corpus: data.Corpus, ids: np.ndarray, tokenizer: tokens.Tokenizer) 
             f"{unknown:.0%} of the tokens are unknown, so little can be learned. `--model small` "
             "knows the `--vocabulary` most frequent words that occur twice; MiniLM knows English."
         )
-
-
-def _is_of_early_release(config: LanguageRun) -> bool:
-    """Whether a release up to 0.2.0 began the run, whose classes and vocabulary must stay."""
-    is_begun = (config.folder / "config.json").exists()
-    return is_begun and "columns" not in run_folder.read_config(config.folder)

@@ -29,7 +29,7 @@ def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> bert.Pretrai
     length = config.max_length or min(_reading.choose_length(lengths), model.tokenizer.max_length)
     sizes = dataclasses.replace(model.network.config, dropout=config.model.dropout)
     network = model.network.clone(config=sizes)
-    tokenizer = model.tokenizer.cut_to(length, _reading.truncation_side(config))
+    tokenizer = model.tokenizer.cut_to(length, config.truncation_side)
     return model._replace(network=network, tokenizer=tokenizer)
 
 

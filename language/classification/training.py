@@ -35,6 +35,7 @@ from ._reading import LENGTHS as LENGTHS
 from ._reading import WHOLE as WHOLE
 from .classifier import TrainedClassifier
 from .losses import Nll, nll
+from .stored_config import upgrade_config
 
 Batch = dict[str, Any]
 
@@ -61,14 +62,12 @@ def train(config: LanguageRun) -> Result:
         FloatingPointError: if training diverged.
     """
     config.check()
-    if config.max_length is None and (config.folder / "config.json").exists():  # resuming
-        kept = run_folder.read_config(config.folder).get("max_length")
-        config = dataclasses.replace(config, max_length=kept)
+    config = _reading.as_begun(config)
     config = runner.as_begun(config, config.folder)
     if config.has_hub_encoder:
         return _fine_tune(config)
-    runner.check_run(config, config.folder)
-    columns = _reading.columns(config)
+    runner.check_run(config, config.folder, upgrade=upgrade_config)
+    columns = config.columns
     corpus = data.load_corpus(config.corpus, columns=columns)
     if config.max_length is None:
         length = _reading.make_tokenizer(config, corpus).max_length
@@ -110,20 +109,19 @@ def train(config: LanguageRun) -> Result:
 
 def _fine_tune(config: LanguageRun) -> Result:
     """Fine-tunes an encoder of the hub; its explanations need no variants, so none are made."""
-    columns = _reading.columns(config)
+    columns = config.columns
     corpus = data.load_corpus(config.corpus, columns=columns)
     start = fine_tuning.initial_classifier(config, corpus)
-    side = start.tokenizer.truncation_side
-    if (config.folder / "config.json").exists():  # Runs up to release 0.5.0 record none.
-        side = run_folder.read_config(config.folder).get("truncation_side")
     config = dataclasses.replace(
-        config, max_length=start.tokenizer.max_length, truncation_side=side
+        config,
+        max_length=start.tokenizer.max_length,
+        truncation_side=start.tokenizer.truncation_side,
     )
     if config.peak_learning_rate == LanguageRun.peak_learning_rate:
         # The default is for training from scratch, and would undo the pretraining.  This rate is
         # 4e-5 for BERT-base, within the range of 2e-5 to 5e-5 that BERT's paper recommends.
         config = dataclasses.replace(config, peak_learning_rate=0.03 / start.network.config.size)
-    runner.check_run(config, config.folder)
+    runner.check_run(config, config.folder, upgrade=upgrade_config)
     folder = _open_run(config, corpus)
     if runner.is_new(folder):
         run_folder.note_revisions(folder, bert.open_files(config.encoder)[0].describe_revisions())
@@ -147,7 +145,7 @@ def _fine_tune(config: LanguageRun) -> Result:
 
 def _open_run(config: LanguageRun, corpus: data.Corpus) -> Path:
     """Opens the run's folder, and notes there where its table lies."""
-    folder = runner.open_run(config, config.folder, _digest(corpus))
+    folder = runner.open_run(config, config.folder, _digest(corpus), upgrade=upgrade_config)
     data_paths.note(folder, config.corpus)
     return folder
 

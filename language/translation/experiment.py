@@ -15,6 +15,7 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import cattrs
 import jax
 import jax.numpy as jnp
 
@@ -29,6 +30,7 @@ from . import batches, byte_pairs, recipe, translator
 from .byte_pairs import BytePairs
 from .config import DataConfig, TranslationConfig
 from .parallel import WMT14, ParallelText, load_parallel
+from .stored_config import upgrade_config
 from .transformer import Transformer
 from .translator import PACKED, TextScore, TokenScore, Translator
 
@@ -59,10 +61,10 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
         FloatingPointError: if training diverged.
     """
     config.check()
-    config = runner.as_begun(config, folder)
-    runner.check_run(config, folder)
-    text = _load(config.data, Path(folder))
-    folder = runner.open_run(config, folder, digest(text))
+    config = runner.as_begun(_as_begun(config, folder), folder)
+    runner.check_run(config, folder, upgrade=upgrade_config)
+    text = _load(config.data)
+    folder = runner.open_run(config, folder, digest(text), upgrade=upgrade_config)
     data_paths.note(folder, config.data.name, config.data.targets)
     tokenizer = find_vocabulary(config, text, folder)
     model = Transformer(config.network.sizes, len(tokenizer))
@@ -162,8 +164,8 @@ def score_run(
         )
     model = translator.load(folder / PACKED)
     if text is None:
-        described = json.loads((folder / "config.json").read_text(encoding="utf-8"))
-        text = _load(_locate(DataConfig(**described["data"]), folder), folder)
+        stored = upgrade_config(run_folder.read_config(folder))
+        text = _load(_locate(cattrs.structure(stored["data"], DataConfig), folder))
         data_digest.tell(folder, digest(text))
     pairs = [
         pair for pair in text.test if len(model.tokenizer.encode(pair.source)) <= model.max_length
@@ -197,23 +199,19 @@ def _locate(data: DataConfig, folder: Path) -> DataConfig:
     return dataclasses.replace(data, name=data_paths.find(data.name, folder), targets=targets)
 
 
-def _load(data: DataConfig, folder: Path) -> ParallelText:
-    """The pairs of a run, read by the rules that it began with."""
-    is_begun = (folder / "config.json").exists()
+def _as_begun(config: TranslationConfig, folder: str | Path) -> TranslationConfig:
+    """The configuration with the table rules that the run in a folder, if any, began with."""
+    if not (Path(folder) / "config.json").exists():
+        return config
+    rules = TableRules(upgrade_config(run_folder.read_config(folder))["data"]["table_rules"])
+    return dataclasses.replace(config, data=dataclasses.replace(config.data, table_rules=rules))
+
+
+def _load(data: DataConfig) -> ParallelText:
     return load_parallel(
         data.name,
         data.targets,
         source_column=data.source_column,
         target_column=data.target_column,
-        rules=_stored_rules(folder) if is_begun else data.table_rules,
+        rules=data.table_rules,
     )
-
-
-def _stored_rules(folder: Path) -> TableRules:
-    """The table rules of a run; if it stored none, its other files tell which release began it."""
-    stored = run_folder.read_config(folder)["data"]
-    if "table_rules" in stored:
-        return TableRules(stored["table_rules"])
-    if "source_column" in stored:
-        return TableRules.V0_3
-    return TableRules.V0_2 if (folder / data_digest.FILE).exists() else TableRules.V0_1

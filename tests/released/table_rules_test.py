@@ -22,6 +22,7 @@ from gossamer.language.explanation import _training_texts
 from gossamer.language.texts import data
 from gossamer.language.translation import experiment
 from gossamer.language.translation.config import DataConfig as PairsConfig
+from gossamer.language.translation.config import TranslationConfig
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.training import training_data
@@ -87,8 +88,9 @@ def test_the_first_sheet_stays_that_of_0_3_0_though_hidden():
 @pytest.mark.parametrize("release", READ)
 def test_runs_of_classifiers(release):
     stored = {"0.3.0": {"columns": COLUMNS_OF_0_3}, "today": run_folder.as_json(LanguageRun())}
-    begin(release, stored.get(release, {}))
-    rows = data.read_table("texts.tsv", _reading.columns(LanguageRun(run=RUN)))
+    stored |= {"0.1.0": {}, "0.2.0": {"learners": {}}}
+    begin(release, stored[release])
+    rows = data.read_table("texts.tsv", _reading.as_begun(LanguageRun(run=RUN)).columns)
     assert [(row.text, row.label) for row in rows if row.split == "train"] == READ[release]
 
 
@@ -96,8 +98,10 @@ def test_runs_of_classifiers(release):
 @pytest.mark.parametrize("release", READ)
 def test_runs_of_translators(release):
     stored = {"0.3.0": {"source_column": None}, "today": run_folder.as_json(PairsConfig())}
-    begin(release, {"data": stored.get(release, {})})
-    assert list(experiment._load(PairsConfig("pairs.tsv"), RUN).train) == READ[release]
+    compression = {} if release == "0.1.0" else {"every_array": False}
+    begin(release, {"data": stored.get(release, {}), "compression": compression})
+    config = experiment._as_begun(TranslationConfig(PairsConfig("pairs.tsv")), RUN)
+    assert list(experiment._load(config.data).train) == READ[release]
 
 
 @pytest.mark.slow

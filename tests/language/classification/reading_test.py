@@ -20,6 +20,6 @@ def test_classes_are_counted(tmp_path):
 
 def test_a_run_without_columns_keeps_its_words_and_classes(tmp_path):
     (tmp_path / "config.json").write_text("{}")
-    config = LanguageRun(run=tmp_path)
-    assert _reading.columns(config).exact_labels
+    config = _reading.as_begun(LanguageRun(run=tmp_path))
+    assert config.columns.exact_labels
     assert remarks(config)[1].startswith("100% of the tokens are unknown")
