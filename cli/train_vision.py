@@ -9,7 +9,8 @@ import tyro
 
 from ..core import spellings
 from ..core.guards.texts import show
-from ..vision.config import NetworkConfig, NetworkName, VisionConfig
+from ..vision.config import DataConfig, NetworkConfig, NetworkName, VisionConfig
+from ..vision.stored_config import upgrade_config
 from . import train
 from ._parsing import parse
 
@@ -45,15 +46,12 @@ class Arguments(VisionConfig):
 
 def main(words: list[str]) -> int:
     """Runs the command with the words after its name; returns the exit status."""
+    # The first pass finds the model, the data and the run, which set the other options' defaults.
     chosen = _parse(words, Arguments())
-    if chosen.network.pretrained is not None:  # which changes the defaults of the other options
-        from ..vision import pretrained
-
-        defaults = pretrained.default_config(chosen.network.pretrained, chosen.network.quantize)
-        chosen = _parse(words, Arguments(**vars(defaults)))
+    chosen = _parse(words, Arguments(**vars(_choose_defaults(chosen))))
     names = [field.name for field in dataclasses.fields(VisionConfig)]
     config = VisionConfig(**{name: getattr(chosen, name) for name in names})
-    folder = chosen.run or Path("runs") / config.network.name
+    folder = _name_folder(chosen)
     offer_devices(config)
     from ..core import processes
     from ..vision import experiment  # after parsing, for quick help and usage errors
@@ -63,6 +61,38 @@ def main(words: list[str]) -> int:
         show(f"Packed model: {folder / experiment.PACKED}", file=sys.stderr)
         show(f"Report: {folder / experiment.REPORT}", file=sys.stderr)
     return 0
+
+
+def _choose_defaults(chosen: Arguments) -> VisionConfig:
+    """Chooses the defaults that suit a run's model and data."""
+    from ..vision import data, pretrained
+
+    defaults = VisionConfig()
+    if chosen.network.pretrained is not None:
+        defaults = pretrained.default_config(chosen.network.pretrained, chosen.network.quantize)
+        network = dataclasses.replace(chosen.network, name=defaults.network.name)
+        chosen = dataclasses.replace(chosen, network=network)
+    options = defaults.data
+    if chosen.data.name in data.BUILT_IN:  # Their classes are known to survive both.
+        options = options.with_flips_and_crops()
+    return dataclasses.replace(defaults, data=_augment_as_begun(options, _name_folder(chosen)))
+
+
+def _augment_as_begun(options: DataConfig, folder: Path) -> DataConfig:
+    """Takes over the flips and crops of the run in a folder, so that its command resumes it."""
+    from ..core.runs import run_folder
+
+    if not (folder / "config.json").exists():
+        return options
+    match upgrade_config(run_folder.read_config(folder))["data"]:
+        case {"changes": {"flip": flip}, "whole_images": whole_images}:
+            changes = dataclasses.replace(options.changes, flip=flip)
+            return dataclasses.replace(options, changes=changes, whole_images=whole_images)
+    return options  # It is another kind of run, which training refuses.
+
+
+def _name_folder(chosen: Arguments) -> Path:
+    return chosen.run or Path("runs") / chosen.network.name
 
 
 def _parse(words: list[str], defaults: Arguments) -> Arguments:

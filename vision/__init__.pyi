@@ -1,3 +1,5 @@
+from .batching import batches as batches
+from .batching import evaluation_batches as evaluation_batches
 from .classifier import load as load
 from .data import open_data as open_data
 from .models import create as create

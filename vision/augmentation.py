@@ -98,11 +98,14 @@ def center(image: np.ndarray, size: int, *, zoom: float = ZOOM) -> np.ndarray:
     return image[top : top + size, left : left + size]
 
 
-def place(image: np.ndarray, size: int) -> np.ndarray:
-    """Brings an evaluation image to `size`: a small one is framed, a large one center-cropped."""
+def place(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
+    """Brings an evaluation image to `size`: a small one is framed, a large one center-cropped.
+
+    With `whole`, all of a large image is scaled to the square.
+    """
     if max(image.shape[:2]) <= size:
         return shift(image, size, 0, None)
-    return center(image, size)
+    return shrink(image, size) if whole else center(image, size)
 
 
 def shrink(image: np.ndarray, size: int) -> np.ndarray:

@@ -21,10 +21,11 @@ from ..core.quantization.files import network_file, packed_file, packing
 from ..core.quantization.policy import is_quantized
 from ..core.quantization.pretrained.network import deployed
 from . import augmentation, framing, models, origin
-from .config import NetworkConfig, VisionConfig, find_image_rules
+from .config import NetworkConfig, VisionConfig
 from .data import ImageData, Images, Scale
 from .models import Network
 from .policies import named_policy
+from .stored_config import upgrade_config
 
 FORMAT = "gossamer-image-classifier-1"
 # Earlier releases must refuse a pretrained network, since they would frame its small images.
@@ -233,10 +234,8 @@ def _read(path: Path) -> Classifier:
 
 def _build(header: dict[str, str], variables: dict[str, Any]) -> Classifier:
     """Makes the classifier of a file, whose variables must fit the network in its header."""
-    stored = json.loads(header["config"])
-    rules = find_image_rules(stored)
     classifier = Classifier(
-        cattrs.structure(stored, VisionConfig).with_image_rules(rules),
+        cattrs.structure(upgrade_config(json.loads(header["config"])), VisionConfig),
         tuple(json.loads(header["classes"])),
         cattrs.structure(json.loads(header["scale"]), Scale),
         variables,

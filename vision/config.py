@@ -1,7 +1,7 @@
 """Configurations of image classifiers and their training; without JAX, for quick help."""
 
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import tyro
 
@@ -44,8 +44,9 @@ class Changes:
 
     padding: int = 4
     """Maximum random shift applied to small images, in pixels."""
-    flip: bool = True
-    """Randomly flip half of the images horizontally."""
+    flip: bool = False
+    """Randomly flip half of the images horizontally. Use this only if no class depends on the
+    direction. On by default for the five built-in datasets."""
     mixup: float = 0.0
     """Mixup parameter, for example 0.2. 0 disables mixup."""
 
@@ -82,10 +83,13 @@ class DataConfig:
     """Held-out files that are duplicates or near duplicates of training images."""
     groups: tyro.conf.Suppress[tuple[tuple[str, ...], ...] | None] = None
     """Hashes of held-out images that are duplicates or near duplicates of each other, in groups."""
-    whole_images: bool = False
-    """Resize the entire image to the model's square input instead of center-cropping it. Use this
-    when the relevant features, such as defects, can appear near the edges. Small details shrink, so
-    also increase `--data.size`."""
+    whole_images: bool = True
+    """Resize the entire image to the model's square input. Otherwise, training takes random crops
+    and evaluation the center. Off by default for the five built-in datasets."""
+
+    def with_flips_and_crops(self) -> "DataConfig":
+        """Returns these options with the augmentation of the papers, for CIFAR and ImageNet."""
+        return replace(self, changes=replace(self.changes, flip=True), whole_images=False)
 
 
 @dataclass(frozen=True)
@@ -235,13 +239,3 @@ class VisionConfig:
                 raise ValueError(
                     f"`{name}` must be {needed} for a pretrained model, got {value}; leave it out."
                 )
-
-
-def find_image_rules(stored: dict[str, Any]) -> ImageRules:
-    """Finds the rules for images of a run or a model in its configuration, as JSON holds it."""
-    number = stored.get("data", {}).get("image_rules")
-    if number is None:  # Release 0.5.0 brought both its rules and the field `pretrained`.
-        return ImageRules.V0_5 if "pretrained" in stored.get("network", {}) else ImageRules.V0_1
-    if number not in list(ImageRules):
-        raise ValueError("it reads images by the rules of a later release of gossamer; upgrade it.")
-    return ImageRules(number)

@@ -61,6 +61,7 @@ NAMED = {
     "fashion_mnist": ("test", FASHION_SCALE),
     "imagenet2012": ("validation", IMAGENET_SCALE),
 }
+BUILT_IN = ("fashion", *NAMED)
 
 
 @dataclass(frozen=True)
@@ -121,7 +122,7 @@ class ImageData:
         draw, rules, keys = self.test.draw, options.image_rules, options.held_out
         if self.test.chosen_from is not None:
             path, used = self.test.chosen_from
-            if used != _rules_for_prepared(rules):
+            if used != rules:
                 own = _open_prepared(self.name, path, rules)
                 return replace(self, train=own.train, test=own.test)
         if draw is None or (draw.rules, draw.held_out) == (rules, keys):
@@ -147,7 +148,7 @@ def open_data(
     *,
     data_dir: str | os.PathLike[str] | None = None,
     on_error: Literal["raise", "skip"] = "raise",
-    rules: ImageRules = ImageRules.V0_6,
+    rules: ImageRules = CURRENT_RULES,
     held_out: Sequence[str] | None = None,
 ) -> ImageData:
     """Opens a data set by its name, or a folder of images.
@@ -159,8 +160,7 @@ def open_data(
         data_dir: folder of prepared data; by default in the cache.
         on_error: whether a corrupt image in a folder is an error, or is skipped with a warning.
         rules: how files are listed and decoded. For the images that a trained model expects, give
-            its ``config.data.image_rules``. A new ``DataConfig`` has the latest, which also take
-            ``Training`` and ``Testing`` for splits.
+            its ``config.data.image_rules``.
         held_out: for the split of a trained model, its ``config.data.held_out``. By default a
             tenth of each class is drawn from a folder without a test set.
 
@@ -197,7 +197,7 @@ def open_data(
 
 def names_folder(options: DataConfig) -> bool:
     """Tells whether the data are a user's folder, and not a data set by its name."""
-    if options.name in ("fashion", *NAMED):
+    if options.name in BUILT_IN:
         return False
     return os.path.isdir(options.name) or prepared_sets.find(options.name) is None
 
@@ -289,17 +289,12 @@ def for_scoring(
 
 def _open_prepared(name: str, path: pathlib.Path, rules: ImageRules) -> ImageData:
     """Opens a prepared set that is not in `NAMED`."""
-    prepared, rules = prepared_sets.read(path), _rules_for_prepared(rules)
+    prepared = prepared_sets.read(path)
     scale = GRAY_SCALE if prepared.num_channels == 1 else IMAGENET_SCALE
     data = _gather(name, records.open_prepared(prepared, rules), scale)
     if not records.split_depends_on_rules(prepared):
         return data
     return replace(data, test=replace(data.test, chosen_from=(path.absolute(), rules)))
-
-
-def _rules_for_prepared(rules: ImageRules) -> ImageRules:
-    """Resolves `open_data`'s default: release 0.6.0 opened only `NAMED`, so has no rules here."""
-    return ImageRules.V0_8 if rules == ImageRules.V0_6 else rules
 
 
 def _gather(

@@ -22,7 +22,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
+from ..core.files.image_rules import ImageRules
 from ..core.quantization.sites import CLIPS, deploy_variables
 from ..core.runs import data_digest, data_paths, folder_lock, metrics, run_folder
 from ..core.training import engines, loop, runner
@@ -44,12 +44,12 @@ from . import (
 )
 from .classifier import PACKED as PACKED
 from .classifier import Classifier, Score
-from .config import VisionConfig, find_image_rules
+from .config import VisionConfig
 from .data import ImageData, for_scoring, names_folder, open_configured
 from .policies import named_policy
 from .recipe import STATISTICS, Start
-from .run_data import DIGESTED as DIGESTED
 from .run_data import digest as digest
+from .stored_config import upgrade_config
 
 RESULT = "result.json"
 REPORT = "report.html"
@@ -76,13 +76,13 @@ def train(
         FloatingPointError: if training diverged.
     """
     config.check()
-    runner.check_run(as_recorded(config, folder), folder)
+    runner.check_run(as_recorded(config, folder), folder, upgrade=upgrade_config)
     if config.network.pretrained is None:
         config, data = _open_images(config, folder, data, None)
         recorded = as_recorded(config, folder)
         batches = training_batches(config, data)
         start = _start_from_scratch(config, data, calibrates=runner.is_new(folder))
-        folder = runner.open_run(recorded, folder, digest(data))
+        folder = runner.open_run(recorded, folder, digest(data), upgrade=upgrade_config)
     else:
         checkpoint = pretrained.open_checkpoint(config.network.pretrained)
         variables = pretrained.read_variables(checkpoint, config.network.name)
@@ -90,7 +90,7 @@ def train(
         config, data = _open_images(config, folder, data, embed)
         _check_classes(data)
         recorded = as_recorded(config, folder)
-        folder = runner.open_run(recorded, folder, digest(data))
+        folder = runner.open_run(recorded, folder, digest(data), upgrade=upgrade_config)
         pretrained.note_revision(checkpoint, folder)
         data = replace(data, scale=checkpoint.scale)
         start = fine_tuning.start(config, data, variables, show_progress=show_progress)
@@ -130,19 +130,12 @@ def train(
     return score_run(folder, data, trained.seconds)
 
 
-def choose_image_rules(config: VisionConfig, folder: str | Path) -> ImageRules:
-    """Chooses the rules that the run in a folder began with; for a new run, those of `config`."""
-    if not (Path(folder) / "config.json").exists():
-        return config.data.image_rules
-    return find_image_rules(run_folder.read_config(folder))
-
-
 def _open_images(
     config: VisionConfig, folder: str | Path, data: ImageData | None, embed: copies.Embed | None
 ) -> tuple[VisionConfig, ImageData]:
     """Opens the images of a run, and returns them with the configuration that finds them again."""
-    name, rules = config.data.name, choose_image_rules(config, folder)
-    config = as_recorded(config, folder).with_image_rules(rules)
+    name = config.data.name
+    config = as_recorded(config, folder)
     if not (Path(folder) / "config.json").exists():
         # Images that are open already were split without a network, and keep that split.
         is_split = data is not None and data.test.draw is not None
@@ -151,7 +144,7 @@ def _open_images(
         name = run_data.locate(config.data, folder).name
     if data is None:
         data = open_configured(replace(config.data, name=name))
-    data = data.with_split_of(config.data).with_rules(rules)
+    data = data.with_split_of(config.data).with_rules(config.data.image_rules)
     if names_folder(config.data):
         run_data.tell(run_data.describe_classes(data))
         _tell_cut([*data.train.paths, *data.test.paths], config)
@@ -164,15 +157,13 @@ def _tell_cut(files: Sequence[Path], config: VisionConfig) -> None:
 
 
 def as_recorded(config: VisionConfig, folder: str | Path) -> VisionConfig:
-    """Returns the configuration to compare with a folder's, which may name no rules for images."""
+    """Returns the configuration with what the run in a folder, if any, recorded when it began."""
     config = runner.as_begun(config, folder)
     if not (Path(folder) / "config.json").exists():
         return config
-    stored = run_folder.read_config(folder)
-    config = replace(config, data=run_data.restore(config.data, stored.get("data", {}), folder))
-    # In that comparison, a field that is missing has its default.
-    names_rules = "image_rules" in stored.get("data", {})
-    return config.with_image_rules(find_image_rules(stored) if names_rules else CURRENT_RULES)
+    stored = upgrade_config(run_folder.read_config(folder))["data"]
+    config = replace(config, data=run_data.restore(config.data, stored, folder))
+    return config.with_image_rules(ImageRules(stored["image_rules"]))
 
 
 def _check_classes(data: ImageData) -> None:

@@ -6,10 +6,9 @@
 
 Images may lie at any depth below their class. Hidden files and folders, such as macOS and Jupyter
 leave, do not count; all else that is left out is counted in a warning. Runs of earlier releases
-keep the images and splits that they began with, see `core.files.image_rules`.
+keep the images and splits that they began with, see `early_folders`.
 """
 
-import hashlib
 import os
 import pathlib
 import re
@@ -20,14 +19,11 @@ from ..core.files.folder_walk import count_by_suffix
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.images import SUFFIXES
 from ..core.guards import user_warnings
-from . import copies, holdout
-from .holdout import TEST_SHARE as TEST_SHARE
+from . import copies, early_folders, holdout
 
 _HELD_OUT = ("test", "val", "valid", "validation")  # The first that exists is taken.
 # Either may name a class too, so these count only as a pair, but in any case.
 _SPELLINGS = {"train": ("train", "training"), "test": ("test", "testing", *_HELD_OUT[1:])}
-_SUFFIXES_UP_TO_0_4 = (".jpg", ".jpeg", ".png", ".bmp", ".webp")
-_SUFFIXES_OF_0_5 = (*_SUFFIXES_UP_TO_0_4, ".gif", ".tif", ".tiff", ".avif")
 # What Windows, macOS's archives and Synology's servers add to folders, thumbnails among it.
 _OF_SYSTEMS = frozenset(("Thumbs.db", "desktop.ini", "__MACOSX", "@eaDir"))
 # What phones and cameras save, and Pillow does not read.
@@ -53,8 +49,12 @@ def list_images(
         ValueError: if there is none, a class has only test images, or `held_out` are not found.
     """
     if rules < ImageRules.V0_6:
-        list_splits = _list_splits_of_0_5 if rules == ImageRules.V0_5 else _list_splits_up_to_0_4
-        return _check_classes(path, list_splits(path))
+        roots = _find_roots(path, rules)
+        if rules == ImageRules.V0_5:
+            listed = early_folders.list_of_0_5(roots, _find_files)
+        else:
+            listed = early_folders.list_up_to_0_4(roots)
+        return _check_classes(path, [Row(split, _name_class(x.parent), x) for split, x in listed])
     rows = _list_as_laid_out(path, rules)
     train, test = by_class(rows, "train"), by_class(rows, "test")
     if has_test_set(path, rules):
@@ -93,8 +93,6 @@ def survey(
 
 def has_test_set(path: pathlib.Path, rules: ImageRules = CURRENT_RULES) -> bool:
     """Tells whether a folder has splits of its own."""
-    if rules < ImageRules.V0_5:
-        return (path / "train").is_dir() and (path / "test").is_dir()
     return "test" in _find_roots(path, rules)
 
 
@@ -156,6 +154,8 @@ def find_images(root: pathlib.Path) -> list[pathlib.Path]:
 
 def _find_roots(path: pathlib.Path, rules: ImageRules) -> dict[str, pathlib.Path]:
     """Finds the folder of classes of each split that the user has made; "train" is always there."""
+    if rules < ImageRules.V0_5:
+        return early_folders.find_roots_up_to_0_4(path)
     has_train = (path / "train").is_dir() and not _is_class(path / "train")
     if has_train and (held_out := _find_held_out(path)):
         return {"train": path / "train", "test": held_out}
@@ -199,29 +199,6 @@ def _refuse_other_layouts(root: pathlib.Path, classes: copies.Classes) -> None:
             f"`folder` must hold a folder for each class, got {list(classes)[:5]} in {root}; give "
             "the folder that holds the classes, or name its splits `train` and `test`."
         )
-
-
-def _list_splits_of_0_5(path: pathlib.Path) -> list[Row]:
-    """Lists nine formats, without subfolders; a hash of the names splits a folder."""
-    roots = _find_roots(path, ImageRules.V0_5)
-    return [
-        Row(split if "test" in roots else _choose_split(file), _name_class(file.parent), file)
-        for split, root in roots.items()
-        for file in _find_files(root)
-        if file.parent.parent == root and file.suffix.lower() in _SUFFIXES_OF_0_5
-    ]
-
-
-def _list_splits_up_to_0_4(path: pathlib.Path) -> list[Row]:
-    """Lists five formats, hidden files too; only `train` and `test` together are splits."""
-    has_splits = has_test_set(path, ImageRules.V0_1)
-    roots = [path / "train", path / "test"] if has_splits else [path]
-    return [
-        Row(root.name if has_splits else _choose_split(file), _name_class(file.parent), file)
-        for root in roots
-        for file in sorted(root.glob("*/*"))
-        if file.suffix.lower() in _SUFFIXES_UP_TO_0_4
-    ]
 
 
 def _is_image(file: pathlib.Path) -> bool:
@@ -296,9 +273,3 @@ def _name_class(folder: pathlib.Path) -> str:
 def _warn_of(files: list[pathlib.Path], reason: str) -> None:
     if files:
         user_warnings.warn(f"Left out {len(files)} images such as {files[0]}, {reason}.")
-
-
-def _choose_split(file: pathlib.Path) -> str:
-    """Chooses "test" or "train" by a hash of CLASS/NAME, as releases up to 0.5.0 did."""
-    digest = hashlib.sha256(os.fsencode(f"{file.parent.name}/{file.name}")).digest()
-    return "test" if int.from_bytes(digest[:8], "big") < TEST_SHARE * 2**64 else "train"

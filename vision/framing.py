@@ -23,7 +23,7 @@ def frame(pixels: np.ndarray, config: VisionConfig) -> np.ndarray:
     size, is_whole = config.data.size, config.data.whole_images
     if config.network.pretrained:
         return augmentation.fill(pixels, size, whole=is_whole)
-    return augmentation.place(augmentation.shrink(pixels, size) if is_whole else pixels, size)
+    return augmentation.place(pixels, size, whole=is_whole)
 
 
 def measure_cut(width: int, height: int, config: VisionConfig) -> float:

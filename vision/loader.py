@@ -59,7 +59,7 @@ def batches(
     changes: Changes | None = None,
     seed: int = 0,
     num_threads: int = 2,
-    whole_images: bool = False,
+    whole_images: bool = True,
 ) -> grain.DatasetIterator[Batch]:
     """Endless training batches, with ``get_state()`` and ``set_state(state)`` to resume.
 
@@ -109,7 +109,7 @@ def _prepare(
     num_learners: int | None = None,
     changes: Changes | None = None,
     seed: int = 0,
-    whole_images: bool = False,
+    whole_images: bool = True,
 ) -> tuple[_Plan, Callable[[int, np.ndarray], Batch]]:
     """Checks the options; returns which images each batch has, and ``load(index, images)``."""
     changes = changes or Changes()
@@ -139,11 +139,16 @@ def _prepare(
             batch["images"], batch["targets"] = augmentation.mixup(
                 batch["images"], batch["targets"], changes.mixup, generator
             )
-        if num_learners is None:
-            return batch
-        return {name: x.reshape(num_learners, -1, *x.shape[1:]) for name, x in batch.items()}
+        return split_rows(batch, num_learners)
 
     return _Plan(len(data.train), batch_size, seed), load
+
+
+def split_rows(batch: Batch, num_learners: int | None) -> Batch:
+    """Gives each learner an equal part of the rows, along a new leading axis; None adds no axis."""
+    if num_learners is None:
+        return batch
+    return {name: x.reshape(num_learners, -1, *x.shape[1:]) for name, x in batch.items()}
 
 
 def evaluation_batches(
@@ -153,6 +158,7 @@ def evaluation_batches(
     batch_size: int,
     size: int = 32,
     number: int | None = None,
+    whole_images: bool = True,
 ) -> Iterator[tuple[Batch, np.ndarray]]:
     """One pass without augmentation, in the order of the split.
 
@@ -162,6 +168,7 @@ def evaluation_batches(
         batch_size: rows of a batch.
         size: sides of the images that the network sees.
         number: of images, from the first; None for all.
+        whole_images: whether large images are scaled to `size`, instead of cropped.
 
     Yields:
         A batch, and ``[batch]`` bool: False marks rows that only fill the last batch.
@@ -172,7 +179,9 @@ def evaluation_batches(
         indices = np.arange(start, start + batch_size)
         valid = indices < total
         indices = np.minimum(indices, total - 1)
-        images = np.stack([augmentation.place(source.read(i), size) for i in indices])
+        images = np.stack(
+            [augmentation.place(source.read(i), size, whole=whole_images) for i in indices]
+        )
         yield _finish(data, images, source.labels[indices]), valid
 
 

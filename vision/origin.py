@@ -12,8 +12,9 @@ from pathlib import Path
 import cattrs
 
 from ..core.runs import run_folder
-from .config import VisionConfig, find_image_rules
+from .config import VisionConfig
 from .data import names_folder
+from .stored_config import upgrade_config
 
 PRIVATE = "(private)"  # stands for a name that is left out
 _PUBLIC_MODELS = "timm/"  # Any other name may be a folder's, or a private repository's.
@@ -39,9 +40,10 @@ def restore(config: VisionConfig, runs: Iterable[Path]) -> tuple[VisionConfig, P
     fitting = []
     for run in runs:
         # Any folder may have a config.json of another kind.
-        with contextlib.suppress(OSError, ValueError, AttributeError, cattrs.BaseValidationError):
-            stored = run_folder.read_config(run)
-            own = cattrs.structure(stored, VisionConfig).with_image_rules(find_image_rules(stored))
+        with contextlib.suppress(
+            OSError, ValueError, AttributeError, TypeError, cattrs.BaseValidationError
+        ):
+            own = cattrs.structure(upgrade_config(run_folder.read_config(run)), VisionConfig)
             anonymous = anonymize(own)
             if (anonymous.data, anonymous.network) == (config.data, config.network):
                 fitting.append((own, run))

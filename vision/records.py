@@ -25,7 +25,6 @@ from ..core.guards import paths, user_warnings
 from . import prepared_sets
 from ._rows import SPLITS, class_names, generate
 from ._rows import decode as decode
-from .folders import TEST_SHARE as TEST_SHARE
 from .folders import Row as Row
 from .folders import list_images as list_images
 from .prepared_sets import PreparedSet

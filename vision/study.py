@@ -9,12 +9,12 @@ from pathlib import Path
 
 from ..core import processes
 from ..core.files import whole_file
-from ..core.files.image_rules import CURRENT_RULES
 from ..core.guards.texts import show
 from ..core.training import runner
 from . import experiment, study_results
 from .data import open_data
 from .models.catalog import CATALOG
+from .stored_config import upgrade_config
 from .study_config import METHODS, Run, StudyConfig
 from .study_results import Row, read_result
 
@@ -36,7 +36,7 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
     images = functools.cache(lambda rules: open_data(study.data_name, rules=rules))
     for setting in study.runs()[index - 1 :: total]:
         where = Path(folder) / setting.name
-        rules = experiment.choose_image_rules(setting.config, where)
+        rules = experiment.as_recorded(setting.config, where).data.image_rules
         if not _is_finished(setting, where):
             if processes.is_first():
                 show(f"\n{where}")
@@ -65,14 +65,14 @@ def num_classes(study: StudyConfig) -> int:
 @functools.cache
 def _count_classes(data: str) -> int:
     known = {"fashion": 10, "cifar10": 10, "imagenet2012": 1000}  # without a download
-    return known.get(data) or len(open_data(data, rules=CURRENT_RULES).class_names)
+    return known.get(data) or len(open_data(data).class_names)
 
 
 def _is_finished(setting: Run, where: Path) -> bool:
     """Whether a run has ended, well or not; the folder of another one is refused."""
     if not ((where / experiment.RESULT).exists() or (where / DIVERGED).exists()):
         return False
-    runner.check_run(experiment.as_recorded(setting.config, where), where)
+    runner.check_run(experiment.as_recorded(setting.config, where), where, upgrade=upgrade_config)
     return True
 
 

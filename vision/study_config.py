@@ -148,6 +148,10 @@ SCALES["paper_imagenet"] = replace(
         steps=100 * 5004, learning_rate=0.1, schedule="imagenet", warmup=5 / 100, weight_decay=1e-4
     ),
 )
+SCALES = {
+    name: replace(config, data=config.data.with_flips_and_crops())
+    for name, config in SCALES.items()
+}
 
 
 @dataclass(frozen=True)

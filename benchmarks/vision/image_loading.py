@@ -21,6 +21,7 @@ from PIL import Image
 
 from gossamer.benchmarks._harness import peers, plain_errors
 from gossamer.vision import data, loader, records
+from gossamer.vision.config import Changes
 
 ROWS, SIZE = 64, 224
 
@@ -64,7 +65,9 @@ def main() -> None:
         folder = Path(scratch, "photographs")
         write_photographs(folder)
         images = data.folder(folder, data_dir=Path(scratch, "prepared"))
-        streams = {"gossamer": loader.batches(images, batch_size=ROWS, size=SIZE, num_threads=0)}
+        augmentation = {"changes": Changes(flip=True), "whole_images": False}  # as torchvision's
+        ours = loader.batches(images, batch_size=ROWS, size=SIZE, num_threads=0, **augmentation)
+        streams = {"gossamer": ours}
         streams = streams | by_torchvision(folder)
         rates = {name: [] for name in streams}
         for _, (name, stream) in itertools.product(range(1 + options.turns), streams.items()):

@@ -34,3 +34,12 @@ def test_a_finished_run_scores_the_same(released_loss):
 def test_an_interrupted_run_ends_as_it_would_have(released_loss):
     write_archive.train("photos", "runs/photos-stopped")
     assert read_loss("photos-stopped") == released_loss
+
+
+def test_two_options_repeat_the_run_and_the_defaults_do_not(released_loss):
+    command = write_archive.COMMANDS["photos"].split()
+    options = ["--data.changes.flip", "--data.no-whole-images"]
+    assert main([*command, *options, "--run", "runs/again"]) == 0
+    assert read_loss("again") == released_loss
+    assert main([*command, "--run", "runs/new"]) == 0
+    assert read_loss("new") != released_loss

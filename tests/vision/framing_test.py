@@ -38,6 +38,8 @@ def test_a_training_from_scratch_sees_both_ends_of_whole_images():
 
 def test_the_advice_to_use_whole_images_mentions_their_size(tmp_path):
     Image.new("L", (300, 100)).save(tmp_path / "strip.png")
-    advice = framing.describe_cut([tmp_path / "strip.png"], VisionConfig(DataConfig(size=64)))
+    advice = framing.describe_cut(
+        [tmp_path / "strip.png"], VisionConfig(DataConfig(size=64, whole_images=False))
+    )
     assert "`--data.whole-images`" in advice
     assert "raise `--data.size` above 64" in advice

@@ -65,7 +65,7 @@ def test_batches_resume_where_they_stopped():
 
 def test_large_images_are_cut_and_small_ones_are_framed():
     for side in (9, 3):
-        stream = loader.batches(make(side=side), batch_size=2, size=5)
+        stream = loader.batches(make(side=side), batch_size=2, size=5, whole_images=False)
         assert next(stream)["images"].shape == (2, 5, 5, 1)
 
 
@@ -75,7 +75,9 @@ def test_half_of_the_images_are_mirrored():
     pixels[:, :, 0] = 255
     images = Images(pixels.__getitem__, np.zeros(400, np.int32))
     data = ImageData("two", images, images, ("a",), Scale((0.0,), (1.0,)))
-    batch = next(loader.batches(data, batch_size=400, size=2, changes=Changes(padding=0)))
+    batch = next(
+        loader.batches(data, batch_size=400, size=2, changes=Changes(padding=0, flip=True))
+    )
     left = batch["images"][:, 0, 0, 0].sum()
     assert abs(left - 200) < 4 * 10  # four standard deviations of 400 fair draws
 
@@ -116,7 +118,7 @@ def test_photographs_that_are_not_kept_give_the_batches_of_their_pixels(tmp_path
 
     def first_batch():
         photos = open_data(str(tmp_path / "photos"), data_dir=tmp_path / "data")
-        return next(loader.batches(photos, batch_size=4, num_threads=0))
+        return next(loader.batches(photos, batch_size=4, num_threads=0, whole_images=False))
 
     from_pixels = first_batch()
     monkeypatch.setattr("gossamer.vision.records.KEPT_BYTES", 0)
