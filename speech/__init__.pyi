@@ -7,7 +7,9 @@ from .api import load as load
 from .config.hybrid import AcousticModelConfig as AcousticModelConfig
 from .config.language_model import LanguageModelConfig as LanguageModelConfig
 from .config.transducer import TransducerConfig as TransducerConfig
+from .corpora.corpus import Corpus as Corpus
 from .corpora.corpus import telephone_prompts as telephone_prompts
+from .corpora.opening import open_data as open_data
 from .decoding import beam_search as beam_search
 from .decoding import density_ratio as density_ratio
 from .decoding import greedy_decode as greedy_decode
@@ -22,6 +24,8 @@ from .networks.language_model import LanguageModel as LanguageModel
 from .networks.transducer import Transducer as Transducer
 from .pipeline.formats import Segment as Segment
 from .scoring.word_error import word_error_rate as word_error_rate
+from .training.batching import batches as batches
+from .training.ctc import ctc_loss as ctc_loss
 from .training.label_noise import bernoulli_switchout as bernoulli_switchout
 from .training.label_noise import nbest_smooth as nbest_smooth
 from .training.label_noise import top_k_sampling as top_k_sampling

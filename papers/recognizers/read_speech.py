@@ -35,7 +35,7 @@ from ...speech.networks.policies import named_policy
 from ...speech.networks.transducer import Transducer
 from ...speech.runtime import packed_transducer, trunk
 from ...speech.text import normalize
-from ...speech.training.recipe import INFEASIBLE, utterance_losses
+from ...speech.training.recipe import utterance_losses
 from ...speech.transcriber.transcriber import Transcriber
 from ..trials import Trials
 from . import language_models, retraining, training
@@ -266,7 +266,6 @@ def _transducer_loss(network: Transducer) -> Loss:
             dropout_keys=dropout_keys,
             band=16,
         )
-        ctc = jnp.where(ctc < INFEASIBLE, ctc, 0.0)
         losses = jnp.where(batch["ctc_only"], ctc, rnnt + CTC_WEIGHT * ctc)
         return jnp.sum(losses) / jnp.sum(1 - batch["label_paddings"]), {}
 

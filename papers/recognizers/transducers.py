@@ -22,7 +22,7 @@ from ...speech.decoding.fusion import FusedModels
 from ...speech.networks.calibration import draw_variables
 from ...speech.networks.policies import named_policy
 from ...speech.networks.transducer import Transducer
-from ...speech.training.recipe import INFEASIBLE, utterance_losses
+from ...speech.training.recipe import utterance_losses
 from ...speech.training.token_model import TokenModel
 from ..trials import Trials
 from . import language_models, recordings, regularizers, training
@@ -204,8 +204,6 @@ def loss_of(network: Transducer) -> Loss:
             prefixes=batch.get("prefixes"),
             dropout_keys=[*jax.random.split(key)],
         )
-        # CTC has no alignment where the labels do not fit into the frames; the transducer has.
-        ctc_losses = jnp.where(ctc_losses < INFEASIBLE, ctc_losses, 0.0)
         total = jnp.sum(transducer + CTC_WEIGHT * ctc_losses)
         return total / jnp.sum(1 - batch["label_paddings"]), {}
 

@@ -16,13 +16,13 @@ from typing import Any
 from . import bundled, hybrid_folder
 from .run import DataConfig, SpeechConfig
 
-_HIDDEN = "(private)"  # begins what stands for a path
+HIDDEN = "(private)"  # begins what stands for a path
 _BUNDLED_CORPUS = "prompts"
 
 
 def is_hidden(name: str | None) -> bool:
     """Tells whether an option of a model stands for a path that the model does not hold."""
-    return name is not None and name.startswith(_HIDDEN)
+    return name is not None and name.startswith(HIDDEN)
 
 
 def hide_corpus(name: str) -> str:
@@ -37,8 +37,8 @@ def hide_corpus(name: str) -> str:
     elif path.is_file():
         content = path.read_bytes()
     else:
-        return _HIDDEN
-    return f"{_HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
+        return HIDDEN
+    return f"{HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
 
 
 def hide_data(data: DataConfig) -> DataConfig:
@@ -54,8 +54,8 @@ def hide_transducer(config: SpeechConfig) -> SpeechConfig:
         config,
         data=hide_data(config.data),
         model=dataclasses.replace(config.model, trunk=trunk and _shorten(trunk)),
-        label_noise=dataclasses.replace(config.label_noise, alternatives=alternatives and _HIDDEN),
-        start_from=config.start_from if is_bundled else config.start_from and _HIDDEN,
+        label_noise=dataclasses.replace(config.label_noise, alternatives=alternatives and HIDDEN),
+        start_from=config.start_from if is_bundled else config.start_from and HIDDEN,
     )
 
 
@@ -64,7 +64,7 @@ def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
     return stored | {
         "data": stored["data"] | {"corpus": data.corpus},
         "lexicon": _shorten(stored["lexicon"]),
-        "start_from": stored.get("start_from") and _HIDDEN,
+        "start_from": stored.get("start_from") and HIDDEN,
         "run": None,
     }
 
@@ -85,11 +85,11 @@ def restore_transducer(config: SpeechConfig, model_file: str | os.PathLike[str])
     if trunk is not None and _shorten(trunk) == model.trunk:
         model = dataclasses.replace(model, trunk=trunk)
     if is_hidden(noise.alternatives):
-        alternatives = run.get("label_noise", {}).get("alternatives", _HIDDEN)
+        alternatives = run.get("label_noise", {}).get("alternatives", HIDDEN)
         noise = dataclasses.replace(noise, alternatives=alternatives)
     start_from = config.start_from
     if is_hidden(start_from):
-        start_from = run.get("start_from", _HIDDEN)
+        start_from = run.get("start_from", HIDDEN)
     data = restore_data(config.data, model_file)
     return dataclasses.replace(
         config, data=data, model=model, label_noise=noise, start_from=start_from

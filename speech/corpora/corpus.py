@@ -26,6 +26,7 @@ from ...core.files import whole_file
 from ...core.files.data_folder import default_data_dir
 from ...core.files.record_folder import RecordFolder
 from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ..config.run import DataConfig
 from ..text import Vocabulary
 from . import ldc, manifest_file, records
 
@@ -124,7 +125,17 @@ class _Joined(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Corpus:
-    """Recordings of three splits in one sample rate and one vocabulary."""
+    """Recordings of three splits in one sample rate and one vocabulary, from `open_data`.
+
+    Each of `train`, `dev` and `test` is a sequence of utterances, which have a `name`, a normalized
+    `text` and a float32 `waveform`. A split's `texts` and `seconds` load no audio. `vocabulary` has
+    `encode(text)` and `decode(labels)`; its length counts the blank, which is label 0.
+
+    Example:
+        >>> corpus = gossamer.speech.open_data("prompts")
+        >>> corpus.vocabulary.decode(corpus.vocabulary.encode(corpus.dev.texts[0]))
+        'all circuits are busy now'
+    """
 
     name: str
     train: Utterances
@@ -138,6 +149,9 @@ class Corpus:
     prepared: pathlib.Path | None = None  # the folder of its records
     # By an utterance's name, a number for its file and channel.
     sides: Mapping[str, int] = dataclasses.field(default_factory=dict, repr=False, compare=False)
+    # How `open_data` read and split it. A saved model holds this, so that `gossamer evaluate` takes
+    # none of its training recordings for test recordings.
+    data_config: DataConfig | None = dataclasses.field(default=None, repr=False)
 
     def as_test(self) -> "Corpus":
         """All utterances in the test split."""
@@ -156,7 +170,9 @@ class Corpus:
         )
 
 
-def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
+def telephone_prompts(
+    data_dir: str | os.PathLike[str] | None = None, *, sample_rate: int = PROMPTS_SAMPLE_RATE
+) -> Corpus:
     """The bundled telephone prompts.
 
     616 utterances, 24 minutes: 80% for training and 10% each for dev and test; no recording's
@@ -164,9 +180,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
 
     Args:
         data_dir: folder of prepared data; see the module docstring for the default.
-
-    Returns:
-        The corpus at 8 kHz.
+        sample_rate: Hz of the corpus; the recordings have 8 kHz.
 
     Example:
         >>> from gossamer.speech.corpora.corpus import telephone_prompts
@@ -175,7 +189,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
         'all circuits are busy now'
     """
     rows = prompt_rows()
-    reading = records.Reading(PROMPTS_SAMPLE_RATE)
+    reading = records.Reading(sample_rate)
     corpus = load_rows("telephone_prompts", rows, reading, data_dir, attribution=ATTRIBUTION)
     train = [row for row in rows if row.split == "train"]
     return dataclasses.replace(corpus, train_words=_read_words(PROMPTS / "words.tsv", train))

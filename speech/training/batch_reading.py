@@ -33,6 +33,7 @@ def read_batch(
     num_learners: int | None,
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    with_index: bool = False,
     encode: Encode | None = None,
     num_alternatives: int | None = None,
 ) -> Batch:
@@ -49,6 +50,7 @@ def read_batch(
         num_learners: adds a leading axis of learners, or None.
         alternatives: see `loader.batches`.
         with_step: see `loader.batches`.
+        with_index: see `loader.batches`.
         encode: see `loader.batches`.
         num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
 
@@ -84,6 +86,8 @@ def read_batch(
         )
     if with_step:
         batch["step"] = np.full(num_rows, step, np.int32)
+    if with_index:
+        batch["index"] = np.array([usable[item.indices[0]] for item in planned.items], np.int32)
     if num_learners is None:
         return batch
     return {

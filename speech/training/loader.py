@@ -22,6 +22,7 @@ if asked for
     alternatives           [batch, number, labels] int32, see ``alternatives``
     alternative_paddings   [batch, number, labels] float32
     step                   [batch] int32, the number of the batch, the same in all rows
+    index                  [batch] int32, the position of each row's first utterance in the split
     moments                [batch, 2, filters] float32, if the utterances have those of their sides
 
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
@@ -67,6 +68,7 @@ def batches(
     on_error: Literal["raise", "skip"] = "raise",
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    with_index: bool = False,
     encode: Encode | None = None,
     num_threads: int = 2,
 ) -> grain.DatasetIterator[Batch]:
@@ -94,6 +96,7 @@ def batches(
         alternatives: other transcripts of utterances by their names; those that are longer than
             the bucket's labels are left out.
         with_step: whether to include ``step``.
+        with_index: whether to include ``index``.
         encode: a frozen encoder, whose frames then replace the waveforms.
         num_threads: background loaders; 0 loads in the calling thread. More than four become
             processes, once four threads have proved too slow.
@@ -123,6 +126,7 @@ def batches(
         on_error=on_error,
         alternatives=alternatives,
         with_step=with_step,
+        with_index=with_index,
         encode=encode,
     )
     load = functools.partial(load, num_learners=num_learners)
@@ -186,6 +190,7 @@ def _prepare(
     on_error: Literal["raise", "skip"] = "raise",
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    with_index: bool = False,
     encode: Encode | None = None,
 ) -> tuple[batch_plan.BatchPlan, Callable[..., Batch]]:
     """Checks the options of `batches`, and plans all batches without loading any audio.
@@ -239,6 +244,7 @@ def _prepare(
         buckets=shapes,
         alternatives=alternatives,
         with_step=with_step,
+        with_index=with_index,
         encode=encode,
         num_alternatives=count_alternatives(alternatives or {}),
     )

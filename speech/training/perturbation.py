@@ -18,6 +18,7 @@ from ..features.augmentation import sequence_noise, spec_augment
 from ..features.filter_bank import STACK
 from ..features.front_end import KALDI, FrontEnd, batch_inputs, for_batch
 from ..features.length_perturbation import drop_and_insert, length_perturb, lost_share
+from .ctc import count_frames_needed
 from .label_noise import (
     bernoulli_switchout,
     nbest_smooth,
@@ -130,13 +131,8 @@ def _is_on(
 
 
 def frames_needed(labels: jax.Array, label_paddings: jax.Array, reduction: int) -> jax.Array:
-    """The fewest input frames ``[batch]`` in which the auxiliary loss can place the labels.
-
-    Each label takes a frame of the encoder, and a blank must stand between equal neighbors.
-    """
-    valid = label_paddings == 0
-    repeats = (labels[:, 1:] == labels[:, :-1]) & valid[:, 1:]
-    encoded = jnp.sum(valid, axis=1) + jnp.sum(repeats, axis=1)
+    """The fewest input frames ``[batch]`` in which the auxiliary loss can place the labels."""
+    encoded = count_frames_needed(labels, label_paddings == 0)
     return reduction * (encoded - 1) + 1  # a partial frame counts
 
 

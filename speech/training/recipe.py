@@ -18,7 +18,6 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core import varying
 from ...core.quantization import policy
 from ...core.quantization.policy import is_quantized
 from ...core.quantization.sites import quantize_variables
@@ -29,13 +28,12 @@ from ..features.front_end import KALDI
 from ..networks.calibration import clip_metrics
 from ..networks.transducer import Transducer
 from .banded_loss import banded_transducer_loss, ctc_centers
+from .ctc import ctc_loss
 from .perturbation import TokenLogits, augmented_features, noisy_prefixes, smoothed_targets
 from .transducer_loss import joint_transducer_loss
 
 Batch = dict[str, jax.Array]
 NUM_FEATURES = KALDI.size
-_CTC_LOG_ZERO = -1e5  # optax's default
-INFEASIBLE = 1e4  # optax.ctc_loss returns about 1e5 where the labels do not fit into the frames
 
 
 def schedule(config: OptimizerConfig, rate: float = 1.0) -> optax.Schedule:
@@ -151,7 +149,6 @@ def loss_function(
         transducer, ctc_losses = utterance_losses(
             model, variables, inputs, paddings, batch, **options
         )
-        ctc_losses = jnp.where(ctc_losses < INFEASIBLE, ctc_losses, 0.0)
         num_labels = jnp.maximum(jnp.sum(1 - batch["label_paddings"]), 1)
         metrics = {
             "transducer_loss": jnp.sum(transducer) / num_labels,
@@ -238,7 +235,7 @@ def utterance_losses(
         band: prefixes per frame, see `banded_loss`; 0 for the full lattice.
 
     Returns:
-        Both ``[batch]``; the auxiliary loss is huge where there are fewer frames than labels.
+        Both ``[batch]``; the auxiliary loss is 0 where there are fewer frames than labels.
     """
     apply: Callable[..., Any] = model.apply
 
@@ -252,10 +249,7 @@ def utterance_losses(
     prefixes = labels if prefixes is None else prefixes
     predicted = apply(variables, prefixes, **predictor_options, method="predict")
     logits = apply(variables, encoded, method="connect")
-    ctc_inputs = logits, paddings, labels, label_paddings
-    # optax starts its scan from this constant, which must therefore vary as the inputs do.
-    log_zero = varying.over(_CTC_LOG_ZERO, varying.axes_of(ctc_inputs))
-    ctc_losses = optax.ctc_loss(*ctc_inputs, log_epsilon=log_zero)
+    ctc_losses = ctc_loss(logits, paddings, labels, label_paddings)
     join = functools.partial(apply, variables, method="join")
     lattice = (join, encoded, predicted, paddings, labels, label_paddings)
     if not band:

@@ -93,6 +93,14 @@ def loss_with_durations(seed):
     return loss_of_given_networks(seed, durations=(0, 1, 2))
 
 
+@row("speech.ctc_loss")
+def ctc_loss(seed):
+    def loss(logits, targets):
+        return speech.ctc_loss(logits, *targets)
+
+    return loss, draw(2, 6, VOCABULARY, seed=seed), (frames(seed)[1], *transcripts(seed))
+
+
 @row("speech.AcousticModel", of_paper=True)
 def dblstm(seed):
     weights = draw_weights(DBLSTM, *frames(0), seed=seed)

@@ -1,0 +1,87 @@
+"""Opens the recordings of a training script: bundled, listed in a manifest, or in data sources."""
+
+import dataclasses
+import os
+from collections.abc import Mapping
+from typing import Any, Literal
+
+from ...core.files.table_rules import CURRENT_RULES
+from ..config import private_paths
+from ..config.run import DataConfig
+from ..text import Vocabulary
+from . import corpus, data_sources
+from .corpus import Corpus
+
+
+def open_data(
+    source: str | os.PathLike[str] | Mapping[str, Any] = "prompts",
+    *,
+    sample_rate: int = 8000,
+    language: str = "en",
+    vocabulary: Vocabulary | None = None,
+    on_error: Literal["raise", "skip"] = "raise",
+    columns: tuple[str, str] = ("speech", "text"),
+    source_rate: int | None = None,
+) -> Corpus:
+    """Opens recordings with their transcripts, for `batches` and `save`.
+
+    Args:
+        source: one of
+
+            - "prompts", 24 minutes of bundled telephone prompts;
+            - the path of a manifest with the columns ``audio`` and ``text``. Without a column
+              ``split``, a fifth of the speakers is held out. The audio is decoded once, and cached;
+            - random-access data sources under the keys "train", "dev" and "test", such as those of
+              ``tfds.data_source``. Integer samples are read as 16-bit audio.
+        sample_rate: rate in Hz to which all recordings are resampled.
+        language: language code for texts without a column ``language``. "en" spells out digits and
+            keeps the letters a to z; any other code keeps all letters.
+        vocabulary: the labels of a trained model; by default all characters of the texts.
+        on_error: whether an unusable recording or text is an error, or is skipped with a warning.
+        columns: for data sources, the keys of an example's samples and of its text.
+        source_rate: for data sources, the sample rate in Hz if their `dataset_info` has none.
+
+    Returns:
+        The corpus, with its splits `train`, `dev` and `test`, and its `vocabulary`.
+
+    Raises:
+        ValueError: if the data cannot be read, or a text has a character outside `vocabulary`.
+
+    Example:
+        >>> corpus = gossamer.speech.open_data("prompts")
+        >>> corpus.dev[0].text, len(corpus.vocabulary)
+        ('all circuits are busy now', 29)
+    """
+    if on_error not in ("raise", "skip"):
+        raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
+    config = DataConfig(
+        corpus=private_paths.HIDDEN,
+        language=language,
+        on_error=on_error,
+        sample_rate=sample_rate,
+        split_by="speakers",
+        table_rules=CURRENT_RULES,
+        whole_recordings=True,
+    )
+    if isinstance(source, Mapping):
+        opened = data_sources.read(source, config, vocabulary, columns, source_rate)
+        return dataclasses.replace(opened, data_config=config)
+    if not isinstance(source, str | os.PathLike):
+        raise TypeError(
+            "`source` must be a path, or data sources by split, as in {'train': source}; got "
+            f"{type(source).__name__}."
+        )
+    if source == "prompts":
+        opened = corpus.telephone_prompts(sample_rate=sample_rate)
+        opened = dataclasses.replace(opened, vocabulary=vocabulary or opened.vocabulary)
+    else:
+        opened = corpus.manifest(
+            source,
+            sample_rate=sample_rate,
+            language=language,
+            vocabulary=vocabulary,
+            split_by="speakers",
+            on_error=on_error,
+        )
+    config = dataclasses.replace(config, corpus=private_paths.hide_corpus(os.fspath(source)))
+    return dataclasses.replace(opened, data_config=config)

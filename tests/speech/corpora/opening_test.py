@@ -1,0 +1,83 @@
+"""`open_data` on manifests and on data sources."""
+
+import socket
+
+import numpy as np
+import pytest
+
+from gossamer import speech
+from gossamer.speech.corpora.corpus import PROMPTS
+
+
+def tone(rate):
+    return 0.5 * np.sin(2 * np.pi * 440 * np.arange(rate // 2) / rate)
+
+
+def test_a_manifest_is_split_by_speakers(tmp_path):
+    rows = [f"{PROMPTS}/digits/{i}.flac,Number {i},speaker {i // 2}" for i in range(10)]
+    (tmp_path / "list.csv").write_text("\n".join(["audio,text,speaker", *rows]))
+    corpus = speech.open_data(tmp_path / "list.csv")
+    held_out = [int(x.name[-6]) // 2 for x in (*corpus.dev, *corpus.test)]
+    assert len(held_out) == 2
+    assert held_out[0] == held_out[1]
+    assert all(text.startswith("number ") for text in corpus.train.texts)
+
+
+@pytest.mark.slow
+def test_a_set_of_tensorflow_datasets_is_scaled_resampled_and_normalized(tmp_path, monkeypatch):
+    import tensorflow_datasets as tfds
+
+    monkeypatch.delattr(socket, "getaddrinfo")
+
+    class Tones(tfds.core.GeneratorBasedBuilder):
+        VERSION = tfds.core.Version("1.0.0")
+
+        def _info(self):
+            # `tfds.features.Audio` stores the same int64 samples, but needs TensorFlow.
+            samples = tfds.features.Tensor(shape=(None,), dtype=np.int64)
+            features = tfds.features.FeaturesDict({"speech": samples, "text": tfds.features.Text()})
+            metadata = tfds.core.MetadataDict(sample_rate=16000)
+            return tfds.core.DatasetInfo(builder=self, features=features, metadata=metadata)
+
+        def _split_generators(self, dl_manager):
+            return {"train": self._generate_examples()}
+
+        def _generate_examples(self):
+            yield 0, {"speech": np.int64(32768 * tone(16000)), "text": "TONE 4"}
+
+    builder = Tones(data_dir=tmp_path, file_format="array_record")
+    builder.download_and_prepare(
+        download_config=tfds.download.DownloadConfig(try_download_gcs=False)
+    )
+    (utterance,) = speech.open_data(builder.as_data_source()).train
+    assert utterance.text == "tone four"
+    # Away from the ends, the resampler and 16-bit samples are this accurate.
+    np.testing.assert_allclose(utterance.waveform[200:-200], tone(8000)[200:-200], atol=1e-3)
+
+
+GOOD = {"speech": tone(8000), "text": "a"}
+
+
+@pytest.mark.parametrize(
+    ("bad", "message"),
+    [
+        (GOOD | {"text": "[noise]"}, "has no words"),
+        (GOOD | {"speech": np.full(800, np.nan)}, "finite floats"),
+        (GOOD | {"speech": np.zeros((800, 2))}, "one channel"),
+        ({"audio": tone(8000), "text": "a"}, "`columns` must name"),
+    ],
+)
+def test_an_unusable_example_is_refused_or_skipped(bad, message):
+    sources = {"train": [bad, GOOD]}
+    with pytest.raises(ValueError, match=f"example 0 of train: .*{message}"):
+        speech.open_data(sources, source_rate=8000)
+    with pytest.warns(UserWarning, match="Left out 1 of 2"):
+        corpus = speech.open_data(sources, source_rate=8000, on_error="skip")
+    assert [x.name for x in corpus.train] == ["train/1"]
+
+
+def test_the_rate_and_the_splits_of_data_sources_are_not_guessed():
+    with pytest.raises(ValueError, match="source_rate"):
+        speech.open_data({"train": [GOOD]})
+    with pytest.raises(ValueError, match="rename the splits"):
+        speech.open_data({"train_clean100": [GOOD]}, source_rate=8000)
