@@ -31,7 +31,6 @@ from ._tracing.call import run_call
 from ._tracing.editions import Edition, find_edition
 from ._tracing.lora_plan import LoraPlan
 from ._tracing.plan import Parameter, Plan, needs_clips
-from ._tracing.release_check import ReleaseCheck
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
@@ -181,9 +180,8 @@ def quantize(
             `policy` refers to the layer's input. By default, the last path component is replaced
             with "input". Weights that would then share a site, as with PyTorch's dotted names, get
             separate sites: "a.b/input" for "a.b.weight".
-        release: the gossamer release whose quantization rules apply, from "0.5.0" to "0.10.0". Pass
-            the release that your checkpoint was trained with. The default uses the rules of
-            "0.10.0", and logs once if an earlier release quantized this model differently.
+        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.10.0":
+            that release, whose rules for choosing and grouping weights then apply.
 
     Returns:
         For a module, a quantized copy that is an instance of the module's class, with the same
@@ -223,11 +221,9 @@ def quantize(
             f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
             "adapters; it merges the adapters that the model already has."
         )
-    edition = find_edition(release, policy)
+    edition = find_edition(release)
     policy = numbered_paths.translate_policy(policy, function)
     plan = Plan(policy, sites, edition=edition)
-    if release is None:  # No release before 0.8.0 merged adapters.
-        plan.release_check = ReleaseCheck(policy, Edition.V0_8 if lora else Edition.V0_5)
     plan.lora = None if lora is False else LoraPlan(policy, merges=bool(lora))
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
@@ -241,7 +237,7 @@ def quantize(
             f"`(params, *inputs)`, got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
-    quantized.plan.release_check, quantized.plan.lora = plan.release_check, plan.lora
+    quantized.plan.lora = plan.lora
     network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
     # `jax.jit` resolves `static_argnames` with `inspect.signature`, which follows this attribute.
     object.__setattr__(network, "__wrapped__", function)
@@ -348,10 +344,9 @@ class QuantizedFunction:
         for name, parameter in traced.types.items():
             plan.note_small(name, parameter)
         is_first_call = bool(traced.decisions) and not plan.has_decisions
-        if is_first_call and self.edition.warns_of_weights:
+        if is_first_call:
             traced.warn_of_closure()
             plan.warn_of_adapters(traced.survey, {})
-        plan.compare_joined_shards(traced.decisions)
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
         if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
             plan.warn_of_fused_scales(traced.survey, {})
@@ -360,7 +355,6 @@ class QuantizedFunction:
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
-        traced.compare_releases()
         return traced
 
     def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:

@@ -29,10 +29,8 @@ from ..guards import user_warnings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ..replicas import chain_order, outer_loop
-from ._tracing.editions import Edition
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
-from ._tracing.release_check import ReleaseCheck
 from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .any_network import find_function, quantize
 from .dequantization import as_floats, warn_of_split_groups
@@ -86,7 +84,7 @@ def straight_through(
         *inputs: example values for the remaining arguments of `function`.
         policy: a weight-only policy without learned clipping thresholds, such as `q4_0`. Defaults
             to ``low_bits(activation_bits=32)``.
-        release: the gossamer release whose quantization rules apply; see `quantize`.
+        release: only for an optimizer state of an earlier release; see `quantize`.
 
     Returns:
         A gradient transformation whose ``update`` requires `params`. Its state holds the float
@@ -158,8 +156,6 @@ class Rounding:
         # Without the lambda, `quantize` would treat a callable module as a model to copy.
         network = quantize(lambda *arguments: function(*arguments), policy, release=release)
         self._quantized = find_function(network)
-        if release is None:
-            self._quantized.plan.release_check = ReleaseCheck(policy, oldest=Edition.V0_7)
         self._like: Any = None  # a pytree of the parameters' shapes and dtypes
         self._recipes: list[Recipe | Grid | None] = []  # for each array; None keeps it in float
 

@@ -62,7 +62,7 @@ def as_scaled(weight: object, name: str) -> ScaledWeight:
     if layout.axes.inputs != recipe.layout.axes.inputs:
         raise ValueError(
             f"cannot export {name}: its quantization groups follow the layout of gossamer 0.7.0, "
-            'which no other runtime reads. Pass release="0.8.0" to `quantize` or '
+            "which no other runtime reads. Remove `release` from the call to `quantize` or "
             "`straight_through`, and fine-tune the model briefly."
         )
     return _encode(sharding.replicate(weight.weight), recipe.quantizer, layout)

@@ -330,7 +330,8 @@ def run(name, weights, x, *, jit=False, **options):
     """Quantizes an idiom with `options`, makes its calls and packs it; returns its table entry."""
     idiom = IDIOMS[name]
     first_flags = idiom.calls[0]
-    quantize = functools.partial(gossamer.quantize, policy=idiom.policy, **options)
+    policy = idiom.policy or gossamer.low_bits(4, 4)  # the default up to release 0.10.0
+    quantize = functools.partial(gossamer.quantize, policy=policy, **options)
 
     def call_all(apply, state):
         if jit or idiom.needs_jit:

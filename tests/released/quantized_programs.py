@@ -152,7 +152,8 @@ def create(name: str, **options: Any) -> Program:
     Its `init` is a call without the head.
     """
     library, network = name.split("-")
-    model = gossamer.quantize(create_float(name), CLIPS if network == "clips" else None, **options)
+    options |= {"policy": CLIPS} if network == "clips" else {"activation_bits": 4}
+    model = gossamer.quantize(create_float(name), **options)
     batch = draw_batch(0)
     if library == "linen":
         variables = jax.jit(lambda: model.init(jax.random.key(0), batch, False))()

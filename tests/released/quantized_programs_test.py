@@ -15,6 +15,8 @@ from .quantized_programs import NAMES
 
 # Of outputs near 1 on another processor. The batches were chosen so that no code changes there.
 ROUNDING = 1e-4
+pytestmark = pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
+
 UPGRADED = [name for name in NAMES if name.startswith(("linen", "equinox"))]
 CHECKPOINTS = [
     *((release, name) for release in ("0.6.0", "0.7.0") for name in NAMES),
@@ -52,11 +54,11 @@ def check_resumption(name, program, state):
 def upgrade(name, path, like):
     is_of_linen = name.startswith("linen")
     stored = serialization.msgpack_restore(path.read_bytes()) if is_of_linen else path
-    return upgrade_checkpoint(stored, like)
+    with pytest.warns(UserWarning, match='release="0.5.0"'):
+        return upgrade_checkpoint(stored, like)
 
 
 @pytest.mark.sampled(1, 1)
-@pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 @pytest.mark.parametrize(("release", "name"), CHECKPOINTS)
 def test_a_checkpoint_resumes(name, release, unpack):
     unpack(f"quantized-{release}", odd=False)  # orbax itself is called
@@ -66,36 +68,15 @@ def test_a_checkpoint_resumes(name, release, unpack):
     check_packing(name, program, state)
 
 
-@pytest.mark.sampled(1, 1)
-@pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
-@pytest.mark.parametrize("name", UPGRADED)
-def test_an_upgraded_checkpoint_of_0_5_0_resumes_also_when_saved_anew(name, unpack):
-    unpack("quantized-0.5.0")
-    program = quantized_programs.create(name)
-    state = upgrade(name, Path("quantized", name, "checkpoint"), program.first_state)
-    check_packing(name, program, state)  # before any call but that of `init`
-    check_resumption(name, program, state)
-
-    quantized_programs.save(name, Path("anew"), state)
-    if name.startswith("linen"):
-        state = upgrade(name, Path("anew"), program.first_state)
-    else:
-        like = quantized_programs.create(name, release="0.5.0").first_state
-        state = quantized_programs.restore(name, Path("anew"), like)
-    check_outputs(name, program.predict(state, read_batch(name)))
-
-
-@pytest.mark.sampled(0, 1)
+@pytest.mark.sampled(1, 2)
 @pytest.mark.parametrize("name", NAMES)
-def test_the_argument_selects_the_rounding_of_0_5_0(name, unpack):
+def test_a_checkpoint_of_0_5_0_resumes_with_its_rules(name, unpack):
     unpack("quantized-0.5.0", odd=False)
     program = quantized_programs.create(name, release="0.5.0")
     read = upgrade if name in UPGRADED else quantized_programs.restore
     state = read(name, Path("quantized", name, "checkpoint"), program.first_state)
-    # As plain arrays, which only the argument can give their rules.
-    state = jax.tree.structure(program.first_state).unflatten(jax.tree.leaves(state))
+    check_packing(name, program, state)  # before any call but that of `init`
     check_resumption(name, program, state)
-    check_packing(name, program, state)
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ WIDTH = 32  # A kernel then has 1,024 elements, the fewest that are quantized or
 BATCH = np.random.default_rng(0).normal(size=(8, WIDTH)).astype(np.float32)
 TARGETS = BATCH[:, :2]
 POLICIES = {
-    "default": (),
+    "default": (gossamer.low_bits(4, 4),),  # up to release 0.10.0
     "clips": (gossamer.Policy(((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),)),),
 }
 """The arguments of `gossamer.quantize` after the model."""

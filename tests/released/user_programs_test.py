@@ -31,7 +31,8 @@ def check_resumption(name, release):
     with ocp.StandardCheckpointer() as reader:
         if name.startswith("linen") and release == "0.5.0":
             stored = reader.restore(folder / "checkpoint")
-            state = gossamer.core.quantization.upgrade_checkpoint(stored, program.first_state)
+            with pytest.warns(UserWarning, match="0.5.0"):  # whose rules agree for this model
+                state = gossamer.core.quantization.upgrade_checkpoint(stored, program.first_state)
         else:
             state = reader.restore(folder / "checkpoint", program.first_state)
     outputs = program.predict(state)

@@ -42,7 +42,6 @@ Deciding:
     constants           tells masks, sines and filters from weights, by their values
     tensor_parallelism  the decision for a whole weight, from that for its shards
     editions            the rules in which releases differ
-    release_check       logs if an earlier release quantized a model differently
     structure           warns of weights that the rotation spoils
     routers             finds the routers of experts, by the flow of data
     closures            warns of weights that are no parameters

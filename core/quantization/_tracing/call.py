@@ -19,7 +19,7 @@ from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
-from .reader import ChangedInputs, Reader, make_planner
+from .reader import Reader, make_planner
 from .stored import Stored
 from .survey import Survey
 from .traced import as_stored
@@ -55,7 +55,6 @@ class Call:
         }
         self._adapters: Adapters = {}
         self._float_weights: dict[str, FloatWeight] = {}
-        self._changed_inputs: ChangedInputs = set()
         self._survey = Survey(editions={key: x.plan.edition for key, x in self._undecided.items()})
         self._first_choices: dict[str, Decision] = {}  # by which undecided weights have run
         self._routers: list[str] = []  # Only a call that is traced whole shows them.
@@ -87,7 +86,7 @@ class Call:
         plain = {key for key in self._views if key in self._in_float or self.leaves_in_float(key)}
         plain -= {*list_factors(self._adapters)}
         operands = [x.floats if x.name in plain else self._round(x) for x in views]
-        reader = compiled.make_reader(self._stored, self._changed_inputs, make_planner())
+        reader = compiled.make_reader(self._stored, make_planner())
         reader.adapters = self._adapters
         # Only a compiler can drop the quantization of whole stacks that these replace.
         reader.float_weights = {} if eager.is_eager() else self._float_weights
@@ -108,21 +107,10 @@ class Call:
             plan.warn_of_fused_scales(self._survey, {key: x.name for key, x in own.items()})
             plan.log_hidden_uses(self._survey, {key: x.name for key, x in own.items()})
             plan.examine({x.name: x.value for x in own.values()})
-            plan.compare_decisions(
-                {key: (x.name, x.value.shape) for key, x in own.items()}, self._survey
-            )
         return all(
             first == choices[key] or (isinstance(first, str) and isinstance(choices[key], str))
             for key, first in self._first_choices.items()
         )
-
-    def compare_releases(self) -> None:
-        """Warns if earlier releases would have run this call differently, given its decisions."""
-        for plan in {id(x.plan): x.plan for x in self._parameters.values()}.values():
-            own = {key: x for key, x in self._parameters.items() if x.plan is plan}
-            plan.compare_joined_shards((x.name, x.value.shape) for x in own.values())
-            changed = self._changed_inputs
-            plan.compare_inputs((edition, own[key].name) for edition, key in changed if key in own)
 
     def log_routers(self) -> None:
         """Names the routers of experts that this call has quantized; call it after `decide`."""
@@ -163,7 +151,7 @@ class Call:
         """See `Evaluator.evaluate`."""
         tables = self._observe(closed, operands)
         rounded = map_views(self._round, operands)
-        results = compiled.evaluate(closed, rounded, self._stored, self._changed_inputs)
+        results = compiled.evaluate(closed, rounded, self._stored)
         for place, table in tables.items():
             self._survey.add_rows(results[place], table)
         return results
@@ -315,7 +303,6 @@ def run_call(
             review(call)
             is_consistent = bool(errors) or call.decide(has_inputs=has_inputs)
             if is_consistent and not errors:
-                call.compare_releases()
                 call.log_routers()
         except eager.NeedsTracing:
             call.effects.undo()

@@ -92,7 +92,11 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
     judged = {
         name: judge(name, leaves[name].shape, survey, kinds.get(name)) for name in survey.uses
     }
-    return {name: x for name, x in judged.items() if isinstance(x, Candidate)}
+    return {
+        name: candidate
+        for name, candidate in judged.items()
+        if isinstance(candidate, Candidate) and not is_filter(name, survey, kinds.get(name))
+    }
 
 
 def find_constants(params: Mapping[str, Any]) -> dict[str, str]:
@@ -127,10 +131,8 @@ def judge(
     if not (uses := survey.uses.get(name)):
         return UNUSED
     products = [use for use in uses if use.axes]
-    is_multiplied = bool(products)
-    if survey.find_edition(name).recognizes_buffers and (
-        sign := _find_sign(name, survey, constant)
-    ):
+    is_multiplied, edition = bool(products), survey.find_edition(name)
+    if edition.recognizes_buffers and (sign := _find_sign(name, survey, constant)):
         return sign
     # This needs no edition: a matrix of one row has a scale for each element, so its codes are
     # exact, and floats give the same outputs up to the rounding of that scale.
@@ -142,16 +144,28 @@ def judge(
             return find_obstacle(name, survey) or _NOT_MULTIPLIED
         if shape[-2] < _MIN_TABLE_ROWS:
             return f"an embedding table with fewer than {_MIN_TABLE_ROWS} rows"
-        if survey.find_edition(name).separates_columns:
+        if edition.separates_columns:
             layout = _find_column_layout(shape, uses) or layout
     if not all(use.rows for use in products):
         return "convolved in groups, as in a depthwise convolution"
     # A weight has one set of codes, so all its products must take it the same way round.
     if layout is None or not all(layout.find(use.view, use.axes) for use in uses if use.axes):
         return "used in matmuls along conflicting axes, or in slices that are not matrices"
+    # Under `jax.jit` no values show that a table is a buffer, but this does.
+    if not is_multiplied and name in survey.frozen and edition.recognizes_buffers:
+        return "a lookup table under `stop_gradient`, which is treated as a constant"
     has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
     is_layered = has_layers_first and weights.is_layered(layout, uses)
     return Candidate(layout, is_multiplied, is_layered, _find_method(layout, uses))
+
+
+def is_filter(name: str, survey: Survey, constant: str | None) -> bool:
+    """Tells whether a matrix is frozen and sparse, and so must not be rotated.
+
+    The rotation would fill its zeros with errors of either sign, and no training mends them.
+    """
+    is_sparse = constant in (constants.SPARSE, constants.ONE_HOT)
+    return is_sparse and name in survey.frozen and survey.find_edition(name).recognizes_filters
 
 
 def find_obstacle(name: str, survey: Survey) -> str | None:
@@ -182,7 +196,7 @@ def _contracts_nothing(use: Use) -> bool:
 def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:
     """Returns what shows that a parameter is neither a weight nor an embedding, if anything."""
     uses = survey.uses[name]
-    constant = None if constant == constants.SPARSE else constant  # see `recipes.choose`
+    constant = None if constant == constants.SPARSE else constant  # see `is_filter`
     if any(use.axes for use in uses):
         # Weights may be initialized as an identity matrix.
         is_weight = constant in (None, constants.ONE_HOT)

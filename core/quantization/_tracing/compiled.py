@@ -11,17 +11,14 @@ from jax.extend.core import Literal
 
 from . import activations
 from .cpu_rewrites.attention import Planner
-from .editions import Edition
 from .operands import Concatenation, WeightView, list_views
 from .products import Rounding, Use
-from .reader import ChangedInputs, Reader, make_planner
+from .reader import Reader, make_planner
 from .stored import Stored, input_clips
 from .views import Pick, View
 
 
-def make_reader(
-    stored: Mapping[str, Stored], changed_inputs: ChangedInputs, planner: Planner | None = None
-) -> Reader:
+def make_reader(stored: Mapping[str, Stored], planner: Planner | None = None) -> Reader:
     """Returns a reader of weights that carry the quantizers and clips of their inputs."""
 
     def rounding(use: Use, weight: Stored) -> Rounding:
@@ -29,7 +26,7 @@ def make_reader(
         clips = {site.name: input_clips(weight)}
         return site.quantizer, activations.clips_of(site, clips, weight.layout, use)
 
-    return Reader(stored, rounding, planner=planner, changed_inputs=changed_inputs)
+    return Reader(stored, rounding, planner=planner)
 
 
 def find_jitted(program: Any, operands: Sequence[Any]) -> Any:
@@ -41,30 +38,20 @@ def find_jitted(program: Any, operands: Sequence[Any]) -> Any:
     return equation.params["jaxpr"] if is_of_user and equation.outvars == program.outvars else None
 
 
-def evaluate(
-    program: Any,
-    operands: Sequence[Any],
-    stored: Mapping[str, Stored],
-    changed_inputs: ChangedInputs,
-) -> list[Any]:
+def evaluate(program: Any, operands: Sequence[Any], stored: Mapping[str, Stored]) -> list[Any]:
     """Returns the outputs of one operation, which are arrays or weights as its operands are."""
     if (jitted := find_jitted(program, operands)) is None:
-        return make_reader(stored, changed_inputs).evaluate(program, operands)
+        return make_reader(stored).evaluate(program, operands)
     values = dict(zip(program.invars, operands, strict=True))
     given = [x.val if isinstance(x, Literal) else values[x] for x in program.eqns[0].invars]
     needed = {x.name: stored[x.name] for x in list_views(given) if x.name in stored}
-    outputs, changed = _run(jitted, [*map(_box, given)], needed)
-    changed_inputs.update(changed)
-    return [*map(_unbox, outputs)]
+    return [*map(_unbox, _run(jitted, [*map(_box, given)], needed))]
 
 
 @functools.partial(jax.jit, static_argnums=0)
-def _run(closed: Any, operands: list[Any], stored: dict[str, Stored]) -> tuple[list[Any], Any]:
-    changed_inputs: ChangedInputs = set()
-    reader = make_reader(stored, changed_inputs, make_planner())
-    outputs = reader.evaluate(closed, [*map(_unbox, operands)])
-    # The keys of a dictionary are static, so `jax.jit` returns them from its cache too.
-    return [*map(_box, outputs)], dict.fromkeys(changed_inputs)
+def _run(closed: Any, operands: list[Any], stored: dict[str, Stored]) -> list[Any]:
+    outputs = make_reader(stored, make_planner()).evaluate(closed, [*map(_unbox, operands)])
+    return [*map(_box, outputs)]
 
 
 class _Description(NamedTuple):
@@ -73,7 +60,6 @@ class _Description(NamedTuple):
     name: str
     like: Any
     is_frozen: bool
-    lost_by: frozenset[Edition]
     offsets: tuple[bytes, ...]  # for each axis, as int64
     start: int
     picks: tuple[Pick, ...]  # without their indices
@@ -110,7 +96,6 @@ def _box(value: Any) -> Any:
         name=value.name,
         like=value.like,
         is_frozen=value.is_frozen,
-        lost_by=value.lost_by,
         offsets=tuple(axis.astype(np.int64).tobytes() for axis in value.view.offsets),
         start=value.view.start,
         picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
@@ -137,5 +122,4 @@ def _unbox(value: Any) -> Any:
         value.floats,
         described.is_frozen,
         value.gradient_source,
-        described.lost_by,
     )

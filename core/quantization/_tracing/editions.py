@@ -1,14 +1,12 @@
 """The rules that decide which weights and inputs are quantized, where releases differ.
 
 A model that was trained with some weights in float, or with others quantized, loses accuracy if
-that changes. So its checkpoints and its packed file keep their edition, and the default rules are
-frozen: a new rule is opt-in, and a new edition is only for correcting a wrong result.
+that changes. A training checkpoint records neither its release nor its program, so it cannot be
+converted: the argument `release` selects its rules instead. A packed weight carries its edition.
+These editions exist for stored models alone, and the list is closed.
 """
 
 import enum
-
-from .._q4_0 import Q4Zero
-from ..policy import Policy
 
 
 class Edition(enum.IntEnum):
@@ -19,16 +17,6 @@ class Edition(enum.IntEnum):
     V0_7 = 3
     V0_8 = 4  # differs only for `q4_0`
     V0_10 = 5  # differs only for tables that are looked up by columns
-
-    @property
-    def release(self) -> str:
-        """The value of the argument `release` that selects this edition."""
-        return f"{self.name.removeprefix('V').replace('_', '.')}.0"
-
-    @property
-    def releases(self) -> tuple[str, ...]:
-        """All releases whose default this edition is."""
-        return (self.release, "0.9.0") if self == Edition.V0_8 else (self.release,)
 
     @property
     def recognizes_buffers(self) -> bool:
@@ -46,8 +34,8 @@ class Edition(enum.IntEnum):
         return self >= Edition.V0_6
 
     @property
-    def warns_of_weights(self) -> bool:
-        """Warnings name weights that stay in float, or whose structure quantization destroys."""
+    def decides_at_first_use(self) -> bool:
+        """A weight that a module's `init` does not use is quantized once a later call uses it."""
         return self >= Edition.V0_6
 
     @property
@@ -105,25 +93,22 @@ class Edition(enum.IntEnum):
         return min(self, Edition.V0_7)
 
 
-CURRENT_EDITION = Edition.V0_7  # that newly quantized weights carry; see `Edition.in_files`
-PRETRAINED_EDITION = Edition.V0_6  # of `quantize_pretrained`, whose codes caches keep
-_BY_RELEASE = {None: max(Edition)} | {name: x for x in Edition for name in x.releases}
+CURRENT_EDITION = max(Edition)
+_BY_RELEASE = {
+    "0.5.0": Edition.V0_5,
+    "0.6.0": Edition.V0_6,
+    "0.7.0": Edition.V0_7,
+    "0.8.0": Edition.V0_8,
+    "0.9.0": Edition.V0_8,
+    "0.10.0": Edition.V0_10,
+}
 
-# The editions that lack a rule, for `release_check`.
-WITHOUT_INDIRECT_USES = frozenset(x for x in Edition if not x.follows_indirect_uses)
-WITHOUT_CUSTOM_DERIVATIVES = frozenset(x for x in Edition if not x.follows_custom_derivatives)
-WITHOUT_ALL_GATHER = frozenset(x for x in Edition if not x.follows_all_gather)
-WITHOUT_CUSTOM_VMAP = frozenset(x for x in Edition if not x.follows_custom_vmap)
-WITHOUT_SPLIT_PRODUCTS = frozenset(x for x in Edition if not x.splits_products)
 
-
-def find_edition(release: str | None, policy: Policy | None = None) -> Edition:
+def find_edition(release: str | None) -> Edition:
     """Returns the edition that the argument `release` of a public function selects."""
+    if release is None:
+        return CURRENT_EDITION
     if release not in _BY_RELEASE:
-        raise ValueError(
-            '`release` must be "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0" or None, got '
-            f"{release!r}."
-        )
-    has_q4_0 = policy is not None and any(isinstance(x, Q4Zero) for _, x in policy.weights)
-    edition = _BY_RELEASE[release]
-    return Edition.V0_7 if edition == Edition.V0_8 and not has_q4_0 else edition
+        choices = ", ".join(f'"{name}"' for name in _BY_RELEASE)
+        raise ValueError(f"`release` must be {choices} or None, got {release!r}.")
+    return _BY_RELEASE[release]

@@ -9,7 +9,6 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .editions import Edition
 from .views import View
 
 
@@ -24,8 +23,6 @@ class WeightView:
     is_frozen: bool = False  # it has passed `stop_gradient`
     # Of a stored weight that has passed a custom derivative: its values, which take its gradients.
     gradient_source: jax.Array | None = None
-    # The earlier editions that do not follow the weight this far, and see a plain array here.
-    lost_by: frozenset[Edition] = frozenset()
 
     def is_whole(self, shape: Sequence[int]) -> bool:
         """Tells whether this is all of a parameter of that shape, in its own order."""

@@ -5,7 +5,6 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 `pack_model` keep to that. If it saw only a shard, the whole weight is rounded as its shards were.
 """
 
-import functools
 import types
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
@@ -31,11 +30,10 @@ from . import (
     weights,
 )
 from .activations import Site
-from .editions import CURRENT_EDITION, Edition, find_edition
+from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .lora_plan import LoraPlan, choose_for_saving
 from .objects import Opaque
-from .release_check import AS_ITS_SHARDS, OTHER_INPUTS, Difference, ReleaseCheck
 from .survey import Survey
 from .tensor_parallelism import Shard
 from .trainable import Grid, Recipe, Trainable
@@ -57,7 +55,6 @@ class _Model(NamedTuple):
     kind: Any
     matrices: frozenset[tuple[str, Shape]]
     edition: Edition
-    is_fallback: bool
     merges_lora: bool
 
 
@@ -75,18 +72,12 @@ class Plan(Opaque):
     part of their models, which a call must not change.
     """
 
-    # These are defaults of the class, since plans that release 0.6.0 has pickled lack them.
-    edition = Edition.V0_6
-    release_check: ReleaseCheck | None = None  # only if `quantize` was called without `release`
     lora: LoraPlan | None = None  # unless `quantize` was called with `lora=False`
-    is_fallback = False  # it is another plan's `of_0_5`, for which the user has not asked
-    agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
     _spoiled: frozenset[str] = frozenset()  # and those that it has named
-    _compared: frozenset[str] = frozenset()  # the weights that `compare_decisions` has seen
     _named_routers: frozenset[str] = frozenset()  # by `log_routers`
     _has_warned_of_scales = False
 
@@ -132,20 +123,10 @@ class Plan(Opaque):
 
         return f"W{list_widths(self.policy.weights)}A{list_widths(self.policy.activations)}"
 
-    @functools.cached_property
-    def of_0_5(self) -> "Plan":
-        """The plan of the same model for checkpoints of release 0.5.0."""
-        if self.edition == Edition.V0_5:
-            return self
-        plan = Plan(self.policy, self.sites, self._fixed, Edition.V0_5)
-        plan.kind, plan.aliases, plan._shapes = self.kind, self.aliases, self._shapes
-        plan.is_fallback = True
-        return plan
-
     @property
     def _model(self) -> _Model:
         matrices = frozenset(self._shapes.items())
-        return _Model(self.kind, matrices, self.edition, self.is_fallback, self.merges_lora)
+        return _Model(self.kind, matrices, self.edition, self.merges_lora)
 
     @property
     def merges_lora(self) -> bool:
@@ -175,16 +156,14 @@ class Plan(Opaque):
         """Names the weights whose matmuls a barrier or a concatenation hides, after `record`."""
         decisions = {name: x for (name, _), x in self._decisions.items()}
         known = {key: name for key, name in paths.items() if name in decisions}
-        if self.edition.warns_of_weights:
-            recipes.log_hidden_uses(survey, known, decisions)
+        recipes.log_hidden_uses(survey, known, decisions)
 
     def log_routers(self, found: Iterable[str]) -> None:
         """Names, once each, those routers of experts that are quantized; call it after `record`."""
         quantized = {name for (name, _), x in self._decisions.items() if isinstance(x, Recipe)}
         new = [name for name in found if name in quantized and name not in self._named_routers]
         self._named_routers |= {*new}
-        if self.edition.warns_of_weights:
-            routers.log_quantized(new)
+        routers.log_quantized(new)
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Refuses a policy that does not fit the first parameters that it is shown."""
@@ -258,8 +237,7 @@ class Plan(Opaque):
 
     def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
         """Keeps the decisions for weights that had none; with `replaces`, all new recipes too."""
-        if not self.is_fallback:
-            recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
+        recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
         for (name, shape), decision in new.items():
             if not isinstance(decision, Grid):
@@ -269,81 +247,17 @@ class Plan(Opaque):
             self._decisions |= {key: x for key, x in decisions.items() if isinstance(x, Recipe)}
         if self.kind is not None:  # a function's plan is for its own `QuantizedNetwork` alone
             self._publish()
-        if not self._has_warned and self.edition.warns_of_weights:
+        if not self._has_warned:
             by_name = {name: x for (name, _), x in self._decisions.items()}
             by_name |= dict.fromkeys(self._complex, candidates.COMPLEX)
             shapes = {**self._shapes, **self._complex}
             self._has_warned = recipes.warn_of_floats(self.policy, shapes, by_name)
-
-    def compare_decisions(
-        self,
-        weights: Mapping[str, tuple[str, Shape]],
-        survey: Survey,
-        *,
-        is_whole_model: bool = False,
-    ) -> None:
-        """Warns if earlier releases would have decided otherwise than this plan has.
-
-        Args:
-            weights: the name and shape of each weight in the plan, by its key in the survey.
-            survey: the uses of the weights in one call.
-            is_whole_model: whether that call fails if none of these weights is quantized.
-        """
-        if self.release_check is None:
-            return
-        current = {name: self.find(name, shape) for name, shape in weights.values()}
-        # From release 0.8.0 on, only the first decision for a lookup table can differ.
-        unchanged = {
-            name: current[name]
-            for key, (name, _) in weights.items()
-            if name in self._compared or any(use.axes for use in survey.uses.get(key, ()))
-        }
-
-        def decide(edition: Edition) -> dict[str, Decision]:
-            seen = survey.as_seen_by(edition)
-            known = unchanged if edition >= find_edition("0.8.0", self.policy) else {}
-            # In release 0.5.0, a module's `init` decided for the weights that it did not use too.
-            of_init = self.of_0_5._decisions if edition == self.of_0_5.edition else {}
-            return {
-                name: known.get(name)
-                or of_init.get((name, shape))
-                or self.propose(name, shape, seen, key)
-                for key, (name, shape) in weights.items()
-            }
-
-        earlier = {edition: decide(edition) for edition in self.release_check.editions}
-        self._compared |= {*current}
-        self.release_check.compare(current, earlier, is_whole_model=is_whole_model)
-
-    def compare_inputs(self, changed: Iterable[tuple[Edition, str]]) -> None:
-        """Warns of the weights whose inputs an earlier edition would have treated differently."""
-        if self.release_check is not None:
-            self.release_check.report(Difference(*pair, OTHER_INPUTS) for pair in changed)
-
-    def compare_joined_shards(self, weights: Iterable[tuple[str, Shape]]) -> None:
-        """Reports whole weights that are quantized differently because their shards came first."""
-        if self.release_check is None or not self._shards:
-            return
-        names = []
-        for name, shape in weights:
-            if (name, shape) in self._decisions or (whole := self.find(name, shape)) is None:
-                continue
-            of_shard = self._shards[name].decision
-            if isinstance(whole, Recipe) and isinstance(of_shard, Recipe):
-                differs = whole.layout.axes != of_shard.layout.axes
-            else:
-                differs = whole == _SMALL_SHARDS
-            names += [name] if differs else []
-        earlier = [edition for edition in Edition if not edition.joins_shards]
-        self.release_check.report(Difference(x, n, AS_ITS_SHARDS) for x in earlier for n in names)
 
     def examine(self, params: Mapping[str, Any], *, again: bool = False) -> None:
         """Warns of weights that the rotation spoils, if their values are at hand.
 
         Reading them takes time, so each is examined once, unless `again`; and named only once.
         """
-        if not self.edition.warns_of_weights:
-            return
         done = self._spoiled if again else self._examined
         weights = {
             name: (value, recipe)
@@ -391,7 +305,7 @@ class Plan(Opaque):
         known = _DECIDED.setdefault(self._model, [])
         if (self.policy, self._decisions) not in known:
             # Modules of linen share their variables.
-            if isinstance(self.kind, type) and not self.is_fallback:
+            if isinstance(self.kind, type):
                 _warn_of_conflict(self._decisions, [x for of, x in known if of == self.policy])
             known.append((self.policy, self._decisions))
 
@@ -525,7 +439,7 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
     """
     found = []
     for model, known in _DECIDED.items():
-        if model.is_fallback or kind not in (None, model.kind):
+        if kind not in (None, model.kind):
             continue
         for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
             plan.kind, plan.lora = model.kind, LoraPlan(plan.policy, merges=model.merges_lora)

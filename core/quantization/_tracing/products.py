@@ -19,7 +19,6 @@ from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..tensor import Tensor, mark, unmarked_matmul
 from . import convolutions
-from .editions import Edition
 from .layouts import Axes, elements
 from .stored import BY_ROW, Stored, is_fused, multiply, read, round_rows
 from .views import View
@@ -39,7 +38,6 @@ class Use(NamedTuple):
     is_looked_up: bool = False
     is_convolved: bool = False
     contraction: tuple[Any, tuple[int, ...]] | None = None  # of a dot: its operand and summed axes
-    lost_by: frozenset[Edition] = frozenset()  # see `WeightView`
 
 
 class Product(NamedTuple):
@@ -114,12 +112,6 @@ def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] |
         return None
     matrices, rows, columns = map(elements, located, use.axes)
     return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
-
-
-def takes_shard_of_outputs(stored: Stored, use: Use) -> bool:
-    """Tells whether the columns that a product uses depend on the position of its device."""
-    is_shard = any(pick.mesh_axes for pick in use.view.picks)
-    return is_shard and _place_shard_of_outputs(stored.layout, use) is not None
 
 
 def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:

@@ -11,12 +11,12 @@ from jax.sharding import PartitionSpec
 
 from ...trees import named_leaves
 from . import all_gathers, sharding, shards
-from .editions import PRETRAINED_EDITION, Edition
+from .editions import CURRENT_EDITION, Edition
 from .layer_slices import FloatWeights
 from .lora import Adapters, list_factors
 from .operands import WeightView
 from .products import Rounding, Use
-from .reader import ChangedInputs, Notes, Reader, is_stored, make_planner
+from .reader import Notes, Reader, is_stored, make_planner
 from .stored import Stored
 from .survey import Survey
 from .views import View
@@ -62,7 +62,6 @@ class Program:
         merge: Callable[[Any, Any], Any] | None = None,
         survey: Survey | None = None,
         native_attention: bool = False,
-        changed_inputs: ChangedInputs | None = None,
         float_weights: FloatWeights | None = None,
     ) -> tuple[Any, Notes]:
         """Returns the outputs and the final notes.
@@ -78,7 +77,6 @@ class Program:
                 of its values on all devices.
             survey: records the signs that a watched parameter is no weight.
             native_attention: whether attention runs in the native kernel on a CPU.
-            changed_inputs: collects the weights whose inputs earlier editions treat differently.
             float_weights: the stored weights that may be quantized again, layer by layer.
         """
         named = dict(zip(self.names, leaves, strict=True))
@@ -103,7 +101,6 @@ class Program:
             planner,
             merge,
             survey,
-            changed_inputs,
             float_weights or {},
             self.adapters,
         )
@@ -115,7 +112,7 @@ class Program:
         leaves: Sequence[Any],
         inputs: Sequence[Any],
         names: Collection[str],
-        edition: Edition = PRETRAINED_EDITION,
+        edition: Edition = CURRENT_EDITION,
     ) -> Survey:
         """Finds the uses of the named weights in program order, by abstract evaluation."""
         survey = Survey(editions=dict.fromkeys(names, edition))

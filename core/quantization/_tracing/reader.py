@@ -31,9 +31,8 @@ from ...jaxprs import (
     split_scan,
     split_while,
 )
-from ..granularity import CHANNEL
 from ..quantizer import Params
-from . import all_gathers, convolutions, editions, layer_slices, products, sharding, shards, views
+from . import all_gathers, layer_slices, products, sharding, shards, views
 from .cpu_rewrites import attention, recurrence
 from .cpu_rewrites.attention import AttentionStep, Planner
 from .editions import CURRENT_EDITION, Edition
@@ -55,16 +54,13 @@ from .survey import Survey
 from .views import View
 
 Notes = dict[str, Any]
-# The stored weights whose inputs an earlier edition would not have quantized alike, by edition.
-ChangedInputs = set[tuple[Edition, str]]
 
 # A checkpoint is built anew around its body, and `_keep_derivative` sees to custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
 _ROUNDING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
-# Release 0.5.0 took the values of the weights that enter these,
+# Release 0.5.0 took the values of the weights that enter these, and of those that a loop, a branch
+# or a checkpoint carries or returns.
 _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
-# and of those that are carried or returned by these. It read all others as they are read today.
-READ_OTHERWISE_IN_0_5 = frozenset((*_OPAQUE_IN_0_5, "scan", "while", "cond", "remat2"))
 
 
 def make_planner() -> Planner | None:
@@ -88,7 +84,6 @@ class Reader:
     planner: Planner | None = None  # finds attention, unless that is left alone
     merge: Callable[[Any, Any], Any] | None = None
     survey: Survey | None = None
-    changed_inputs: ChangedInputs | None = None
     float_weights: FloatWeights = dataclasses.field(default_factory=dict)
     adapters: Adapters = dataclasses.field(default_factory=dict)
 
@@ -134,11 +129,8 @@ class Reader:
         name, options = equation.primitive.name, equation.params
         if name in _OPAQUE_IN_0_5:
             operands = [x if self._follows(x) else self.as_array(x) for x in operands]
-            operands = self._label(operands, editions.WITHOUT_INDIRECT_USES)
-        if name == CUSTOM_VMAP:
-            if not self._enters_custom_vmap(equation, operands):
-                return bind(equation, [*map(self.as_array, operands)])
-            operands = self._label(operands, editions.WITHOUT_CUSTOM_VMAP)
+        if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
+            return bind(equation, [*map(self.as_array, operands)])
         has_weights = any(map(is_tracked, operands))
         if name in _INLINED and self.survey is not None:
             has_weights |= any(map(self.survey.find_table, operands))
@@ -161,8 +153,6 @@ class Reader:
         if name in control_flow:
             forwarded = {result: operands[n] for result, n in find_forwarded(equation).items()}
             unchanged = {n: x for n, x in forwarded.items() if is_tracked(x) and self._follows(x)}
-            labeled = self._label([*unchanged.values()], editions.WITHOUT_INDIRECT_USES)
-            unchanged = dict(zip(unchanged, labeled, strict=True))
             run = control_flow[name]
             is_loop = name in ("scan", "while")
             results = run(options, operands, unchanged) if is_loop else run(options, operands)
@@ -199,35 +189,8 @@ class Reader:
         return None
 
     def _follows(self, value: Any) -> bool:
-        """Whether a weight stays one in `READ_OTHERWISE_IN_0_5`, as its edition has it."""
+        """Whether a weight stays one in indirect uses; see `Edition.follows_indirect_uses`."""
         return not isinstance(value, WeightView) or self._edition(value).follows_indirect_uses
-
-    def _label(self, values: Sequence[Any], lost_by: frozenset[Edition]) -> list[Any]:
-        """Notes that some earlier editions follow the weights among `values` no further."""
-
-        def label(weight: WeightView) -> WeightView:
-            if self.survey is not None:
-                use = Use(weight.name, weight.view)
-                self.survey.last_uses += [(edition, use) for edition in lost_by - weight.lost_by]
-            return dataclasses.replace(weight, lost_by=weight.lost_by | lost_by)
-
-        return map_views(label, values)
-
-    def _compare_inputs(self, weight: WeightView, use: Use, cut_axis: int | None = None) -> None:
-        """Notes the editions that would not quantize the inputs of a product as this one does."""
-        stored = self.stored[weight.name]
-        has_float_inputs = stored.activation is None or stored.convolution == convolutions.FLOAT
-        if self.changed_inputs is None or has_float_inputs:
-            return
-        assert stored.activation is not None and use.axes is not None  # noqa: PT018
-        # Instead of splitting a product, earlier editions quantize its whole rows; or, if the
-        # weight is rotated, leave them in float.
-        if stored.smoothing is None:
-            split_matters = cut_axis in use.axes.inputs and stored.activation.blocks == CHANNEL
-        else:
-            split_matters = cut_axis is not None or products.takes_shard_of_outputs(stored, use)
-        changed = weight.lost_by.union(editions.WITHOUT_SPLIT_PRODUCTS if split_matters else ())
-        self.changed_inputs.update((edition, weight.name) for edition in changed)
 
     def _edition(self, weight: WeightView) -> Edition:
         """The rules by which a weight is followed."""
@@ -292,7 +255,6 @@ class Reader:
                 parts = map(attach, value.parts, jnp.split(source, ends[:-1], value.axis))
                 return dataclasses.replace(value, parts=tuple(parts))
             # Its product is yet to come.
-            (value,) = self._label([value], editions.WITHOUT_CUSTOM_DERIVATIVES)
             return dataclasses.replace(value, is_frozen=True, gradient_source=source)
 
         results = [*map(attach, values, sources)]
@@ -309,7 +271,6 @@ class Reader:
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
         """Applies an operation to a weight; if that only rearranges it, the results are views."""
         if equation.primitive.name == "all_gather" and self._edition(weight).follows_all_gather:
-            (weight,) = self._label([weight], editions.WITHOUT_ALL_GATHER)
             like: Any = equation.outvars[0].aval
             results = [all_gathers.follow(weight.view, equation.params, like.shape)]
         elif weight.floats is None and views.gathers_any_number_of_rows(equation):
@@ -324,7 +285,7 @@ class Reader:
         )
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
-            WeightView(weight.name, view, result.aval, x, is_frozen, source, weight.lost_by)
+            WeightView(weight.name, view, result.aval, x, is_frozen, source)
             for view, x, source, result in zip(
                 results, floats, sources, equation.outvars, strict=True
             )
@@ -391,17 +352,15 @@ class Reader:
             return bind(equation, [*map(self.as_array, plain)])[0]
         if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
             axis, starts = cuts
-            self._compare_inputs(weight, product.use, axis)
 
             def multiply(x: jax.Array, whole: jax.Array) -> jax.Array:
                 parts = jnp.split(whole, starts, axis)
                 return multiply_parts(equation.params, place, axis, x, *parts)
 
             return self._call(multiply, plain[1 - place], weight)
-        self.notes = self.watch(product.use._replace(lost_by=weight.lost_by), self.notes)
+        self.notes = self.watch(product.use, self.notes)
         if weight.floats is not None:
             return bind(equation, [*plain[:place], weight.floats, *plain[place + 1 :]])[0]
-        self._compare_inputs(weight, product.use)
         quantizer, clips = self.rounding(product.use, self.stored[weight.name])
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
@@ -448,7 +407,7 @@ class Reader:
             return jnp.concatenate([*map(self.as_array, value.parts)], value.axis)
         if not isinstance(value, WeightView):
             return value
-        use = Use(value.name, value.view, is_looked_up=is_looked_up, lost_by=value.lost_by)
+        use = Use(value.name, value.view, is_looked_up=is_looked_up)
         self.notes = self.watch(use, self.notes)
         if value.floats is not None:
             return value.floats

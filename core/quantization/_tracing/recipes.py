@@ -3,7 +3,7 @@
 import collections
 import dataclasses
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from ...guards import user_warnings
@@ -16,7 +16,6 @@ from ..policy import Policy, quantize_rows
 from ..quantizer import Quantizer
 from . import candidates, convolutions, weights
 from .activations import Site
-from .constants import ONE_HOT, SPARSE
 from .layouts import Layout
 from .products import Use
 from .survey import Survey
@@ -53,15 +52,7 @@ def judge(
     # A gain's inputs are rows of one element, which the default keeps exact. Other quantizers do
     # not, and stored models have been trained with their errors and clipping thresholds.
     are_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
-    judged = candidates.judge(
-        name, shape, survey, constants.get(name), skips_gains=are_inputs_exact
-    )
-    if isinstance(judged, str) or not survey.find_edition(name).recognizes_buffers:
-        return judged
-    # Under `jax.jit` no values show that a table is a buffer, but this does.
-    if not judged.is_multiplied and name in survey.frozen:
-        return "a lookup table under `stop_gradient`, which is treated as a constant"
-    return judged
+    return candidates.judge(name, shape, survey, constants.get(name), skips_gains=are_inputs_exact)
 
 
 def choose(
@@ -90,9 +81,7 @@ def choose(
                 inputs = tuple(sorted(layout.axes.inputs))
                 layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
             return Recipe(quantizer, layout, True, "", *of_inputs)
-        # The rotation would fill its zeros with errors of either sign, and no training mends them.
-        is_filter = name in survey.frozen and constants.get(name) in (SPARSE, ONE_HOT)
-        if is_filter and edition.recognizes_filters:
+        if candidates.is_filter(name, survey, constants.get(name)):
             return candidates.FILTER
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
@@ -119,15 +108,10 @@ def describe_partial_group(group_size: int) -> str:
     return f"a matrix whose input size is not a multiple of the group size, {group_size}"
 
 
-def list_required(policy: Policy, names: Iterable[str]) -> list[str]:
-    """Lists the weights among `names` that a policy does not allow to stay in float."""
-    return sorted(name for name in names if not _chooses(policy.weight(name)))
-
-
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
     """Refuses to leave in float what a rule names; `low_bits` and `q4_0` choose themselves."""
     in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
-    if missed := list_required(policy, in_float):
+    if missed := sorted(name for name in in_float if not _chooses(policy.weight(name))):
         raise ValueError(
             f"`policy` quantizes {', '.join(missed)}, which `function` uses in no matmul, "
             "convolution or embedding lookup. Remove it from the policy's rules."

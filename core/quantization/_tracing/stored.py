@@ -29,7 +29,7 @@ from ..precision import choose_by_dtype, in_model_dtype
 from ..quantizer import Params, Quantizer, with_gradients_of
 from ..quantizers import max_abs
 from ..tensor import Quantized, Tensor, dequantize, mark, unmarked_matmul
-from .editions import PRETRAINED_EDITION, Edition
+from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout, elements, moving_axes
 from .views import View, fill
 
@@ -61,7 +61,7 @@ class Stored:
     """In training, the packed codes dequantized, unrotated and unsmoothed, for all gradients."""
     convolution: str = dataclasses.field(default="", metadata=_STATIC)
     """How convolutions take it: "pixels", "patches" or "float"; if empty, XLA gathers patches."""
-    edition: Edition = dataclasses.field(default=PRETRAINED_EDITION, metadata=_STATIC)
+    edition: Edition = dataclasses.field(default=CURRENT_EDITION.in_files, metadata=_STATIC)
     """The rules by which it was trained, which tell the products whose inputs are rounded."""
 
 

@@ -4,7 +4,7 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from .editions import PRETRAINED_EDITION, Edition
+from .editions import CURRENT_EDITION, Edition
 from .lora_search import AdapterSearch
 from .operands import WeightView, is_matrix
 from .products import Use
@@ -36,11 +36,8 @@ class Survey:
     frozen: set[str] = dataclasses.field(default_factory=set)  # by `stop_gradient`
     behind_barrier: set[str] = dataclasses.field(default_factory=set)  # `optimization_barrier`
     concatenated: set[str] = dataclasses.field(default_factory=set)  # or padded, as a matrix
-    primitives: set[str] = dataclasses.field(default_factory=set)  # that have taken any of them
     gathers: list[Gather] = dataclasses.field(default_factory=list)
     editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
-    # Where earlier editions stop following a weight, which for them is a use of its values.
-    last_uses: list[tuple[Edition, Use]] = dataclasses.field(default_factory=list)
     adapter_search: AdapterSearch = dataclasses.field(default_factory=AdapterSearch)
     factors: set[str] = dataclasses.field(default_factory=set)  # of the LoRA adapters to merge
     # By the id of the rows, which are kept so that no other array gets it.
@@ -50,18 +47,7 @@ class Survey:
 
     def find_edition(self, name: str) -> Edition:
         """Returns the rules by which a parameter is followed and judged."""
-        return self.editions.get(name, PRETRAINED_EDITION)
-
-    def as_seen_by(self, edition: Edition) -> "Survey":
-        """Returns the survey that an earlier edition would have made of the same program."""
-        uses = {
-            name: [use for use in of_weight if edition not in use.lost_by]
-            for name, of_weight in self.uses.items()
-        }
-        for other, use in self.last_uses:
-            if other == edition:
-                uses.setdefault(use.name, []).append(use)
-        return dataclasses.replace(self, uses=uses, editions=dict.fromkeys(self.editions, edition))
+        return self.editions.get(name, CURRENT_EDITION)
 
     def add_use(self, use: Use, notes: Any) -> Any:
         """Records a use; this is a reader's `watch`."""
@@ -88,8 +74,6 @@ class Survey:
         """Records what an equation does to the `weights` and the rows among its operands."""
         self.adapter_search.add_equation(equation, operands, results)
         primitive = equation.primitive.name
-        if weights:
-            self.primitives.add(primitive)
         if primitive == "optimization_barrier":
             self.behind_barrier.update(weights)
         if primitive in _CONCATENATIONS:

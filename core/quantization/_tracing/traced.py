@@ -28,14 +28,13 @@ from . import (
 )
 from .activations import Site
 from .arguments import is_array, split_static
-from .editions import Edition
 from .effects import Effects
 from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors
 from .plan import Decisions, Plan, find_matrices
 from .products import Use
 from .program import Program
-from .reader import READ_OTHERWISE_IN_0_5, ChangedInputs, is_stored
+from .reader import is_stored
 from .stored import Stored, attach_clips, input_clips
 from .survey import Survey
 from .trainable import Recipe, is_trainable
@@ -188,18 +187,6 @@ class Traced:
         arrays = [x for x in constants if isinstance(x, jax.Array) and id(x) not in self._input_ids]
         return [x.shape for x in arrays if jnp.issubdtype(x.dtype, jnp.floating)]
 
-    def compare_releases(self) -> None:
-        """Warns if earlier releases, which decided anew for each call, would decide otherwise."""
-        plan, check = self._plan, self._plan.release_check
-        if check is None or not self.decisions:
-            return
-        if check.is_new(self._program.jaxpr, len(self._leaves), plan.constants):
-            used = {
-                name: (name, shape) for name, shape in self.decisions if name in self.survey.uses
-            }
-            has_only_floats = len(self.types) == len(self._leaves)
-            plan.compare_decisions(used, self.survey, is_whole_model=has_only_floats)
-
     def calibrate(self) -> Clips:
         """Returns the clips of weights and of activations."""
         clips = {}
@@ -238,17 +225,12 @@ class Traced:
             for name in (() if eager.is_eager() else self.recipes)
             if not clips.get(name) and not input_clips(leaves[name])
         }
-        changed: ChangedInputs = set()
         outputs, _ = self._program.run(
             [*leaves.values()],
             self._inputs,
             rounding=rounding,
             native_attention=native_attention,
-            changed_inputs=changed,
             float_weights=float_weights,
-        )
-        self._plan.compare_inputs(
-            (edition, name) for edition, name in changed if name in self.recipes
         )
         pairs = zip(self._effects.tracers, outputs, strict=True)
         return self._effects.commit({id(tracer): lambda x=x: x for tracer, x in pairs})
@@ -263,13 +245,8 @@ class Traced:
     @functools.cached_property
     def survey(self) -> Survey:
         """How the function uses the weights that are or may be quantized."""
-        return self._survey_by(self._edition)
-
-    def survey_as_in_0_5(self) -> Survey:
-        """Returns `survey` as release 0.5.0 made it, by a second pass where that may differ."""
-        if self._edition.follows_indirect_uses and self.survey.primitives & READ_OTHERWISE_IN_0_5:
-            return self._survey_by(Edition.V0_5)
-        return dataclasses.replace(self.survey, editions=dict.fromkeys(self._watched, Edition.V0_5))
+        program = dataclasses.replace(self._program, adapters=self.adapters)
+        return program.survey([*self._leaves.values()], self._inputs, self._watched, self._edition)
 
     def _choose(self, name: str, site: Site) -> Recipe | str:
         """Returns the plan's decision for a weight, or else what its uses here call for."""
@@ -326,10 +303,6 @@ class Traced:
 
     def _whole(self, name: str) -> Any:
         return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
-
-    def _survey_by(self, edition: Edition) -> Survey:
-        program = dataclasses.replace(self._program, adapters=self.adapters)
-        return program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))

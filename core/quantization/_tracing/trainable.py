@@ -51,7 +51,7 @@ class Recipe:
     convolution: str  # see `Stored`, as for the next three
     activation: Quantizer | None
     site: str
-    edition: Edition = CURRENT_EDITION
+    edition: Edition = CURRENT_EDITION.in_files
 
     def round(self, weight: jax.Array, clips: Params) -> Stored:
         """Returns the codes, with gradients for the weight and its clips."""

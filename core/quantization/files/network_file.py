@@ -140,7 +140,8 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
     }
     leaves = dict(named_leaves(tree, is_leaf=lambda leaf: not isinstance(leaf, dict)))
     for name, kept in json.loads(header["stored"]).items():
-        leaves[name] = Stored(pack(leaves[name]), tuple(kept["shape"]), jnp.dtype(kept["dtype"]))
+        shape, dtype = tuple(kept["shape"]), jnp.dtype(kept["dtype"])
+        leaves[name] = Stored(pack(leaves[name]), shape, dtype, edition=weight_file.UNNAMED_EDITION)
     return leaves, clips
 
 

@@ -42,7 +42,7 @@ FORMAT = "gossamer-quantized-network-2"
 _NARROW_FORMAT = "gossamer-quantized-network-3"
 FORMATS = _NARROW_FORMAT, FORMAT  # all that `read` accepts; errors name the last
 KIND = "quantized network"
-_UNNAMED_EDITION = Edition.V0_6  # of weights whose metadata name none
+UNNAMED_EDITION = Edition.V0_6  # of weights whose metadata name none
 
 
 class Contents(NamedTuple):
@@ -132,7 +132,7 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
         fields["convolution"] = stored.convolution
     if isinstance(stored, StoredInFormat):  # A reader that ignores this still multiplies correctly.
         fields["quantizer"] = encode_quantizer(stored.quantizer)
-    if stored.edition != _UNNAMED_EDITION:
+    if stored.edition != UNNAMED_EDITION:
         fields["edition"] = int(stored.edition)
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
@@ -166,7 +166,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         array("smoothing"),
         fields["rotation"],
         convolution=method,
-        edition=Edition(fields.get("edition", _UNNAMED_EDITION)),
+        edition=Edition(fields.get("edition", UNNAMED_EDITION)),
     )
     quantizer = decode_quantizer(fields.get("quantizer"))
     if isinstance(quantizer, RuntimeFormat):

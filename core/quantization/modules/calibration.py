@@ -9,7 +9,6 @@ from .._tracing.effects import Effects
 from .._tracing.plan import Parameter, Plan, name_clips
 from .._tracing.traced import NEEDS_VALUES, Traced
 from ..quantizer import Params
-from . import agreement
 
 
 def calibrate(
@@ -34,18 +33,16 @@ def calibrate(
             call.effects.undo()
         call.decide()
         return {}
-    used = [(name, x.shape) for name, x in covered.items() if name in traced.survey.uses]
-    new = {name: (name, shape) for name, shape in used if plan.find(name, shape) is None}
+    shapes = {name: x.shape for name, x in covered.items()}
+    if plan.edition.decides_at_first_use:
+        shapes = {name: shape for name, shape in shapes.items() if name in traced.survey.uses}
+    new = [name for name, shape in shapes.items() if plan.find(name, shape) is None]
     plan.warn_of_adapters(traced.survey, {})
-    plan.record(
-        {(name, shape): plan.propose(name, shape, traced.survey, name) for name, shape in used}
-    )
+    plan.record({key: plan.propose(*key, traced.survey, key[0]) for key in shapes.items()})
     plan.warn_of_fused_scales(traced.survey, {})
     plan.log_hidden_uses(traced.survey, {name: name for name in new})
     plan.log_routers(traced.find_routers())
     plan.examine(covered)
-    agreement.compare(plan, traced, {name: x.shape for name, x in covered.items()})
-    plan.compare_decisions(new, traced.survey, is_whole_model=len(new) == len(used))
     clips = traced.calibrate()
     return {
         name: name_clips(clips.get(name, {}), clips.get(recipe.site, {}))

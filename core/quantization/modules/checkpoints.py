@@ -2,20 +2,17 @@
 
 import os
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 import jax
 import numpy as np
 
-from ...trees import join, named_leaves
-from .._tracing import candidates
+from ...guards import user_warnings
+from ...trees import named_leaves
 from .._tracing.arguments import is_array
-from .._tracing.plan import Plan
-from . import agreement, equinox_modules
 from .equinox_modules import CLIPS
-from .linen_variables import as_earlier_weight, is_earlier_weight
 
 Tree = TypeVar("Tree")
 
@@ -24,11 +21,12 @@ _LINEN_CLIP = re.compile(r"(.*/|)([^/]+?)_(weight|input)_(\w+)")
 
 
 def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
-    """Converts a checkpoint that release 0.5.0 wrote of a quantized model of linen or equinox.
+    """Converts a quantized Linen or Equinox model's checkpoint from release 0.5.0.
 
-    That release kept ``kernel`` as ``kernel/weight``, in the optimizer's state too, and rounded
-    other weights in some models. The result gives the outputs that the checkpoint gave. For nnx and
-    for functions, restore as usual and give `quantize` the argument ``release="0.5.0"``.
+    That release stored ``kernel`` as ``kernel/weight``, also in the optimizer state. It also
+    quantized other weights in some models, so create the model with
+    ``quantize(..., release="0.5.0", activation_bits=4)``, or with the bit widths that you trained
+    with; a warning reminds you. Checkpoints of NNX modules and functions need only those arguments.
 
     Args:
         stored: the checkpoint as orbax or flax restore it without a target; or the path of a file
@@ -36,21 +34,20 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
         like: today's parameters, module or whole training state, as the program creates it.
 
     Returns:
-        `like` with the stored values, and its own shardings. Unless the model's `init` has shown
-        that its rounding is the same today, the result also selects the rules of 0.5.0: weights of
-        linen stay at ``kernel/weight``, and modules of equinox get ``release="0.5.0"``.
+        `like` with the stored values, and its own shardings.
 
     Example:
         >>> kernel = {"weight": np.ones((2, 2)), "weight_clips": {}, "input_clips": {}}
         >>> like = {"kernel": jnp.zeros((2, 2))}
-        >>> upgraded = gossamer.core.quantization.upgrade_checkpoint({"kernel": kernel}, like)
+        >>> import warnings
+        >>> with warnings.catch_warnings(action="ignore"):  # the reminder to pass `release`
+        ...     upgraded = gossamer.core.quantization.upgrade_checkpoint({"kernel": kernel}, like)
         >>> float(upgraded["kernel"].sum())
         4.0
     """
     leaves = named_leaves(like)
     wanted = {name: x for name, x in leaves if _is_numeric(x)}
-    is_file = isinstance(stored, str | os.PathLike)
-    if is_file:
+    if isinstance(stored, str | os.PathLike):
         found = _read_leaves(Path(stored), [*wanted])
     else:
         found = {name: x for name, x in named_leaves(stored) if _is_numeric(x)}
@@ -68,33 +65,11 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
             f"the checkpoint `stored` contains {', '.join([*found][:5])}, which `like` lacks. "
             "`like` must match the model that was saved."
         )
-    upgraded = jax.tree.structure(like).unflatten(values.get(name, x) for name, x in leaves)
-
-    rounded = {name for name, x in named_leaves(stored, is_earlier_weight) if is_earlier_weight(x)}
-    if equinox_modules.has_modules(like):
-        return equinox_modules.map_plans(_choose_plan, upgraded) if is_file or rounded else upgraded
-    shapes = {name: np.shape(x) for name, x in wanted.items()}
-    if agreement.is_known_for_linen(shapes, rounded & shapes.keys()):
-        return upgraded
-    # The editions choose among large arrays alone, so a tree of small ones needs no known model.
-    has_choice = any(is_array(x) and candidates.is_large(x) for x in wanted.values())
-    return _keep_earlier_weights(upgraded, rounded) if has_choice else upgraded
-
-
-def _choose_plan(plan: Plan) -> Plan:
-    # Modules of `trainable` have no policy; its own argument selects their rules.
-    return plan if plan.agrees_with_0_5 or not plan.policy.weights else plan.of_0_5
-
-
-def _keep_earlier_weights(tree: Tree, names: Collection[str]) -> Tree:
-    """Gives some weights of linen the form of release 0.5.0, by which `apply` knows their rules."""
-
-    def is_masked(node: Any) -> bool:  # as an optimizer's state has for weights that it leaves out
-        return node is None or (isinstance(node, tuple) and not node)
-
-    return jax.tree.map_with_path(
-        lambda path, x: as_earlier_weight(x) if join(path) in names else x, tree, is_leaf=is_masked
+    user_warnings.warn(
+        'This checkpoint needs `quantize(..., release="0.5.0")` whenever you train or restore it, '
+        "because that release quantized other weights. Its default for `activation_bits` was 4."
     )
+    return jax.tree.structure(like).unflatten(values.get(name, x) for name, x in leaves)
 
 
 def _list_earlier_names(name: str) -> list[str]:

@@ -4,7 +4,6 @@ Their leaves are those of the float module. Learned clips are a last field of th
 their weight: ``quantization_clips["weight"]["input_clip_low"]``.
 """
 
-import dataclasses
 import functools
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -81,25 +80,6 @@ def mark(
     vars(copy).update({MARK: own, CLIPS: own_clips} if own_clips else {MARK: own})
     object.__setattr__(copy, "__class__", _subclass(type(module), has_init, bool(own_clips)))
     return copy
-
-
-def has_modules(tree: Any) -> bool:
-    """Tells whether a module of equinox lies anywhere in a tree."""
-    return "equinox" in sys.modules and any(map(_is_module, jax.tree.leaves(tree, _is_module)))
-
-
-def map_plans(change: Callable[[Plan], Plan], tree: Any) -> Any:
-    """Returns a tree whose quantized modules, at any depth, have changed plans."""
-
-    def visit(node: Any) -> Any:
-        if not _is_module(node):
-            return node
-        copy = jax.tree.map(visit, node, is_leaf=lambda x: x is not node and _is_module(x))
-        if (own := vars(copy).get(MARK)) is not None:
-            vars(copy)[MARK] = dataclasses.replace(own, plan=change(own.plan))
-        return copy
-
-    return jax.tree.map(visit, tree, is_leaf=_is_module)
 
 
 def has_state(module: Any) -> bool:

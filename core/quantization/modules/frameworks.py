@@ -100,9 +100,7 @@ def attach_roundings(model: Any, variables: Any) -> Any:
     if plan is None:
         return variables
     floats, clips = linen_variables.split(variables, plan)
-    weights = linen_variables.find_weights(
-        floats, clips, plan, linen_variables.find_earlier(variables)
-    )
+    weights = linen_variables.find_weights(floats, clips, plan)
     return linen_variables.replace(floats, plans.attach_roundings(weights))
 
 

@@ -228,14 +228,13 @@ def _run(
     With `returns_variables` it returns a pair, whose second part has the mutable collections.
     """
     floats, clips = linen_variables.split(variables, plan)
-    earlier = linen_variables.find_earlier(variables)
-    weights = linen_variables.find_weights(floats, clips, plan, earlier)
+    weights = linen_variables.find_weights(floats, clips, plan)
 
     def review(call: Call) -> None:
         def restore(name: str, leaf: Any) -> Any:
             if call.find_origin(leaf) == name:
-                leaf = getattr(weights[name], "value", weights[name])
-            return linen_variables.as_earlier_weight(leaf) if name in earlier else leaf
+                return getattr(weights[name], "value", weights[name])
+            return leaf
 
         # Weights among the returned variables must not come back rounded.
         if returns_variables and call.effects.outputs is not None:

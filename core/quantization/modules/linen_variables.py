@@ -2,38 +2,27 @@
 
 The clip ``input_clip_low`` of ``kernel`` is the parameter ``kernel_input_clip_low``. Paths begin
 with "params", and leave out the box in which flax may keep an array with its axis names.
-
-Release 0.5.0 kept each rounded weight in a dictionary with its clips. Variables that have such
-earlier weights are rounded as that release did.
 """
 
 import re
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import jax
 
 from ...trees import join
 from .._tracing.arguments import is_array
-from .._tracing.plan import Parameter, Plan, name_clips
+from .._tracing.plan import Parameter, Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
 
 _CLIP = re.compile(r"(.+?)_((?:weight|input)_\w+)")
-# The keys of a weight in a checkpoint of release 0.5.0.
-_EARLIER_KEYS = {"weight", "weight_clips", "input_clips"}
 
 
 def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
     """Returns the variables of the float module, and the clips of each weight."""
     clips: dict[str, Params] = {}
-
-    def unwrap(name: str, leaf: Any) -> Any:
-        if not is_earlier_weight(leaf):
-            return leaf
-        clips[name] = name_clips(leaf["weight_clips"] or {}, leaf["input_clips"] or {})
-        return leaf["weight"]
 
     def remove_clips(path: str, layer: dict[str, Any]) -> dict[str, Any]:
         for key in [*layer]:
@@ -42,7 +31,7 @@ def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
                 clips.setdefault(f"{path}/{match[1]}", {})[match[2]] = layer.pop(key)
         return layer
 
-    return _map_layers(remove_clips, map_leaves(unwrap, variables)), clips
+    return _map_layers(remove_clips, variables), clips
 
 
 def add_clips(variables: Any, clips: Mapping[str, Params]) -> Any:
@@ -61,37 +50,17 @@ def take_params(variables: Any) -> dict[str, Any]:
     return {name: x for name, x in leaves if name.startswith("params/") and is_array(x)}
 
 
-def find_weights(
-    variables: Any, clips: Mapping[str, Params], plan: Plan, earlier: Collection[str]
-) -> dict[str, Any]:
-    """Returns the weights of a call; where some are quantized already or `earlier`, only these."""
+def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dict[str, Any]:
+    """Returns the weights of a call; where some are quantized already, only these."""
     if quantized := {name: x for name, x in _name_leaves(variables).items() if is_weight(x)}:
         return quantized
     params = take_params(variables)
-    plan = plan.of_0_5 if earlier else plan
     if params:  # a method may need none
         plan.check(params)
-    if earlier:
-        params = {name: x for name, x in params.items() if name in earlier}
     for name, parameter in params.items():
         plan.note_small(name, parameter)
     covered = {name: x for name, x in params.items() if plan.tracks(name, x)}
     return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in covered.items()}
-
-
-def find_earlier(variables: Any) -> set[str]:
-    """Returns the paths of the earlier weights."""
-    return {name for name, x in _name_leaves(variables).items() if is_earlier_weight(x)}
-
-
-def as_earlier_weight(weight: Any) -> dict[str, Any]:
-    """Makes an earlier weight of an array, whose clips stay beside it."""
-    return {"weight": weight, "weight_clips": {}, "input_clips": {}}
-
-
-def is_earlier_weight(node: Any) -> bool:
-    """Tells whether a node of a tree is a weight in the form of release 0.5.0."""
-    return isinstance(node, Mapping) and {*node} == _EARLIER_KEYS
 
 
 def replace(variables: Any, arrays: Mapping[str, Any]) -> Any:
@@ -114,9 +83,7 @@ def map_leaves(change: Callable[[str, Any], Any], variables: Any) -> Any:
         is_boxed = keys[-1:] == (jax.tree_util.GetAttrKey("value"),)
         return change(join(keys[:-1] if is_boxed else keys), leaf)
 
-    return jax.tree.map_with_path(
-        visit, variables, is_leaf=lambda x: is_weight(x) or is_earlier_weight(x)
-    )
+    return jax.tree.map_with_path(visit, variables, is_leaf=is_weight)
 
 
 def _name_leaves(variables: Any) -> dict[str, Any]:

@@ -165,8 +165,7 @@ def make_init(library: Library) -> Callable[..., Any]:
         earlier = getattr(module, MARK).plan
         params = library.take_arrays(module, only_trained=True)
         plan = Plan(earlier.policy, earlier.sites, edition=earlier.edition)
-        plan.constants, plan.kind = earlier.constants, earlier.kind
-        plan.release_check, plan.lora = earlier.release_check, earlier.lora
+        plan.constants, plan.kind, plan.lora = earlier.constants, earlier.kind, earlier.lora
 
         def call(arrays: Mapping[str, Any], /, *inputs: Any, **keywords: Any) -> Any:
             copy = library.copy_in_float(module, arrays)

@@ -1,8 +1,8 @@
 """The `checkpoints` of `quantize_pretrained`: one file for the quantized weights of each block.
 
 A file is named by a digest of all that its contents depend on: the traced function, the batches,
-the options, and the weights up to its block. Another call therefore never takes it for its own,
-and no file needs to be deleted. Release 0.9.0 left the function out, so its names never match.
+the options, the edition of the rules, and the weights up to its block. Another call therefore never
+takes it for its own, and no file needs to be deleted.
 
 If arrays are sharded across processes, all processes compute the same names. The first one writes
 the files and reads them for all, so the folder need not be shared.
@@ -24,6 +24,7 @@ from jax.experimental import multihost_utils
 from ... import processes
 from ...files import locks
 from .._tracing.candidates import Batch
+from .._tracing.editions import CURRENT_EDITION
 from .._tracing.stored import Stored
 from ..files import weight_file
 from . import _fingerprint
@@ -67,7 +68,8 @@ class RoundedBlocks:
     def __init__(
         self, folder: Path | None, cut: CutFunction, batches: Sequence[Batch], options: Any
     ):
-        self._folder, self._digest = folder, hashlib.sha256(repr(options).encode())
+        self._folder = folder
+        self._digest = hashlib.sha256(repr((options, CURRENT_EDITION)).encode())
         self._unwritten: dict[Path, Sequence[Stored]] = {}
         if folder is None:
             return

@@ -89,7 +89,7 @@ class PretrainedNetwork:
     def module(self) -> Any:
         """A new module of the model's class: with these weights, or, in linen, to apply to them."""
         if (of_linen := find_linen(self.function)) is not None:
-            return quantize(of_linen, release="0.7.0")  # packed weights carry their own rules
+            return quantize(of_linen)  # packed weights carry their own quantizers
         if not isinstance(self.function, ModuleFunction):
             raise TypeError(
                 "`.module` is not available, because this network was created from a function, not "

@@ -41,9 +41,9 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
 
     Args:
         params: the parameters of a `PretrainedNetwork`, a subtree of them, or its `module`.
-        release: the gossamer release whose quantization rules apply. Pass "0.5.0" for checkpoints
-            from that release, in which the quantization range did not grow with the weights. By
-            default, and with "0.7.0", each weight keeps the rules that it was packed with.
+        release: pass "0.5.0" for a checkpoint or packed file of that release, in which the
+            quantization range did not grow with the weights. By default, each weight keeps the
+            rules that it was packed with.
 
     Returns:
         A pytree or module like `params`, with float arrays in place of each packed weight.
@@ -56,7 +56,7 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
         >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
         >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
     """
-    edition = find_edition(release).in_files
+    edition = find_edition(release)
     if isinstance(function := as_function(params), ModuleFunction):
         if any(
             isinstance(x, plan.Parameter) for x in function.library.find_weights(params).values()
@@ -73,7 +73,9 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
     def unpack(path: Any, leaf: Any) -> Any:
         if not is_stored(leaf):
             return leaf
-        stored = leaf if edition == CURRENT_EDITION else dataclasses.replace(leaf, edition=edition)
+        # Files of release 0.5.0 do not name their rules.
+        is_older = edition < CURRENT_EDITION.in_files
+        stored = dataclasses.replace(leaf, edition=edition) if is_older else leaf
         return of_stored(stored, join(path))
 
     return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)

@@ -1,7 +1,5 @@
 """The converters of llama.cpp and ONNX Runtime find the codes that `q4_0` has trained."""
 
-import re
-
 import equinox as eqx
 import flax.linen as nn
 import jax
@@ -145,7 +143,7 @@ def test_convolutions_stay_in_float_and_are_told():
 
 
 @pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
-def test_groups_follow_the_axes_of_the_weight_and_in_0_7_the_letters(release, caplog):
+def test_groups_follow_the_axes_of_the_weight_and_in_0_7_the_letters(release):
     def project(params, x):
         return jnp.einsum("TNH,NHD->TD", x, params["output"])
 
@@ -161,8 +159,6 @@ def test_groups_follow_the_axes_of_the_weight_and_in_0_7_the_letters(release, ca
         optax.sgd(1.0), project, x, policy=gossamer.q4_0(), release=release
     )
     np.testing.assert_array_equal(gossamer.round_weights(tx, params)["output"], expected)
-    jax.eval_shape(gossamer.quantize(project, gossamer.q4_0()), params, x)
-    assert re.search('other axes: output.*Otherwise, release="0.8.0"', caplog.text)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,6 @@ from jax import lax
 
 import gossamer
 
-from .... import logs
 from ....arrays import draw
 from ..q4_0_cases import by_gguf
 
@@ -96,12 +95,5 @@ LOOKUPS = {
 @pytest.mark.parametrize("lookup", LOOKUPS)
 def test_each_column_of_a_table_has_scales_of_its_own(lookup):
     network, ids = gossamer.quantize(LOOKUPS[lookup], gossamer.q4_0()), np.array([5, 150, 6])
-    with logs.logs(r'0\.9\.0\. .*other axes: table\..*"0\.9\.0"\. Otherwise, release="0\.10\.0"'):
-        found = jax.jit(network)(TABLE, ids)
+    found = jax.jit(network)(TABLE, ids)
     np.testing.assert_array_equal(found, by_gguf(TABLE["table"]).T[ids])
-
-
-def test_a_table_of_rows_gets_no_message():
-    network = gossamer.quantize(lambda params, ids: params["table"][ids], gossamer.q4_0())
-    with logs.logs_nothing():
-        jax.eval_shape(network, TABLE, IDS)

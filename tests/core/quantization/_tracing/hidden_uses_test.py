@@ -48,7 +48,7 @@ def make_model(layer):
 
 @pytest.mark.parametrize("name", HIDDEN)
 def test_the_weights_are_named_once_with_the_cause(name):
-    network = gossamer.quantize(make_model(HIDDEN[name]), release="0.10.0")
+    network = gossamer.quantize(make_model(HIDDEN[name]))
     cause = "optimization_barrier" if name == "barrier" else "concatenated"
     with logs.logs(f"stay in float: first, second. .*{cause}.*`keep`") as messages:
         jax.eval_shape(lambda params, x: [network(params, x), network(params, x)], PARAMS, X)
@@ -59,7 +59,7 @@ def test_the_weights_are_named_once_with_the_cause(name):
 def test_other_models_get_no_message(name):
     layer, keep = (HIDDEN["barrier"], "first|second") if name == "kept" else (VISIBLE[name], None)
     with logs.logs_nothing():
-        jax.eval_shape(gossamer.quantize(make_model(layer), keep=keep, release="0.10.0"), PARAMS, X)
+        jax.eval_shape(gossamer.quantize(make_model(layer), keep=keep), PARAMS, X)
 
 
 def test_a_module_names_them_too():

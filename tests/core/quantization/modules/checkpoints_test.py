@@ -17,6 +17,7 @@ from gossamer.core.quantization import max_abs, pact, upgrade_checkpoint
 from ....arrays import draw
 
 X, KERNEL, BIAS = draw(4, 32), draw(32, 32, seed=1), draw(32, seed=2)
+REMINDER = 'release="0.5.0"'
 
 
 class Gated(nn.Module):
@@ -48,7 +49,8 @@ def test_a_file_of_equinox_has_the_clips_between_weight_and_bias(tmp_path):
     policy = gossamer.Policy((("weight", max_abs(4)),), ((".*", pact(4)),))
     like = gossamer.quantize(eqx.nn.Linear(32, 32, key=jax.random.key(0)), policy).init(X[0])
     eqx.tree_serialise_leaves(tmp_path / "model", [KERNEL, np.array(2.5, np.float32), BIAS, 7])
-    model, step = upgrade_checkpoint(tmp_path / "model", (like, 0))
+    with pytest.warns(UserWarning, match=REMINDER):
+        model, step = upgrade_checkpoint(tmp_path / "model", (like, 0))
     np.testing.assert_array_equal(model.weight, KERNEL)
     np.testing.assert_array_equal(model.bias, BIAS)
     assert (model.quantization_clips, step) == ({"weight": {"input_clip": 2.5}}, 7)
@@ -56,53 +58,34 @@ def test_a_file_of_equinox_has_the_clips_between_weight_and_bias(tmp_path):
         upgrade_checkpoint(tmp_path / "model", like)
 
 
-@pytest.mark.slow
-def test_what_flax_restores_runs_with_and_without_the_conversion():
-    model = gossamer.quantize(nn.Dense(32))
+def test_what_flax_restores_gets_plain_weights():
     like = {"params": {"kernel": KERNEL, "bias": BIAS}}
-    kernel = {"weight": KERNEL, "weight_clips": {}, "input_clips": {}}
-    stored = serialization.to_bytes({"params": {"kernel": kernel, "bias": BIAS}})
-    restored = serialization.from_bytes(like, stored)
-    for variables in restored, upgrade_checkpoint(restored, jax.tree.map(np.zeros_like, like)):
-        np.testing.assert_array_equal(model.apply(variables, X), model.apply(like, X))
+    restored = as_in_0_5(like, "kernel")
+    with pytest.warns(UserWarning, match=REMINDER):
+        upgraded = upgrade_checkpoint(restored, jax.tree.map(np.zeros_like, like))
+    jax.tree.map(np.testing.assert_array_equal, upgraded, like)
     with pytest.raises(ValueError, match="contains params/bias, which `like` lacks"):
         upgrade_checkpoint(restored, {"params": {"kernel": KERNEL}})
 
 
 @pytest.mark.slow
-def test_a_model_that_is_rounded_as_it_was_gets_plain_weights():
-    class Plain(nn.Module):
-        @nn.compact
-        def __call__(self, x):
-            return nn.Dense(32, use_bias=False, name="as_it_was")(x)
-
-    params = gossamer.quantize(Plain()).init(jax.random.key(0), X)["params"]
-    like = params, optax.adam(0.1).init(params)
-    upgraded = upgrade_checkpoint(as_in_0_5(like, "as_it_was"), like)
-    assert jax.tree.structure(upgraded) == jax.tree.structure(like)
-
-    module = gossamer.quantize(eqx.nn.Linear(32, 32, key=jax.random.key(0))).init(X[0])
-    stored = as_in_0_5({"weight": KERNEL, "bias": BIAS}, "weight")
-    assert jax.tree.structure(upgrade_checkpoint(stored, module)) == jax.tree.structure(module)
-
-
-@pytest.mark.slow
-def test_earlier_weights_outlast_boxes_masks_and_mutable_parameters():
-    model = gossamer.quantize(Gated())
+@pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
+def test_boxes_and_masks_are_restored_and_the_argument_selects_the_rules():
+    model = gossamer.quantize(Gated(), release="0.5.0")
     variables = model.init(jax.random.key(0), X)
     optimizer = optax.masked(optax.trace(0.9), lambda tree: jax.tree.map(lambda _: False, tree))
     like = variables, optimizer.init(variables)
-    upgraded, opt_state = upgrade_checkpoint(as_in_0_5(like, "first"), like)
-    assert jax.tree.structure(opt_state) == jax.tree.structure(optimizer.init(upgraded))
+    with pytest.warns(UserWarning, match=REMINDER):
+        upgraded = upgrade_checkpoint(as_in_0_5(like, "first"), like)
+    assert jax.tree.structure(upgraded) == jax.tree.structure(like)
 
-    outputs, changed = model.apply(upgraded, X, mutable=True)
-    assert jax.tree.structure(changed) == jax.tree.structure(upgraded)
     expected = gossamer.quantize(Gated(), keep=".*(value|gate)").apply(variables, X)
-    np.testing.assert_allclose(outputs, expected, atol=1e-5)  # sums of 32 numbers near 1
-    assert np.abs(model.apply(variables, X) - expected).max() > 0.1
+    np.testing.assert_allclose(model.apply(upgraded[0], X), expected, atol=1e-5)  # sums of 32 terms
+    assert np.abs(gossamer.quantize(Gated()).apply(variables, X) - expected).max() > 0.1
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:This policy rotates")
 def test_release_0_5_0_rounds_a_mask_and_a_table_that_is_compared():
     def function(params, x):
         return (x @ params["mask"]) * (params["table"][np.arange(4)] > 0) @ params["kernel"]
