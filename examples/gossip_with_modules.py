@@ -20,7 +20,7 @@ import gossamer
 
 NODES, STEPS = 4, 400
 MESH = gossamer.make_mesh((NODES,), ("data",))  # simulated, unless there are four devices
-GOSSIP = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(NODES), order="atc")
+GOSSIP = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(NODES))
 
 
 def draw(seed, number=128):

@@ -36,7 +36,7 @@ def main():
     """Trains, and prints what a device holds."""
     mesh = gossamer.make_mesh((NODES, DEVICES), ("data", "fsdp"))
     local = optax.sgd(0.03, momentum=0.9)
-    gossip = gossamer.dpsgd(local, gossamer.topology.ring(NODES), order="atc")
+    gossip = gossamer.dpsgd(local, gossamer.topology.ring(NODES))
     tx = gossamer.across_nodes(gossip, mesh, compact_state=True)
 
     def train_step(params, state, batch):

@@ -145,7 +145,7 @@ def train(model: Any, data: Batch, steps: int) -> Any:
     schedule = optax.warmup_cosine_decay_schedule(0, 1e-2, steps // 10, steps)
     adamw = optax.adamw(schedule, b2=0.98, weight_decay=0.1)
     local = optax.chain(optax.clip_by_global_norm(5.0), adamw)
-    tx = gossamer.dpsgd(local, gossamer.topology.ring(WORKERS), axis_name="data", order="atc")
+    tx = gossamer.dpsgd(local, gossamer.topology.ring(WORKERS), axis_name="data")
 
     # `optax.ctc_loss` starts its loop from constants, which the check of varying axes refuses.
     @jax.jit

@@ -35,7 +35,7 @@ def assert_same_on_devices(
 
     Example:
         >>> gossamer.testing.simulate_devices(2)
-        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(2), order="atc")
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(2))
         >>> def step(params, state, gradient):
         ...     updates, state = optimizer.update(gradient, state, params)
         ...     return optax.apply_updates(params, updates), state

@@ -142,7 +142,8 @@ def assert_same_first_step(
     sgd = optax.sgd(1.0)
     methods = {
         "local steps": local_steps(sgd, _STEPS_OF_A_ROUND),
-        "gossip": dpsgd(sgd, topology.ring(Nodes(mesh, axis_name).number)),
+        # In this order, even two nodes have different parameters after the step.
+        "gossip": dpsgd(sgd, topology.ring(Nodes(mesh, axis_name).number), order="awc"),
     }
     # With `mean_every=1` the program's weights after the step are the mean model.
     on_nodes = functools.partial(

@@ -240,9 +240,10 @@ def test_the_gossip_guide_resumes_all_replicas_under_pmap(tmp_path, monkeypatch)
 
 
 @pytest.mark.slow
-def test_the_first_program_of_gossip_leaves_weights_to_go_on_from():
+def test_the_jitted_program_of_gossip_leaves_weights_to_go_on_from():
     text, names = (ROOT / "docs/gossip.md").read_text(encoding="utf-8"), {}
-    exec(re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)[0], names)
+    with_pmap, _, with_jit = re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)
+    exec(with_pmap + with_jit, names)
     assert names["params"].diagonal().min() > 0.1
     continued = names["gossamer"].mean_model(names["params"], names["state"])
     assert (continued == names["trained"]).all()

@@ -24,9 +24,9 @@ from .program import SGD, Program, step
 SIZE, LAYERS = 512, 3
 _OPTIMIZERS: dict[str, Callable[[int], optax.GradientTransformation]] = {
     "all_reduce": lambda n: optax.chain(gossip.all_reduce(), SGD),
-    "ring": lambda n: gossip.dpsgd(SGD, topology.ring(n)),
-    "random_ring": lambda n: gossip.dpsgd(SGD, topology.random_ring(n, seed=0)),
-    "one_peer": lambda n: gossip.dpsgd(SGD, topology.one_peer_exponential(n)),
+    "ring": lambda n: gossip.dpsgd(SGD, topology.ring(n), order="awc"),
+    "random_ring": lambda n: gossip.dpsgd(SGD, topology.random_ring(n, seed=0), order="awc"),
+    "one_peer": lambda n: gossip.dpsgd(SGD, topology.one_peer_exponential(n), order="awc"),
     "delay_by_one": lambda n: gossip.delay_by_one(SGD, n),
     "push_sum": lambda n: optax.chain(
         SGD, push_sum.push_sum((np.eye(n) + np.roll(np.eye(n), 1, 1)) / 2)

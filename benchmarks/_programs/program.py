@@ -41,7 +41,7 @@ def step(
 
     `start` draws parameters, a batch, and statistics if the loss has them.
     """
-    optimizer = optimizer or gossip.dpsgd(SGD, topology.ring(n))
+    optimizer = optimizer or gossip.dpsgd(SGD, topology.ring(n), order="awc")
     train = training.train_step(
         loss, optimizer, axis_name="learner", global_messages=False, **options
     )

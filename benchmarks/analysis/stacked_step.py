@@ -63,7 +63,7 @@ def list_optimizers(shapes: Shapes) -> dict[str, Any]:
         "diloco_adamw": diloco(1e-3, inner="adamw"),
         "muloco": muloco(1e-3, lean=True, matrix_axes=matrix_axes),
         "local_steps": local_steps(adamw, 14, lean=True),
-        "gossip_awc": dpsgd(adamw, ring),
+        "gossip_awc": dpsgd(adamw, ring, order="awc"),
         "gossip_atc": dpsgd(adamw, ring, order="atc"),
         "muloco_defaults": muloco(1e-3),
         "local_steps_defaults": local_steps(adamw, 14),

@@ -34,8 +34,8 @@ def main() -> None:
     adam = optax.adam(1e-3)
     for name, optimizer in {
         "Adam alone": adam,
-        "ring": gossip.dpsgd(adam, topology.ring(LEARNERS)),
-        "random ring": gossip.dpsgd(adam, topology.random_ring(LEARNERS, seed=0)),
+        "ring": gossip.dpsgd(adam, topology.ring(LEARNERS), order="awc"),
+        "random ring": gossip.dpsgd(adam, topology.random_ring(LEARNERS, seed=0), order="awc"),
         "ScaleCom": optax.chain(scalecom(100), adam),
     }.items():
         print(f"{name}: {measure(optimizer, params, options.engine):.1f} s", flush=True)

@@ -59,9 +59,9 @@ def build_optimizers(n: int) -> dict[str, optax.GradientTransformation]:
     return {
         PLAIN: sgd,
         MEAN: optax.chain(mean, sgd),
-        "ring": gossip.dpsgd(sgd, topology.ring(n)),
-        "one-peer exponential": gossip.dpsgd(sgd, topology.one_peer_exponential(n)),
-        "uniform W": gossip.dpsgd(sgd, topology.complete(n)),
+        "ring": gossip.dpsgd(sgd, topology.ring(n), order="awc"),
+        "one-peer exponential": gossip.dpsgd(sgd, topology.one_peer_exponential(n), order="awc"),
+        "uniform W": gossip.dpsgd(sgd, topology.complete(n), order="awc"),
     }
 
 

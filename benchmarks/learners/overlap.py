@@ -93,7 +93,7 @@ def build_rows(inner: optax.GradientTransformation) -> dict[str, Row]:
     bank, of_nodes = topology.random_ring(N, seed=0, period=4), topology.ring(N // 2)
 
     def awc(graph):
-        return gossip.dpsgd(inner, graph)
+        return gossip.dpsgd(inner, graph, order="awc")
 
     return {
         "ring, AWC": Row(awc, ring),
@@ -104,7 +104,7 @@ def build_rows(inner: optax.GradientTransformation) -> dict[str, Row]:
         "4 random rings, AWC": Row(awc, bank),
         "4 random rings, AWC, unrolled": Row(awc, bank, unrolled=True),
         "nodes of 2 on a ring, AWC": Row(
-            lambda graph: hierarchical.node_dpsgd(inner, graph, 2), of_nodes
+            lambda graph: hierarchical.node_dpsgd(inner, graph, 2, order="awc"), of_nodes
         ),
         "delay by one, form A": Row(lambda graph: gossip.delay_by_one(inner, N), ring),
         "mean of gradients": Row(lambda graph: optax.chain(gossip.all_reduce(), inner), ring),

@@ -47,7 +47,7 @@ def main():
         sent = measure(graph) / (4 * NUMBERS)
         formula = traffic.predict(graph, 4 * NUMBERS) / (4 * NUMBERS)
         steps = mixing_analysis.averaging_steps(graph) or "-"
-        limit = mixing_analysis.step_size_limit(graph)
+        limit = mixing_analysis.step_size_limit(graph, order="awc")
         print(
             f"{name:22}{sent:7.2f}{formula:9.2f}{graph.spectral_gap():7.3f}{steps:>13}{limit:11.2f}"
         )
@@ -60,7 +60,7 @@ def main():
 
 def measure(graph: topology.Topology | None) -> float:
     """Bytes that a learner sends in a step; of an all-reduce without a graph."""
-    link = gossip.all_reduce() if graph is None else gossip.mix(graph)
+    link = gossip.all_reduce() if graph is None else gossip.mix(graph, order="awc")
     params = jnp.zeros((OPTIONS.learners, NUMBERS))
     states = learners.replicate(link.init(params[0]), OPTIONS.learners)
 

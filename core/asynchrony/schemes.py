@@ -153,7 +153,7 @@ class Synchronous:
     A uniform topology costs an all-reduce around a ring; any other, one message per exchange.
     A dead learner holds up all others until it returns.
 
-    Synchronous SGD is ``Synchronous(complete(n), "atc")``: exact for optimizers linear in the
+    Synchronous SGD is ``Synchronous(complete(n))``: exact for optimizers linear in the
     gradient, since weights are averaged, not gradients.
 
     Example:
@@ -166,7 +166,7 @@ class Synchronous:
     """
 
     topology: Topology  # who averages with whom
-    order: Order = "awc"  # see `gossip.mix`
+    order: Order = "atc"  # see `gossip.mix`
     delayed: bool = False
     """Whether a gradient is that of the weights one round earlier; needs "awc"."""
 
@@ -227,7 +227,7 @@ def delay_by_one(num_learners: int, form: Literal["A", "B"] = "A") -> Synchronou
     """
     if form not in ("A", "B"):
         raise ValueError(f'`form` must be "A" or "B", got {form!r}.')
-    return Synchronous(topology.complete(num_learners), delayed=form == "B")
+    return Synchronous(topology.complete(num_learners), "awc", delayed=form == "B")
 
 
 def neighbors(graph: Topology) -> list[list[int]]:

@@ -54,7 +54,7 @@ def track(
     between a momentum and the learning rate it tracks the momentum, as Momentum Tracking does:
 
         optax.chain(optax.trace(0.9), track(graph), optax.scale_by_learning_rate(0.1),
-                    gossip.mix(graph, order="atc"))
+                    gossip.mix(graph))
 
     Args:
         topology: who averages with whom.

@@ -5,8 +5,8 @@ local gradient (for SGD, u_i = -a g_i). Instead of all-reducing gradients, each 
 parameters with those of its neighbors. The weights of that average form a doubly stochastic mixing
 matrix W; see `topology`. There are two orders of averaging and updating:
 
+    ATC, adapt, then combine (the default):     x_i <- sum_j W_ij (x_j + u_j)
     AWC, adapt while communicating (D-PSGD):    x_i <- sum_j W_ij x_j + u_i
-    ATC, adapt, then combine:                   x_i <- sum_j W_ij (x_j + u_j)
 
 `gossip_update` implements these equations. AWC can overlap communication with the gradient
 computation, but is less stable. On a quadratic loss with curvature h, each eigenvalue lambda of W
@@ -86,7 +86,7 @@ def gossip_update(
 
 
 def mix(
-    topology: Topology, axis_name: str | None = "learner", order: Order = "awc"
+    topology: Topology, axis_name: str | None = "learner", order: Order = "atc"
 ) -> optax.GradientTransformationExtraArgs:
     """Averages the parameters of neighboring replicas. Put it last in an optax chain.
 
@@ -103,7 +103,7 @@ def mix(
         topology: the communication graph. Its number of replicas must equal the size of the axis.
         axis_name: the name of the data-parallel axis, or None for a single replica, in which case
             updates pass through unchanged.
-        order: "awc" computes W x + u, and "atc" computes W (x + u).
+        order: "atc" computes W (x + u), and "awc" computes W x + u.
 
     Returns:
         A transform whose ``update`` requires `params`, and keeps the dtype of the updates.
@@ -126,7 +126,7 @@ def mix_by(
     pull: Callable[[Any, jax.Array], Any],
     num_learners: int,
     axis_name: str | None = "learner",
-    order: Order = "awc",
+    order: Order = "atc",
     *,
     elementwise: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
@@ -137,7 +137,7 @@ def mix_by(
             replica's parameters y and the scalar step counter.
         num_learners: the number of replicas, which must equal the size of the axis.
         axis_name: the name of the data-parallel axis, or None for a single replica.
-        order: "awc" computes W x + u, and "atc" computes W (x + u).
+        order: "atc" computes W (x + u), and "awc" computes W x + u.
         elementwise: whether `pull` also works on chunks of the arrays, which saves memory under
             `across_nodes`.
     """
@@ -230,7 +230,7 @@ def dpsgd(
     topology: Topology,
     *,
     axis_name: str | None = "learner",
-    order: Order = "awc",
+    order: Order = "atc",
 ) -> optax.GradientTransformationExtraArgs:
     """Builds decentralized parallel SGD (D-PSGD): a local optimizer followed by gossip averaging.
 
@@ -246,8 +246,10 @@ def dpsgd(
         inner: the optimizer that each replica applies to its local gradients.
         topology: the communication graph that defines each replica's neighbors.
         axis_name: the name of the data-parallel axis, or None for a single replica.
-        order: the order of averaging and updating. "awc" averages the parameters before the local
-            update is added, and "atc" averages them afterward. See `mix`.
+        order: the order of averaging and updating. "atc" averages the parameters after the local
+            update, and is stable at the learning rate of synchronous SGD. "awc", the order of the
+            papers below, averages them before. It can overlap communication with the gradient
+            computation, but may need a lower learning rate.
 
     Returns:
         An optimizer equivalent to ``optax.chain(inner, mix(topology, axis_name, order))``, except
@@ -258,7 +260,7 @@ def dpsgd(
         This example trains two replicas with `parallelize`, which can simulate them on one device.
         With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
 
-        >>> optimizer = gossamer.dpsgd(optax.sgd(0.5), gossamer.topology.ring(2), order="atc")
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.5), gossamer.topology.ring(2))
         >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
         >>> def step(weights, state, rows):
         ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
@@ -346,7 +348,7 @@ def delay_by_one(
     computes its gradient at parameters that have not been averaged yet. Let x_i(k) be the
     parameters of replica i at step k, and u_i its local update. There are two variants:
 
-        form A:  x_i(k+1) = mean_j x_j(k) + u_i(x_i(k)),    `dpsgd` with W = 11^T/n
+        form A:  x_i(k+1) = mean_j x_j(k) + u_i(x_i(k)),    AWC with W = 11^T/n
         form B:  x_i(k+1) = mean_j x_j(k) + u_i(x_i(k-1)).
 
     Form A is Algorithm 4 of arXiv:2110.11199, and form B follows Equation 16 of that paper
@@ -397,7 +399,7 @@ def delay_by_one(
             f'`form` must be "A" or "B", got {form!r}. Use "A" if gradients are computed at the '
             'current parameters, or "B" if they are computed at the previous step\'s parameters.'
         )
-    synchronous = dpsgd(inner, complete(num_learners), axis_name=axis_name)
+    synchronous = dpsgd(inner, complete(num_learners), axis_name=axis_name, order="awc")
     if form == "A" or axis_name is None:
         return synchronous
     return optax.chain(synchronous, _remember())

@@ -45,7 +45,7 @@ def node_dpsgd(
     learners_per_node: int,
     *,
     axis_name: str | None = "learner",
-    order: gossip.Order = "awc",
+    order: gossip.Order = "atc",
 ) -> optax.GradientTransformationExtraArgs:
     """Decentralized SGD of nodes, each of which is synchronous inside.
 
@@ -122,7 +122,7 @@ def mix_across(
     across: Topology,
     learners_per_node: int,
     axis_name: str | None = "learner",
-    order: gossip.Order = "awc",
+    order: gossip.Order = "atc",
 ) -> optax.GradientTransformationExtraArgs:
     """Averages the weights of neighboring nodes; last in an optax chain.
 

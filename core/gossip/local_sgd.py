@@ -130,7 +130,7 @@ def local_steps(
         )
     descent = optax.sgd(learning_rate, momentum or None, nesterov=True)
     if isinstance(exchange, Topology):
-        outer = gossip.dpsgd(descent, exchange, axis_name=axis_name, order="atc")
+        outer = gossip.dpsgd(descent, exchange, axis_name=axis_name)
     else:
         outer = optax.chain(exchange or gossip.all_reduce(axis_name), descent)
     return outer_step(inner, outer, num_steps, axis_name=axis_name)
@@ -152,7 +152,7 @@ def every(
     Example:
         >>> from gossamer.core.gossip import mix
         >>> from gossamer.core.gossip.local_sgd import every
-        >>> average = mix(gossamer.topology.ring(8), order="atc")
+        >>> average = mix(gossamer.topology.ring(8))
         >>> optimizer = optax.chain(optax.sgd(0.1), every(average, 10))
     """
     check_positive(num_steps, "num_steps")
@@ -184,7 +184,7 @@ def outer_step(
         inner: the optimizer that each replica applies to its local gradients. Its state is never
             averaged.
         outer: the optimizer of the global parameters, which must do the communication itself. For
-            plain parameter averaging, pass ``gossip.dpsgd(optax.sgd(1.0), topology, order="atc")``.
+            plain parameter averaging, pass ``gossip.dpsgd(optax.sgd(1.0), topology)``.
         num_steps: the number of local steps per outer step, at least 1.
         axis_name: the name of the data-parallel axis, or None for a single replica.
 
@@ -195,7 +195,7 @@ def outer_step(
     Example:
         >>> from gossamer.core.gossip.local_sgd import outer_step
         >>> nesterov = optax.sgd(0.7, momentum=0.9, nesterov=True)
-        >>> outer = gossamer.dpsgd(nesterov, gossamer.topology.complete(8), order="atc")
+        >>> outer = gossamer.dpsgd(nesterov, gossamer.topology.complete(8))
         >>> optimizer = outer_step(optax.adamw(1e-3), outer, num_steps=100)
     """
     check_positive(num_steps, "num_steps")

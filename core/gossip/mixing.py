@@ -124,7 +124,7 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
     if isinstance(axis_name, tuple):  # JAX 0.10.2 cannot permute over several axes.
         raise ValueError(
             f"gossip runs over one axis, got `axis_name={axis_name}`. To gossip among all devices, "
-            'create a mesh with a single axis, or nest one `dpsgd(..., order="atc")` for each axis.'
+            "create a mesh with a single axis, or nest one `dpsgd` for each axis."
         )
     check_own(params, axis_name)
     axis_size = jax.lax.axis_size(axis_name)

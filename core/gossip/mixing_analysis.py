@@ -108,7 +108,7 @@ def expected_contraction(topology: Topology) -> float:
     return float(np.linalg.norm(squares - 1.0 / topology.num_learners, ord=2))
 
 
-def step_size_limit(topology: Topology, order: Order = "awc", curvature: float = 1.0) -> float:
+def step_size_limit(topology: Topology, order: Order = "atc", curvature: float = 1.0) -> float:
     """The step size below which gradient descent with gossip is stable on a quadratic.
 
     Args:
@@ -123,7 +123,7 @@ def step_size_limit(topology: Topology, order: Order = "awc", curvature: float =
 
     Example:
         >>> from gossamer.core.gossip.mixing_analysis import step_size_limit
-        >>> round(step_size_limit(gossamer.topology.ring(8)), 6)
+        >>> round(step_size_limit(gossamer.topology.ring(8), "awc"), 6)
         0.666667
     """
     check_order(order)
@@ -146,7 +146,7 @@ def stationary_distance(
     topology: Topology,
     step_size: float,
     *,
-    order: Order = "awc",
+    order: Order = "atc",
     curvature: float = 1.0,
     noise_std: float = 1.0,
 ) -> float:

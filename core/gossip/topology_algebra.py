@@ -83,7 +83,7 @@ def node_stages(across: Topology, learners_per_node: int) -> tuple[Topology, Top
         >>> from gossamer.core.gossip.topology_algebra import node_stages
         >>> inside, between = node_stages(gossamer.topology.ring(4), learners_per_node=2)
         >>> optimizer = optax.chain(
-        ...     optax.sgd(0.1), mix(inside, order="atc"), mix(between, order="atc"))
+        ...     optax.sgd(0.1), mix(inside), mix(between))
     """
     size = check_positive(learners_per_node, "learners_per_node")
     nodes = np.arange(across.num_learners)

@@ -135,7 +135,7 @@ def train_step(
     axis_name: str | None = None,
     num_parts: int = 1,
     diagnostics: Diagnostics | None = None,
-    consensus_every: int | None = 1,
+    consensus_every: int | None = None,
     statistics_decay: float | None = None,
     global_messages: bool = True,
     weight: Callable[[Any], jax.Array] | None = None,
@@ -156,7 +156,7 @@ def train_step(
             computes extra metrics; see `landscape.diagnose` for an example. It receives the state
             before the update, the batch and key passed to `loss`, and the gradients.
         consensus_every: the number of steps between measurements of the consensus distance (how far
-            the replicas' parameters are from their mean), or None to disable them. The first
+            the replicas' parameters are from their mean), or None for no measurements. The first
             measurement follows ``consensus_every - 1`` steps. Each one all-reduces all parameters,
             which sends as many bytes as a step of ring gossip, so with replicas on separate
             devices, measure only as often as you log. An optimizer that contains
@@ -182,8 +182,9 @@ def train_step(
         A function ``step(state, batch) -> (state, metrics)``. The metrics are float scalars
         averaged over the replicas. They include the metrics from `loss` and `diagnostics`, "loss",
         "grad_norm" and "finite" (1, or 0 if the step was skipped for a non-finite loss or
-        gradient). With `axis_name`, they also include "consensus_distance", which is NaN on steps
-        that do not measure it. A skipped step only increments ``state.step`` and ``state.skipped``.
+        gradient). With `consensus_every`, they also include "consensus_distance", which is NaN on
+        steps that do not measure it. A skipped step only increments ``state.step`` and
+        ``state.skipped``.
 
     Example:
         >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
@@ -196,7 +197,7 @@ def train_step(
 
         With eight replicas that communicate by gossip:
 
-        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8), order="atc")
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8))
         >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
         >>> state = gossamer.init_state(jnp.zeros(3), optimizer, key, num_learners=8)
         >>> state, metrics = gossamer.parallelize(step, 8)(state, jnp.ones((8, 32, 3)))

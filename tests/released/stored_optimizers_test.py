@@ -32,3 +32,13 @@ def restore(name, program):
 def test_a_stored_state_gives_its_outputs(name, unpack):
     unpack("optimizers-0.10.0", odd=False)
     restore(name, stored_optimizers.create(name))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["nodes-dpsgd", "pmap-dpsgd"])
+def test_the_order_awc_reproduces_the_earlier_default(name, unpack):
+    unpack("optimizers-0.10.0", odd=False)
+    program = stored_optimizers.create(name, order="awc")
+    state = stored_optimizers.advance(program, program.first_state)
+    outputs = np.load(Path("optimizers", name, "outputs.npy"))
+    np.testing.assert_allclose(program.predict(state), outputs, atol=ROUNDING)

@@ -37,12 +37,14 @@ OPTIMIZERS = {
     "sparse_adamw": lambda: gossamer.sparse_adamw(1e-2, rate=8),
     "low_rank_adamw": lambda: gossamer.low_rank_adamw(1e-2, rate=16),
     "local_steps": lambda: gossamer.local_steps(MOMENTUM, 2),
-    "dpsgd": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.ring(2)),
+    "dpsgd": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.ring(2), order="awc"),
 }
 OPTIMIZERS_SINCE_0_6 = {
     "muloco": lambda: gossamer.muloco(2e-2, rate=15),  # two local steps
     "local_gossip": lambda: gossamer.local_steps(MOMENTUM, 2, gossamer.topology.ring(2)),
-    "one_peer": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.one_peer_exponential(4)),
+    "one_peer": lambda: gossamer.dpsgd(
+        MOMENTUM, gossamer.topology.one_peer_exponential(4), order="awc"
+    ),
 }
 OPTIMIZERS_SINCE_0_7 = {
     "lean_muloco": lambda: gossamer.muloco(2e-2, rate=15, lean=True, balanced=True),

@@ -19,7 +19,7 @@ SCHEMES = {
     "anybody": Pairwise(topology.complete(4)),
     "fixed ring": Ring(),
     "randomized ring": Ring(randomized=True),
-    "synchronous": Synchronous(topology.ring(4)),
+    "synchronous": Synchronous(topology.ring(4), order="awc"),
     "all-reduce": Synchronous(topology.complete(4), "atc"),
     "delay by one": schemes.delay_by_one(4, "B"),
 }
@@ -129,7 +129,7 @@ def test_a_dead_learner_stops_nobody_and_returns_from_a_neighbor(scheme):
 
 def test_a_dead_learner_stops_rounds():
     paces = [Pace(), Pace(failures=[(2.5, 10.0), (20.5, math.inf)]), Pace()]
-    trace = simulate(Synchronous(topology.ring(3)), paces, horizon=100.0)
+    trace = simulate(Synchronous(topology.ring(3), order="awc"), paces, horizon=100.0)
     rounds = trace.time[trace.applies]
     np.testing.assert_array_equal(rounds, [1.0, 2.0, *range(11, 21)])
     (rejoin,) = np.flatnonzero(trace.pulls >= 0)

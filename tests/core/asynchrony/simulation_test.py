@@ -21,7 +21,7 @@ SCHEMES = {
     "pairwise": Pairwise(topology.ring(4)),
     "fixed ring": Ring(),
     "randomized ring": Ring(randomized=True),
-    "d-psgd": Synchronous(topology.ring(4)),
+    "d-psgd": Synchronous(topology.ring(4), order="awc"),
     "all-reduce": Synchronous(topology.complete(4), "atc"),
     "delay by one, A": schemes.delay_by_one(4, "A"),
     "delay by one, B": schemes.delay_by_one(4, "B"),

@@ -118,7 +118,7 @@ def test_reaches_the_optimum_at_a_constant_step(name, inner, float64):
 @pytest.mark.slow
 def test_dpsgd_does_not(float64):
     """It rests where W x - a g(x) = x: its learners apart, and their mean off the optimum."""
-    found, _ = train(gossip.dpsgd(optax.sgd(STEP), LAZY), 1000)
+    found, _ = train(gossip.dpsgd(optax.sgd(STEP), LAZY, order="awc"), 1000)
     pulls = LAZY.matrix() - np.eye(N)
     for k in range(3):
         system = pulls - STEP * np.diag(CURVATURES[:, k])

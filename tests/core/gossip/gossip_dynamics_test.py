@@ -14,9 +14,26 @@ from gossamer.core.gossip import gossip, topology
 from .gossip_cases import CHANGING, ORDERS, assert_trees_equal
 
 
+@pytest.mark.slow
+def test_by_default_gossip_is_stable_where_synchronous_sgd_is():
+    # On x^2 / 2, synchronous SGD is stable up to a learning rate of 2, and AWC on a ring up to 2/3.
+    optimizer = gossip.dpsgd(optax.sgd(1.8), topology.ring(8))
+
+    def train(x):
+        def step(carry, _):
+            x, state = carry
+            updates, state = optimizer.update(x, state, x)
+            return (x + updates, state), None
+
+        return jax.lax.scan(step, (x, optimizer.init(x)), length=100)[0][0]
+
+    trained = jax.pmap(train, "learner")(np.arange(8, dtype=np.float32))
+    np.testing.assert_allclose(trained, 0, atol=1e-6)
+
+
 def awc_trajectory(step_size, start, num_steps):
     """Gradient descent on x^2 / 2 with AWC on the ring of 8, from start [8]."""
-    optimizer = gossip.dpsgd(optax.sgd(step_size), topology.ring(8))
+    optimizer = gossip.dpsgd(optax.sgd(step_size), topology.ring(8), order="awc")
 
     def train(x):
         def step(carry, _):

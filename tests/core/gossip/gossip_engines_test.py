@@ -156,7 +156,7 @@ def test_changing_topology_agrees_bit_for_bit_in_all_engines():
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_only_learners_on_devices_have_a_branch_for_each_random_ring(engine):
-    transform = gossip.mix(topology.random_ring(8, seed=0))
+    transform = gossip.mix(topology.random_ring(8, seed=0), order="awc")
     tree = random_tree(0, 8)
     state = learners.replicate(transform.init(tree), 8)
     run = learners.parallelize(one_update(transform), 8, engine=engine)
@@ -249,7 +249,7 @@ def test_old_weights_travel_as_one_message_on_devices(engine, order):
 @pytest.mark.slow
 def test_arrays_on_several_devices_are_not_packed():
     """Packing would gather what a further axis of the mesh divides."""
-    transform = gossip.mix(topology.ring(4))
+    transform = gossip.mix(topology.ring(4), order="awc")
     axes = (jax.sharding.AxisType.Auto,) * 2
     mesh = jax.make_mesh((4, 2), ("learner", "model"), axis_types=axes)
     spec = jax.sharding.PartitionSpec("learner")

@@ -87,14 +87,14 @@ def test_keeps_dtypes(dtype, order):
 def test_composes_with_schedules_and_injected_hyperparameters():
     @functools.partial(optax.inject_hyperparams, static_args=("graph",))
     def optimizer_for(learning_rate, graph):
-        return gossip.dpsgd(optax.sgd(learning_rate), graph)
+        return gossip.dpsgd(optax.sgd(learning_rate), graph, order="awc")
 
     schedule = optax.linear_schedule(0.5, 0.0, 4)
     optimizer = optimizer_for(schedule, graph=topology.ring(4))
     masked = optax.chain(
         optax.clip_by_global_norm(1e6),
         optax.scale_by_learning_rate(schedule),
-        optax.masked(gossip.mix(topology.ring(4)), {k: k != "bias" for k in SHAPES}),
+        optax.masked(gossip.mix(topology.ring(4), order="awc"), {k: k != "bias" for k in SHAPES}),
     )
 
     def train(optimizer):

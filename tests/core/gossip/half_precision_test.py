@@ -29,7 +29,9 @@ def test_differences_keep_more_bits_than_the_weights_have(weight, engine):
 
 
 @pytest.mark.parametrize(
-    "link", [gossip.mix(GRAPH), push_sum.push_sum(PAIR, order="awc")], ids=["mix", "push-sum"]
+    "link",
+    [gossip.mix(GRAPH, order="awc"), push_sum.push_sum(PAIR, order="awc")],
+    ids=["mix", "push-sum"],
 )
 def test_an_update_is_rounded_only_after_the_pull_is_added(link):
     # The pull, 255.75 / 4, would round to 64 in bfloat16, and cancel the update.

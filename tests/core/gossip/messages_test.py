@@ -49,7 +49,7 @@ def test_they_average(engine, n):
     if n == 16:  # Only the larger tree has a message whose weight differs by receiver.
         assert any(len(set(x.weights)) > 1 for x in messages.find_messages(graph.mixings[0]))
     params, updates = random_tree(0, n), random_tree(1, n)
-    transform = gossip.mix(graph)
+    transform = gossip.mix(graph, order="awc")
     state = learners.replicate(transform.init(params), n)
     found, _ = learners.parallelize(one_update(transform), n, engine=engine)(params, updates, state)
     for name, mixed in mix_densely(graph.matrix(), params).items():

@@ -131,10 +131,12 @@ def test_expected_contraction_bounds_random_sequences():
 @pytest.mark.parametrize("name", GRAPHS)
 def test_step_size_limits_of_symmetric_graphs(name):
     graph = GRAPHS[name]
-    awc = mixing_analysis.step_size_limit(graph)
+    awc = mixing_analysis.step_size_limit(graph, order="awc")
     assert awc == pytest.approx(1.0 + eigenvalues(graph)[0], rel=1e-9)
     assert mixing_analysis.step_size_limit(graph, "atc", curvature=4.0) == pytest.approx(0.5)
-    assert mixing_analysis.step_size_limit(graph, curvature=0.1) == pytest.approx(10.0 * awc)
+    assert mixing_analysis.step_size_limit(graph, curvature=0.1, order="awc") == pytest.approx(
+        10.0 * awc
+    )
 
 
 def test_step_size_limit_of_a_circulant_graph():
@@ -142,7 +144,7 @@ def test_step_size_limit_of_a_circulant_graph():
     graph = topology.exponential(6)
     modes = np.fft.fft(graph.matrix()[0])
     expected = np.min(modes.real + np.sqrt(1.0 - np.minimum(modes.imag**2, 1.0)))
-    assert mixing_analysis.step_size_limit(graph) == pytest.approx(expected, rel=1e-9)
+    assert mixing_analysis.step_size_limit(graph, order="awc") == pytest.approx(expected, rel=1e-9)
 
 
 @pytest.mark.slow
@@ -200,11 +202,13 @@ def test_stationary_distance_of_simulated_quadratics(name, order):
 
 
 def test_agreement_needs_no_curvature_but_a_connection():
-    found = mixing_analysis.stationary_distance(topology.ring(8), 0.1, curvature=0.0)
+    found = mixing_analysis.stationary_distance(topology.ring(8), 0.1, curvature=0.0, order="awc")
     modes = eigenvalues(topology.ring(8))[:-1]
     assert found == pytest.approx(np.sum(0.01 / (1.0 - modes**2)) / 8.0, rel=1e-9)
     with pytest.raises(ValueError, match=r"`step_size` must be below the limit .* got 0\.1 at"):
-        mixing_analysis.stationary_distance(topology.from_matrix(np.eye(2)), 0.1, curvature=0.0)
+        mixing_analysis.stationary_distance(
+            topology.from_matrix(np.eye(2)), 0.1, curvature=0.0, order="awc"
+        )
 
 
 @pytest.mark.slow
@@ -247,8 +251,14 @@ def test_effective_neighbors_of_a_simulated_walk(name):
         (lambda ring: mixing_analysis.lambda_min(topology.exponential(8)), "`topology` must have"),
         (lambda ring: mixing_analysis.contraction(ring, 0), "`num_steps` must be at least 1"),
         (lambda ring: mixing_analysis.step_size_limit(ring, "cta"), '`order` must be "awc" or'),
-        (lambda ring: mixing_analysis.step_size_limit(ring, curvature=0.0), "`curvature` must be"),
-        (lambda ring: mixing_analysis.stationary_distance(ring, 0.7), "`step_size` must be below"),
+        (
+            lambda ring: mixing_analysis.step_size_limit(ring, curvature=0.0, order="awc"),
+            "`curvature` must be",
+        ),
+        (
+            lambda ring: mixing_analysis.stationary_distance(ring, 0.7, order="awc"),
+            "`step_size` must be below",
+        ),
         (lambda ring: mixing_analysis.stationary_distance(ring, 0.1, order=""), "`order` must be"),
         (lambda ring: mixing_analysis.effective_neighbors(ring, 1.0), r"`decay` must be in \[0, 1"),
     ],

@@ -34,7 +34,7 @@ def loss(weights, inputs):
 
 def train_on_mesh(params, spec, *, prepare=lambda x: x, check_vma=True):
     """(gradients, updates) of 8 learners, where the user maps over the mesh."""
-    optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(8))
+    optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(8), order="awc")
 
     def step(weights, inputs):
         weights = prepare(weights.reshape(4))

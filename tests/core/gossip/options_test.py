@@ -53,14 +53,14 @@ def test_each_step_mixes_by_its_own_matrix(matrices, engine, float64):
 
 
 @pytest.mark.slow
-def test_mix_and_mix_by_average_before_the_update_by_default(float64):
+def test_mix_and_mix_by_average_after_the_update_by_default(float64):
     def pull(x, step):
         return (jax.lax.pmean(x, "learner") - x) * (step < 100)
 
     for link in gossip.mix(topology.complete(N)), gossip.mix_by(pull, N):
         x = START
         for step, found in enumerate(list_weights(optax.chain(SGD, link))):
-            x = MEAN @ x - GRADIENTS[:, step]
+            x = MEAN @ (x - GRADIENTS[:, step])
             np.testing.assert_allclose(found, x, atol=1e-12)
 
 

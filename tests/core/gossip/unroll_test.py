@@ -25,7 +25,7 @@ def loss(params, batch, key):
 
 def build(graph):
     optimizer = gossip.dpsgd(optax.sgd(0.1, momentum=0.9), graph)
-    return loop.train_step(loss, optimizer, axis_name="learner")
+    return loop.train_step(loss, optimizer, axis_name="learner", consensus_every=1)
 
 
 def start(key):

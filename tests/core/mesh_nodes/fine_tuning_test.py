@@ -82,7 +82,7 @@ def sparse(**options):
     return gossamer.sparse_adamw(**ADAM, rate=16, **options)
 
 
-GOSSIP = gossamer.dpsgd(optax.adamw(**ADAM), gossamer.topology.ring(2))
+GOSSIP = gossamer.dpsgd(optax.adamw(**ADAM), gossamer.topology.ring(2), order="awc")
 # On nodes; in the loop; the steps between two changes of the common weights; the largest error,
 # as a share of what the adapters have learned.
 CASES = {

@@ -90,7 +90,7 @@ def test_an_average_in_the_chain_has_the_shapes_of_the_weights(microbatches):
 
 @pytest.mark.slow
 def test_gossip_takes_means_for_a_follower_although_none_are_asked_for():
-    gossip = gossamer.dpsgd(SGD, gossamer.topology.ring(2))
+    gossip = gossamer.dpsgd(SGD, gossamer.topology.ring(2), order="awc")
     training = Training(gossip, after, START, mean_every=None, local_batch=True)
     assert_follows(training.run(), RULES[after])
 

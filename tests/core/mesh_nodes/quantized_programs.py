@@ -70,7 +70,7 @@ ROUNDINGS = (*OPTIONS, "trainable")
 METHODS = {
     "sparse": gossamer.sparse_adamw(1e-2, rate=32),
     "muloco": gossamer.muloco(1e-2),
-    "gossip": gossamer.dpsgd(optax.sgd(1.0), gossamer.topology.ring(2)),
+    "gossip": gossamer.dpsgd(optax.sgd(1.0), gossamer.topology.ring(2), order="awc"),
 }
 
 

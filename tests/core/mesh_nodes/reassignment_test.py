@@ -15,7 +15,7 @@ from .small_steps import BATCHES, SGD, START, Training
 OPTIMIZERS = {
     "diloco": gossamer.diloco(0.01, inner="adamw", sync_every=4, bits=32, eps=1e-3),
     "local_steps": gossamer.local_steps(SGD, 4),
-    "gossip": gossamer.dpsgd(SGD, gossamer.topology.ring(2)),
+    "gossip": gossamer.dpsgd(SGD, gossamer.topology.ring(2), order="awc"),
 }
 
 

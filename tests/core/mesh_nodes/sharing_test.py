@@ -25,7 +25,7 @@ METHODS = {
     "low_rank_adamw": (lambda _: gossamer.low_rank_adamw(0.01, rate=32, weight_decay=0), 1 / 25),
     "local_steps": (lambda inner: gossamer.local_steps(inner, 2), 1 / 2),
     "lean_steps": (lambda inner: gossamer.local_steps(inner, 2, lean=True), 1 / 2),
-    "gossip": (lambda inner: gossamer.dpsgd(inner, gossamer.topology.ring(2)), 1.011),
+    "gossip": (lambda inner: gossamer.dpsgd(inner, gossamer.topology.ring(2), order="awc"), 1.011),
     "signs": (lambda _: gossamer.diloco(0.01, sync_every=2, bits=1, weight_decay=0), 1 / 15),
 }
 MASKS = {

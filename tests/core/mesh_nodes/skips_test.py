@@ -18,7 +18,7 @@ BAD_ON_NODE_1 = np.concatenate([GOOD[:-1], np.nan * GOOD[-1:]])
 OPTIMIZERS = {
     "local_steps": gossamer.local_steps(SGD, 4),
     "sparse_sgd": gossamer.sparse_sgd(0.1),
-    "gossip": gossamer.dpsgd(optax.adam(0.01), gossamer.topology.ring(2)),
+    "gossip": gossamer.dpsgd(optax.adam(0.01), gossamer.topology.ring(2), order="awc"),
 }
 
 

@@ -23,7 +23,7 @@ SHARD_BYTES = 4 * sum(map(math.prod, SHAPES.values())) / DEVICES_OF_A_NODE
 OPTIMIZERS = {
     "diloco": gossamer.diloco(1e-2, sync_every=2),
     "sparse_adamw": gossamer.sparse_adamw(1e-2, rate=8),
-    "gossip": gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2)),
+    "gossip": gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2), order="awc"),
 }
 
 

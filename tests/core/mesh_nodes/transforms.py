@@ -37,16 +37,18 @@ TRANSFORMS = {
     "low_rank_adamw": lambda n: gossamer.low_rank_adamw(1e-3),
     # `sparse_adamw` uses `clt_k` by default.
     **{name: compressed(compressor) for name, compressor in LISTED.items() if name != "clt_k"},
-    "ring": lambda n: gossamer.dpsgd(ADAMW, topology.ring(n)),
+    "ring": lambda n: gossamer.dpsgd(ADAMW, topology.ring(n), order="awc"),
     "one_peer": lambda n: gossamer.dpsgd(ADAMW, topology.one_peer_exponential(n), order="atc"),
     "delay_by_one": lambda n: gossamer.delay_by_one(ADAMW, n),
     "push_sum": lambda n: optax.chain(ADAMW, push_sum.push_sum(directed_ring(n))),
     "d2": lambda n: bias_correction.d2(ADAMW, topology_algebra.lazy(topology.ring(n))),
     "tracking": lambda n: bias_correction.gradient_tracking(ADAMW, topology.complete(n)),
-    "groups": lambda n: hierarchical.node_dpsgd(ADAMW, topology.ring(n // 2), 2),
+    "groups": lambda n: hierarchical.node_dpsgd(ADAMW, topology.ring(n // 2), 2, order="awc"),
     "four_bit_gossip": lambda n: optax.chain(ADAMW, compressed_mix(topology.ring(n), few_bits(4))),
     "sparse_gossip": lambda n: optax.chain(ADAMW, compressed_mix(topology.ring(n), largest(100))),
-    "every": lambda n: optax.chain(ADAMW, local_sgd.every(gossip.mix(topology.complete(n)), 10)),
+    "every": lambda n: optax.chain(
+        ADAMW, local_sgd.every(gossip.mix(topology.complete(n), order="awc"), 10)
+    ),
     "local_steps": lambda n: gossamer.local_steps(ADAMW, 10),
     "local_gossip": lambda n: gossamer.local_steps(ADAMW, 10, topology.complete(n)),
     "local_sparse": lambda n: gossamer.local_steps(ADAMW, 10, gossamer.scalecom(100)),

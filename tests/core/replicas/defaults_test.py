@@ -89,7 +89,7 @@ OPTIMIZERS = {
     "lean local_steps": lambda: (gossamer.local_steps(SGD, 4, lean=True), local_steps()),
     "dpsgd": lambda: (
         gossamer.dpsgd(SGD, gossamer.topology.ring(NUM_REPLICAS)),
-        ref.dpsgd(DESCENT, RING, "awc"),
+        ref.dpsgd(DESCENT, RING, "atc"),
     ),
     "delay_by_one": lambda: (
         gossamer.delay_by_one(SGD, NUM_REPLICAS),

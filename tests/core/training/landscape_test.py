@@ -290,6 +290,8 @@ def test_large_steps_fail_synchronously_and_converge_on_the_ring(digits):
     synchronous = digit_losses(
         digits, lambda inner: optax.chain(gossip.all_reduce(), inner), range(8)
     )
-    ring = digit_losses(digits, lambda inner: gossip.dpsgd(inner, topology.ring(6)), range(8))
+    ring = digit_losses(
+        digits, lambda inner: gossip.dpsgd(inner, topology.ring(6), order="awc"), range(8)
+    )
     assert np.sum(synchronous < 0.5) <= 1
     assert np.sum(ring < 0.5) >= 5

@@ -7,6 +7,7 @@ import numpy as np
 import optax
 import pytest
 
+import gossamer
 from gossamer.core import learners
 from gossamer.core.gossip import gossip, local_sgd, topology
 from gossamer.core.gradient_compression import sparsification
@@ -105,8 +106,9 @@ def test_single_learner_takes_an_sgd_step(key):
 @pytest.mark.slow
 def test_learners_follow_the_dense_mixing_matrix(key):
     ring = topology.ring(4)
-    optimizer = gossip.dpsgd(optax.sgd(0.1), ring)
-    step = learners.parallelize(train_step(quadratic, optimizer, axis_name="learner"), 4)
+    optimizer = gossip.dpsgd(optax.sgd(0.1), ring, order="awc")
+    step = train_step(quadratic, optimizer, axis_name="learner", consensus_every=1)
+    step = learners.parallelize(step, 4)
     state = init_state({"x": jnp.ones(3)}, optimizer, key, num_learners=4)
     targets = np.random.default_rng(0).normal(size=(3, 4, 3)).astype(np.float32)
     x = np.ones((4, 3))
@@ -348,9 +350,20 @@ def test_without_global_messages_a_bad_gradient_counts_as_zero():
 def test_a_mean_that_acts_now_and_then_does_not_pass_for_consensus():
     optimizer = optax.chain(local_sgd.every(gossip.all_reduce(), 2), optax.sgd(1.0))
     state = init_state(jnp.zeros(()), optimizer, jax.random.key(0), num_learners=2)
-    step = learners.parallelize(train_step(mean_of_valid, optimizer, axis_name="learner"), 2)
+    step = train_step(mean_of_valid, optimizer, axis_name="learner", consensus_every=1)
+    step = learners.parallelize(step, 2)
     batch = {"valid": np.ones((2, 1), "f4"), "x": np.array([[0], [4]], "f4")}
     assert step(state, batch)[1]["consensus_distance"].tolist() == [4, 4]
+
+
+@pytest.mark.slow
+def test_no_default_metric_sends_the_weights(key):
+    optimizer = gossamer.local_steps(optax.sgd(0.1), 50)
+    state = init_state({"x": jnp.ones(2**16)}, optimizer, key, num_learners=4)
+    step = jax.pmap(train_step(quadratic, optimizer, axis_name="learner"), "learner")
+    traffic = gossamer.measure_traffic(step, state, jnp.ones((4, 2**16)))
+    # One exchange in 50 steps, and a few scalars in each.
+    assert traffic.num_bytes == pytest.approx(traffic.dense_bytes / 50, rel=0.01)
 
 
 @pytest.mark.slow

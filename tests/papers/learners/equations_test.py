@@ -112,7 +112,7 @@ def test_the_schedule_of_section_4b():
 
 def test_dpsgd_with_one_random_partner():
     pairs = np.kron(np.eye(L // 2), np.full((2, 2), 0.5))
-    optimizer = gossamer.dpsgd(SGD, topology.random_matching(L, seed=0))
+    optimizer = gossamer.dpsgd(SGD, topology.random_matching(L, seed=0), order="awc")
     assert_close(train(optimizer), equation_2(shuffled(pairs)))
 
 

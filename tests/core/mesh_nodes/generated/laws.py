@@ -137,7 +137,7 @@ def make_optimizer(method, num_nodes, devices_of_node):
     inner, mixing = {
         "local_steps": (gossamer.local_steps(SGD, 100), np.eye(num_nodes)),
         "lean_steps": (gossamer.local_steps(SGD, 100, lean=True), np.eye(num_nodes)),
-        "gossip": (gossamer.dpsgd(SGD, ring), ring.matrix()),
+        "gossip": (gossamer.dpsgd(SGD, ring, order="awc"), ring.matrix()),
         "scalecom": (optax.chain(gossamer.scalecom(4, beta=1.0, dense=False), SGD), None),
     }[method]
     # The optimizer sees one vector, and so compiles in a fraction of the time. Lean steps would
