@@ -7,6 +7,7 @@ from typing import Annotated
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards.texts import show
 from ..speech.config.run import PolicyName
 from ._parsing import parse
@@ -19,6 +20,7 @@ examples:
   gossamer audit runs/quantized                    a run with quantization-aware training
   gossamer audit runs/float --quantize int4_max    post-training quantization of a float model
   gossamer audit runs/external4                    a quantized language model"""
+_OUTPUTS = "audit.txt", "sensitivities.json", "weights.png", "sensitivities.png", "clips.png"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,6 +35,8 @@ class Arguments:
     """Number of validation batches used to measure sensitivity to quantization."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder. Defaults to `quantization` in the run folder, or to `runs/MODEL-POLICY`."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -58,10 +62,9 @@ def main(words: list[str]) -> int:
     folder = Path("runs") / f"{path.stem}-{arguments.quantize}"
     if arguments.quantize is None:
         folder = path / "quantization"
-    quantization_report.write_report(
-        arguments.model,
-        arguments.quantize,
-        arguments.output or folder,
-        num_batches=arguments.batches,
-    )
+    folder = arguments.output or folder
+    with own_files.protect([folder / name for name in _OUTPUTS], overwrite=arguments.overwrite):
+        quantization_report.write_report(
+            arguments.model, arguments.quantize, folder, num_batches=arguments.batches
+        )
     return 0

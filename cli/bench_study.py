@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Annotated
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards.texts import show
 from ..vision.study_config import StudyConfig
 from ._parsing import parse
@@ -22,6 +23,7 @@ examples:
   gossamer bench study --scale cifar --part 1 8        one of eight processes
   gossamer bench study --table-only                    only the table of finished runs"""
 _COMMON = ("--scale", "--data", "--networks", "--methods", "--batches", "--seeds", "--run")
+_OUTPUTS = "table.txt", "accuracy.png", "learning_rates.png", "slices.png"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -35,6 +37,8 @@ class Arguments(StudyConfig):
     finished runs."""
     table_only: bool = False
     """Skip training, and only write the table and plots for finished runs."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -51,13 +55,15 @@ def main(words: list[str]) -> int:
     from ..core import processes
     from ..vision import study as studies
 
-    if not arguments.table_only:
-        # The table and plots are rewritten as the study goes on, by one process of several.
-        for _ in studies.run(study, arguments.run, part=arguments.part):
-            if processes.is_first():
-                _report(study, arguments.run)
-    if processes.is_first():
-        show(f"\n{_report(study, arguments.run)}")
+    outputs = [arguments.run / name for name in _OUTPUTS]
+    with own_files.protect(outputs, overwrite=arguments.overwrite):
+        if not arguments.table_only:
+            # The table and plots are rewritten as the study goes on, by one process of several.
+            for _ in studies.run(study, arguments.run, part=arguments.part):
+                if processes.is_first():
+                    _report(study, arguments.run)
+        if processes.is_first():
+            show(f"\n{_report(study, arguments.run)}")
     return 0
 
 

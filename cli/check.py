@@ -11,7 +11,7 @@ from pathlib import Path
 import tyro
 
 from ..core import installation
-from ..core.files import whole_file
+from ..core.files import own_files, whole_file
 from ..core.guards.texts import show
 from ._devices import comparison, report
 from ._devices.check import Check, Devices
@@ -37,12 +37,20 @@ class _Arguments:
     """Checks to run. Defaults to all checks."""
     output: Path = Path("gossamer-check.json")
     """File to write the report to."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer check`` with the words after it; returns the exit status."""
     arguments = parse(_Arguments, words, "check", DESCRIPTION)
     whole_file.check_folder(arguments.output)
+    with own_files.protect([arguments.output], overwrite=arguments.overwrite):
+        return _run_all(arguments)
+
+
+def _run_all(arguments: _Arguments) -> int:
+    """Runs the checks, and updates the report before each one; returns the exit status."""
     devices, of_cpu = comparison.find_devices()
     from ._devices import catalog  # late: it imports flax and the fields
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import tyro
 
+from ..core.files import own_files
 from ..core.guards.texts import show
 from ._messages import HELP_FLAGS
 from ._parsing import parse
@@ -90,6 +91,8 @@ class An4:
     """Corpus folder, which contains `etc` and `wav`."""
     output: Path = Path("an4.tsv")
     """Manifest to write."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -112,6 +115,8 @@ class Switchboard:
     fisher_transcripts: tuple[Path, ...] = ()
     """Fisher transcripts (LDC2004T19, LDC2005T19). Without the audio, they are used only for
     language models."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -143,6 +148,8 @@ class Synthetic:
     """Random seed."""
     processes: int | None = None
     """Number of worker processes. Defaults to one per CPU core."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -193,7 +200,8 @@ def _list_an4(words: list[str]) -> int:
     arguments = parse(An4, words, "corpus an4", AN4)
     from ..speech.corpora import an4
 
-    rows = an4.write_manifest(arguments.folder, arguments.output)
+    with own_files.protect([arguments.output], overwrite=arguments.overwrite):
+        rows = an4.write_manifest(arguments.folder, arguments.output)
     num_speakers = len({row.speaker for row in rows})
     show(f"{arguments.output}: {len(rows):,} recordings of {num_speakers} speakers")
     left_out = ", ".join(an4.LEFT_OUT)
@@ -210,10 +218,14 @@ def _list_switchboard(words: list[str]) -> int:
     arguments = parse(Switchboard, words, "corpus switchboard", SWITCHBOARD)
     from ..speech.corpora import ldc
 
-    # All options but `output` are folders of the corpora, named as the fields of `Sources`.
+    # The other options are folders of the corpora, named as the fields of `Sources`.
     options = dataclasses.asdict(arguments)
-    output = options.pop("output")
-    gathered = ldc.build(output, ldc.Sources(**options))
+    output, overwrite = options.pop("output"), options.pop("overwrite")
+    names = [f"{ldc.NAME}.tsv", "sentences.txt"]
+    if arguments.hub5_audio:
+        names += [f"{ldc.NAME}.stm", f"{ldc.NAME}.glm"]
+    with own_files.protect([output / name for name in names], overwrite=overwrite):
+        gathered = ldc.build(output, ldc.Sources(**options))
     show(f"{'split':<8}{'conversations':>14}{'utterances':>12}{'hours':>8}{'words':>10}")
     for split in ("train", "dev", "test"):
         segments = [row.segment for row in gathered.rows if row.split == split]
@@ -256,7 +268,10 @@ def _synthesize(words: list[str]) -> int:
         max_seconds=arguments.max_seconds,
         seed=arguments.seed,
     )
-    with progress.Amount(arguments.hours, "hours") as amount:
+    with (
+        own_files.protect([arguments.output / "synthetic.tsv"], overwrite=arguments.overwrite),
+        progress.Amount(arguments.hours, "hours") as amount,
+    ):
         result = synthetic_corpus.build(
             arguments.output,
             plan,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards.texts import show
 from ..speech.config import bundled, fine_tuning_folder, hybrid_folder
 from . import _classifiers
@@ -40,6 +41,7 @@ examples:
   gossamer evaluate runs/resnet18 --data my/images   the same classifier, on other images
   gossamer evaluate runs/translation --beam 8        a translation model (default beam width: 4)"""
 _COMMON = ("--data", "--beam", "--language", "--words", "--language-model", "--tune")
+_SCLITE_FILES = "reference.stm", "hypothesis.ctm", "rules.glm", "scores.tsv"
 
 GRID = {  # what `--tune` tries
     "language_weight": (0.1, 0.2, 0.3, 0.5),
@@ -78,6 +80,8 @@ class Arguments(ModelOptions):
     """Text normalization for scoring. `whisper` transcribes like `gossamer transcribe` and applies
     Whisper's rules for numbers, spellings and contractions. `auto` does the same for Parakeet and
     Whisper models, and when hotwords are used."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -99,6 +103,13 @@ def main(words: list[str]) -> int:
     """
     arguments = parse_search(_parse, words, lambda parsed: parsed.run)
     arguments.check()
+    outputs = [arguments.sclite / name for name in _SCLITE_FILES] if arguments.sclite else []
+    with own_files.protect(outputs, overwrite=arguments.overwrite):
+        return _evaluate(arguments, words)
+
+
+def _evaluate(arguments: Arguments, words: list[str]) -> int:
+    """Scores the model in the way that suits its kind; returns the exit status."""
     has_classifier = (Path(arguments.run) / "classifier.safetensors").exists()  # or one of texts
     if has_classifier or _classifiers.has_image_classifier(arguments.run):
         return _evaluate_classifier(arguments)

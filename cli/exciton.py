@@ -11,6 +11,7 @@ import numpy as np
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards import limits
 from ..core.guards.texts import show
 from ._parsing import parse
@@ -91,6 +92,8 @@ class Arguments:
     """Energy axis of the figures: meV relative to the band gap, or photon energy in eV."""
     vector: Literal["pdf", "svg"] | None = None
     """Also save the figures in this vector format."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -125,7 +128,8 @@ def main(words: list[str]) -> int:
     folder = f"exciton-{material.name.replace('/', '-')}{'-magnetic' if is_magnetic else ''}"
     folder = arguments.output or Path("runs") / folder
     solve = _solve_magnetic if is_magnetic else _solve_electric
-    with jax.enable_x64(True):
+    outputs = [folder / name for name in _name_outputs(is_magnetic, arguments.vector)]
+    with own_files.protect(outputs, overwrite=arguments.overwrite), jax.enable_x64(True):
         with Console(stderr=True).status(f"Solving {material.name} at {len(fields)} fields ..."):
             study, write_table, write_report = solve(arguments, material, fields)
         folder.mkdir(parents=True, exist_ok=True)
@@ -136,6 +140,20 @@ def main(words: list[str]) -> int:
         show(f"note: {note}", file=sys.stderr)
     show(page)
     return 0
+
+
+def _name_outputs(is_magnetic: bool, vector: str | None) -> list[str]:
+    """Returns the names of the tables, the figures and the page."""
+    from ..physics.excitons import report
+
+    tables = ["levels.csv"] if is_magnetic else ["states.csv", "spectra.csv"]
+    figures = ["fan"] if is_magnetic else list(report.FIGURES)
+    suffixes = ["png", vector] if vector else ["png"]
+    return [
+        *tables,
+        *(f"{name}.{suffix}" for name in figures for suffix in suffixes),
+        "exciton.html",
+    ]
 
 
 def _solve_electric(arguments: Arguments, material, fields: np.ndarray):

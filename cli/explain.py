@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files, whole_file
 from ..core.guards.texts import as_json, show
 from ..language.config import Columns
 from ._parsing import parse
@@ -80,6 +81,8 @@ class Arguments:
     against: str | None = None
     """Contrast class: explain why the text is assigned its class rather than this one. Requires an
     index of the training examples."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 class _Method(NamedTuple):
@@ -101,6 +104,10 @@ def main(words: list[str]) -> int:
         raise ValueError("give one text, or a file of them by `--texts`.")
     if arguments.texts is not None and (arguments.span or arguments.label or arguments.against):
         raise ValueError("`--span`, `--label` and `--against` are of one text, not of `--texts`.")
+    # Indexing the training texts takes long, so a file that the user names is checked before it.
+    named_output = arguments.page if arguments.texts is None else arguments.output
+    whole_file.check_not_input([named_output], [arguments.run, arguments.corpus, arguments.texts])
+    own_files.check([named_output], overwrite=arguments.overwrite)
     method = _by_variants(arguments) if _is_packed(arguments) else _by_index(arguments)
     if arguments.texts is not None:
         show(_explain_file(arguments.texts, arguments, method))
@@ -223,7 +230,6 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
     """
     from rich.console import Console
 
-    from ..core.files import whole_file
     from ..language.explanation import page
 
     path = arguments.page or method.folder / "explanation.html"
@@ -231,19 +237,20 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
     whole_file.check_not_input([path], [arguments.run, method.corpus])
     label = _find_class("--label", arguments.label, method.classes)
     against = _find_class("--against", arguments.against, method.classes)
-    explanation = method.explain(
-        text, label=label, **({"against": against} if method.indexed else {})
-    )
-    page.show(explanation, Console(), indexed=method.indexed, against=against)
-    command = shlex.join(["gossamer", "explain", *words])
-    page.write_page(
-        explanation,
-        path,
-        command=command,
-        corpus=Path(method.corpus).name,  # without its folder, since a page may be passed on
-        indexed=method.indexed,
-        against=against,
-    )
+    with own_files.protect([path], overwrite=arguments.overwrite):
+        explanation = method.explain(
+            text, label=label, **({"against": against} if method.indexed else {})
+        )
+        page.show(explanation, Console(), indexed=method.indexed, against=against)
+        command = shlex.join(["gossamer", "explain", *words])
+        page.write_page(
+            explanation,
+            path,
+            command=command,
+            corpus=Path(method.corpus).name,  # without its folder, since a page may be passed on
+            indexed=method.indexed,
+            against=against,
+        )
     return path
 
 
@@ -259,15 +266,15 @@ def _find_class(option: str, name: str | None, classes: Sequence[str]) -> int | 
 
 def _explain_file(texts: Path, arguments: Arguments, method: _Method) -> Path:
     """Writes a line of JSON for each text of a file; returns the path of these lines."""
-    from ..core.files import whole_file
     from ..language import explanation
     from ..language.texts import data
 
     path = arguments.output or method.folder / "explanations.jsonl"
     whole_file.check_folder(path)
     whole_file.check_not_input([path], [arguments.run, method.corpus, texts])
-    explanations = method.explain_all(data.read_texts(texts, method.columns))
-    whole_file.write_text(
-        path, "".join(f"{as_json(explanation.describe(result))}\n" for result in explanations)
-    )
+    with own_files.protect([path], overwrite=arguments.overwrite):
+        explanations = method.explain_all(data.read_texts(texts, method.columns))
+        whole_file.write_text(
+            path, "".join(f"{as_json(explanation.describe(result))}\n" for result in explanations)
+        )
     return path

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core import spellings
-from ..core.files import whole_file
+from ..core.files import own_files, whole_file
 from ..core.guards.texts import show
 from ._parsing import parse
 from .quantities import Energy, Length, read_number
@@ -40,6 +40,8 @@ examples:
   gossamer fit-exciton flake.csv --reference substrate.csv --material WS2/SiO2 --oxide 285
   gossamer fit-exciton 4K.asc 50K.asc 100K.asc 200K.asc --unit nm --material WSe2/SiO2"""
 _COMMON = ("--material", "--kind", "--window", "--lines", "--free", "--unit", "--output")
+_OUTPUTS = "parameters.csv", "lines.csv", "fit.png", "fit.html"
+_SERIES_OUTPUTS = "map.png", "series.png", "series.html"  # besides its tables
 
 DEFAULT = "WSe2/hBN"
 FAR = 80.0  # meV: further off, the lines are those of another material
@@ -111,6 +113,8 @@ class Arguments:
     """Value of the swept variable for each spectrum in a series, such as `4K 50K`, `20nW 1uW`,
     `0T 9T` or `m2V 0V` (`m2V` means -2 V). By default, values are read from column titles, file
     names or file headers."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -122,14 +126,7 @@ def main(words: list[str]) -> int:
     arguments = parse(Arguments, words, "fit-exciton", DESCRIPTION, common=_COMMON)
     # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    import jax
-    from rich.console import Console
-
-    from ..core.files import text_table
     from ..physics.excitons.files.series_file import has_series
-    from ..physics.excitons.fitting import FREE
-    from ..physics.excitons.measured import fit_figure
-    from ..physics.excitons.measured import study as fit_study
 
     start = _find_start(arguments)
     setup, command = _set_up(arguments, start), shlex.join(["gossamer", "fit-exciton", *words])
@@ -138,11 +135,28 @@ def main(words: list[str]) -> int:
         _fit_series(arguments, start, setup, command)
         return 0
     folder = arguments.output or Path("runs") / f"fit-{arguments.file.stem}"
-    # The lines.csv of an earlier fit is there to be edited, fitted again, and replaced.
+    # With `--overwrite`, the lines.csv of an earlier fit can be edited, fitted again and replaced.
     tables = (
         ["parameters.csv"] if (folder / "fit.png").exists() else ["parameters.csv", "lines.csv"]
     )
     whole_file.check_not_input([folder / name for name in tables], [arguments.file])
+    with own_files.protect([folder / name for name in _OUTPUTS], overwrite=arguments.overwrite):
+        _fit_one(arguments, start, setup, folder, command)
+    return 0
+
+
+def _fit_one(
+    arguments: Arguments, start: "Material", setup: "Setup", folder: Path, command: str
+) -> None:
+    """Fits the material to one file, prints its parameters, and writes `_OUTPUTS`."""
+    import jax
+    from rich.console import Console
+
+    from ..core.files import text_table
+    from ..physics.excitons.fitting import FREE
+    from ..physics.excitons.measured import fit_figure
+    from ..physics.excitons.measured import study as fit_study
+
     measured = _read(arguments)
     if measured.lines and any(setup):
         raise ValueError(
@@ -174,7 +188,6 @@ def main(words: list[str]) -> int:
     rows = [(name, *study.describe(name), fit_study.UNITS[name]) for name in FREE]
     show(text_table.align([("parameter", "value", "error", "unit"), *rows], right=(1,)))
     show(f"{figure}\n{page}")
-    return 0
 
 
 def _fit_series(arguments: Arguments, start: "Material", setup: "Setup", command: str) -> None:
@@ -201,10 +214,12 @@ def _fit_series(arguments: Arguments, start: "Material", setup: "Setup", command
     folder = arguments.output or Path("runs") / f"fit-{name}"
     tables = series_report.list_tables(series.quantity, folder)
     whole_file.check_not_input(tables, [arguments.file, *arguments.more])
-    with jax.enable_x64(True), Amount(len(series.spectra), "spectra") as amount:
-        fit = fit_series(start, series, setup, lambda: amount.advance(1))
-    folder.mkdir(parents=True, exist_ok=True)
-    paths = series_report.write_series(fit, folder, command)
+    outputs = [*tables, *(folder / name for name in _SERIES_OUTPUTS)]
+    with own_files.protect(outputs, overwrite=arguments.overwrite):
+        with jax.enable_x64(True), Amount(len(series.spectra), "spectra") as amount:
+            fit = fit_series(start, series, setup, lambda: amount.advance(1))
+        folder.mkdir(parents=True, exist_ok=True)
+        paths = series_report.write_series(fit, folder, command)
     for note in fit.notes:
         show(f"note: {note}", file=sys.stderr)
     header, *rows = series_report.tabulate_series(fit)

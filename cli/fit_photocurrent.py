@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 import tyro
 
 from ..core import spellings
-from ..core.files import whole_file
+from ..core.files import own_files, whole_file
 from ..core.guards import limits
 from ..core.guards.texts import show
 from ._parsing import parse
@@ -70,6 +70,8 @@ class Arguments:
     """Also save the figure in this vector format."""
     output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder. Defaults to `runs/photocurrent-MAP`."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -80,13 +82,21 @@ def main(words: list[str]) -> int:
     error, else 0.
     """
     arguments = parse(Arguments, words, "fit-photocurrent", DESCRIPTION, common=_COMMON)
-    width, radius = arguments.junction_width, arguments.spot
-    if radius is not None and width is None:
+    if arguments.spot is not None and arguments.junction_width is None:
         raise ValueError("`--spot` needs the size of the junction, `--junction-width`.")
     if arguments.bias is not None and arguments.column is not None:
         raise ValueError("`--bias` is for a matrix, `--column` for points in rows; give one.")
     folder = arguments.output or Path("runs") / f"photocurrent-{arguments.file.stem}"
-    whole_file.check_not_input([folder / "map.csv", folder / "parameters.csv"], [arguments.file])
+    tables = [folder / "map.csv", folder / "parameters.csv"]
+    figures = [folder / f"fit.{suffix}" for suffix in ("png", arguments.vector) if suffix]
+    whole_file.check_not_input(tables, [arguments.file])
+    with own_files.protect([*tables, *figures], overwrite=arguments.overwrite):
+        return _fit(arguments, folder)
+
+
+def _fit(arguments: Arguments, folder: Path) -> int:
+    """Fits the map, and writes the results into `folder`; returns the exit status."""
+    width, radius = arguments.junction_width, arguments.spot
     # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     from rich.console import Console

@@ -8,6 +8,7 @@ from typing import Annotated
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards.texts import show
 from ..papers import catalog
 from ._parsing import parse
@@ -24,6 +25,7 @@ examples:
   gossamer paper 2110.11199
   gossamer paper 2203.15176 --full --data an4.tsv"""
 
+_OUTPUTS = "report.html", "figure.png", "result.json"
 _SEEDS = range(1000)  # tests derive a key for each step from the seed, within 32 bits
 
 
@@ -40,6 +42,8 @@ class _Arguments:
     """Random seed for the initial weights, batches and noise, from 0 to 999."""
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/papers")
     """Output folder for all papers' reports and their shared measurements."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -59,9 +63,10 @@ def main(words: list[str]) -> int:
 
     plan = paper.load().FULL if arguments.full else paper.load().SHORT
     folder = folder_of(paper, arguments.run, is_full=arguments.full, seed=arguments.seed)
-    show(f"arXiv:{paper.number}  {paper.subject}\n")
-    command = shlex.join(["gossamer", "paper", *words])
-    claims = report.run(paper, plan, arguments.data, folder, command, arguments.seed)
+    with own_files.protect([folder / name for name in _OUTPUTS], overwrite=arguments.overwrite):
+        show(f"arXiv:{paper.number}  {paper.subject}\n")
+        command = shlex.join(["gossamer", "paper", *words])
+        claims = report.run(paper, plan, arguments.data, folder, command, arguments.seed)
     show(report.for_terminal(paper, claims, is_full=arguments.full))
     show(f"Report: {folder / 'report.html'}")
     return 0

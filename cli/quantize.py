@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 import tyro
 
+from ..core.files import own_files
 from ..core.guards.texts import show
 from . import _classifiers
 from ._parsing import parse
@@ -64,6 +65,8 @@ class _Arguments:
     nbits: bool = False
     """For .onnx output, use the MatMulNBits operator, which keeps weights 4-bit in memory too. On
     AVX2 CPUs this is slower than the default, which unpacks the weights to 8 bits."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 _OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkpoints", "nbits"
@@ -74,7 +77,11 @@ def main(words: list[str]) -> int:
     arguments = parse(_Arguments, words, "quantize", DESCRIPTION, common=_COMMON)
     from ..core.files import locks
 
-    with locks.sole_writer_of_file(arguments.output), locks.sole_writer(arguments.checkpoints):
+    with (
+        locks.sole_writer_of_file(arguments.output),
+        locks.sole_writer(arguments.checkpoints),
+        own_files.protect([arguments.output], overwrite=arguments.overwrite),
+    ):
         _quantize(arguments)
     return 0
 

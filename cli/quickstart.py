@@ -8,11 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from ..core import spellings
-from ..core.files import locks
+from ..core.files import locks, own_files, whole_file
 from ..core.guards.texts import show
 from ..core.runs.progress import Amount
 from ._parsing import parse
-from ._quickstart import own_files
 
 if TYPE_CHECKING:
     from ._quickstart.training import Method, Result
@@ -37,19 +36,27 @@ What to try next:
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/quickstart")
-    """Folder for the report and the weights. Only files that this command wrote are replaced."""
+    """Folder for the report and the weights."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer quickstart`` with the words after it; returns the exit status."""
-    folder = parse(_Arguments, words, "quickstart", DESCRIPTION).run
-    own_files.check(folder, [_PAGE])  # at once; the other names need the seconds of an import
-    with locks.sole_writer(folder), tempfile.TemporaryDirectory() as drafts:
-        show("1. Training an image classifier (Fashion-MNIST) on simulated nodes:\n")
-        from ._quickstart import report, training
+    arguments = parse(_Arguments, words, "quickstart", DESCRIPTION)
+    folder = arguments.run
+    if folder.exists() and not folder.is_dir():
+        raise ValueError(f"{folder} is a file; give `--run` a folder for the results.")
+    show("1. Training an image classifier (Fashion-MNIST) on simulated nodes:\n")
+    from ._quickstart import report, training
 
-        methods = training.list_methods()
-        own_files.check(folder, map(training.name_file, methods))
+    methods = training.list_methods()
+    outputs = [folder / name for name in (_PAGE, *map(training.name_file, methods))]
+    with (
+        locks.sole_writer(folder),
+        own_files.protect(outputs, overwrite=arguments.overwrite),
+        tempfile.TemporaryDirectory() as drafts,
+    ):
         results = [_train(method, Path(drafts)) for method in methods]
         show(f"\n{report.for_terminal(results)}")
 
@@ -58,8 +65,9 @@ def main(words: list[str]) -> int:
         show(transcript)
 
         page = report.render(results, transcript, shlex.join(["gossamer", "quickstart", *words]))
-        weights = {result.file.name: result.file.read_bytes() for result in results}
-        own_files.write(folder, weights | {_PAGE: page.encode(errors="backslashreplace")})
+        for result in results:
+            whole_file.write_bytes(folder / result.file.name, result.file.read_bytes())
+        whole_file.write_text(folder / _PAGE, page)
     show(f"\nReport:          {folder / _PAGE}\nTraining script: {training.__file__}")
     show(_WHAT_NEXT)
     return 0

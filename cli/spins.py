@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards import limits
 from ..core.guards.texts import show
 from ._parsing import parse
@@ -35,6 +36,7 @@ examples:
   gossamer spins --material CrI3 --layers 1:2 --export ovf vtk
   gossamer spins --list"""
 _COMMON = ("--material", "--list", "--layers", "--temperature", "--sizes", "--run")
+_TABLES = "curie.csv", "order.csv", "loops.csv"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -79,6 +81,8 @@ class Arguments:
     """Random seed."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Output folder. Defaults to `runs/spins-MATERIAL`."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
     bulk_moment: float | None = None
     """Bulk magnetic moment, which thick films approach. Defaults to the monolayer value. Couplings
     scale with the square of the moment."""
@@ -123,15 +127,18 @@ def main(words: list[str]) -> int:
     study.check(magnet, settings)
 
     from ..core.runs import folder_lock
+    from ..physics.spins.study import report
 
     folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
     command = shlex.join(["gossamer", "spins", *words])
-    with folder_lock.hold(folder):
-        return _simulate(magnet, settings, folder, arguments.export, command)
+    figures = [f"{name}.png" for name in report.FIGURES]
+    outputs = [folder / name for name in (*_TABLES, *figures, "spins.html")]
+    with folder_lock.hold(folder), own_files.protect(outputs, overwrite=arguments.overwrite):
+        return _simulate(magnet, settings, folder, arguments, command)
 
 
 def _simulate(
-    magnet: "Magnet", settings: "Settings", folder: Path, formats: tuple[str, ...], command: str
+    magnet: "Magnet", settings: "Settings", folder: Path, arguments: Arguments, command: str
 ) -> int:
     """Runs the parts that a folder lacks, and writes the report; returns the exit status."""
     from ..core import interruption
@@ -174,8 +181,12 @@ def _simulate(
                 return 128 + stop.received
     ordered = {name: finished[name] for name in parts if name in finished}
     study.write_tables(ordered, folder)
-    if formats:
-        textures.write_pictures(ordered, folder / "textures", formats)
+    if formats := arguments.export:
+        # Their names hold simulated temperatures. A refusal loses nothing: the parts are saved.
+        names = [f"{name}.{end}" for name in textures.list_pictures(ordered) for end in formats]
+        pictures = [folder / "textures" / name for name in names]
+        with own_files.protect(pictures, overwrite=arguments.overwrite):
+            textures.write_pictures(ordered, folder / "textures", formats)
     show(report.write_figures(magnet, settings, ordered, folder, command))
     for name, error in failed.items():
         show(f"gossamer: {name} failed: {error}", file=sys.stderr)

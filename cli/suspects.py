@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import tyro
 
+from ..core.files import own_files, whole_file
 from ..core.guards.texts import one_line, show
 from ..language.config import Columns
 from ._parsing import parse
@@ -51,6 +52,8 @@ class Arguments:
     relabel: int = 0
     """Relabel this many of the most suspicious examples, where the suggested label is more probable
     than the current one."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
     columns: Columns = dataclasses.field(default_factory=Columns)
 
 
@@ -66,7 +69,6 @@ def main(words: list[str]) -> int:
             raise ValueError(f"`--{name}` must be at least 0, got {getattr(arguments, name)}.")
     if arguments.relabel and arguments.output is None:
         raise ValueError("`--relabel` needs a table to write; name it by `--output`.")
-    from ..core.files import whole_file
     from ..core.runs.progress import Amount
     from ..language.classification import classifier
     from ..language.explanation import label_review, suspects
@@ -97,6 +99,7 @@ def main(words: list[str]) -> int:
         data.check_texts(model.corpus, train := review.train(), model.texts)
     table = arguments.run if model is None else model.corpus
     whole_file.check_not_input([arguments.output], [table])
+    own_files.check([arguments.output], overwrite=arguments.overwrite)
     is_exact = model is not None or arguments.columns.exact_labels
     label_review.check_classes(review, is_exact=is_exact)
     encoder = None if arguments.words_only else minilm.load_minilm()
@@ -129,7 +132,8 @@ def main(words: list[str]) -> int:
             show(f"Labels changed: {len(relabeled):,}.", file=sys.stderr)
         lines = label_review.tabulate(review, suspicions, relabeled)
         separator = "," if arguments.output.suffix.lower() == ".csv" else "\t"
-        whole_file.write_table(arguments.output, lines, separator=separator)
+        with own_files.protect([arguments.output], overwrite=arguments.overwrite):
+            whole_file.write_table(arguments.output, lines, separator=separator)
         show(arguments.output)
     return 0
 

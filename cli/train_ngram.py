@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from ..core import spellings
+from ..core.files import own_files, whole_file
 from ..core.guards.texts import show
 from ._parsing import parse
 
@@ -57,6 +58,8 @@ class Arguments:
     """Relative-entropy pruning threshold in nats. 1e-8 to 1e-6 is typical for millions of words."""
     output: Path
     """File to write; gzipped if its name ends in .gz."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 def main(words: list[str]) -> int:
@@ -66,10 +69,10 @@ def main(words: list[str]) -> int:
     the held-out perplexity.
     """
     arguments = parse(Arguments, words, "train ngram", DESCRIPTION, common=_COMMON)
-    from ..core.files import whole_file
     from ..speech.graphs import arpa, mixing, ngram, pruning
 
     whole_file.check_not_input([arguments.output], arguments.text)
+    own_files.check([arguments.output], overwrite=arguments.overwrite)
     mix_weights = arguments.mix_weight
     if mix_weights and not (
         len(mix_weights) == len(arguments.mix) and min(mix_weights) > 0 and sum(mix_weights) < 1
@@ -100,7 +103,8 @@ def main(words: list[str]) -> int:
         tuning_model, model = (
             pruning.prune(whole, arguments.prune) for whole in (tuning_model, model)
         )
-    arpa.write_arpa(arguments.output, model)
+    with own_files.protect([arguments.output], overwrite=arguments.overwrite):
+        arpa.write_arpa(arguments.output, model)
     perplexity = tuning_model.perplexity(texts.dev)
     total = perplexity.tokens + perplexity.unknown
     show(

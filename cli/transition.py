@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import tyro
 
 from ..core import spellings
+from ..core.files import own_files
 from ..core.guards import user_warnings
 from ..core.guards.texts import show
 from ._parsing import parse
@@ -41,6 +42,11 @@ examples:
   gossamer transition vampire.UCF --materials vampire.mat
   gossamer transition exchange.out --dipoles --moment 3 --field 0.5 0 0 --run runs/in-plane"""
 _COMMON = ("--materials", "--axis", "--sites", "--measurements", "--run")
+_OUTPUTS = (
+    *(f"{name}.csv" for name in ("transition", "couplings", "curves", "sublattices", "magnons")),
+    *(f"{name}.png" for name in ("curves", "sublattices", "phases", "magnons")),
+    "transition.html",
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -80,6 +86,8 @@ class Arguments:
     """Use Ising spins along z."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Output folder. Defaults to a folder in `runs` named after the input file and the settings."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
 
 class _StoppedError(Exception):
@@ -141,7 +149,8 @@ def main(words: list[str]) -> int:
     facts = {"Mean field": f"{as_scale(crystals.mean_field, crystal):.4g} K"}
     show(f"mean field: {facts['Mean field']}")
     config, folder = _name_run(crystal, arguments)
-    with folder_lock.hold(folder):
+    outputs = [folder / name for name in _OUTPUTS]
+    with folder_lock.hold(folder), own_files.protect(outputs, overwrite=arguments.overwrite):
         opened = _open_folder(folder, config, arguments)
         return _scan_and_report(crystal, arguments, opened, words, facts=facts, notes=notes)
 

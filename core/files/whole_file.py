@@ -5,16 +5,20 @@ process or a full disk leaves the previous contents intact.
 """
 
 import contextlib
+import contextvars
 import errno
 import os
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from ..guards import texts
 
 DRAFT_PATTERN = r"\..+\.[0-9a-f]{16}\.part"  # a regular expression for the results of `draft_name`
+
+_rename_hooks: contextvars.ContextVar[tuple[Callable[[Path, Path], None], ...]]
+_rename_hooks = contextvars.ContextVar("rename_hooks", default=())
 
 
 @contextlib.contextmanager
@@ -40,6 +44,8 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         try:
             mode = part.stat().st_mode  # the default mode; some writers make files private
             yield part
+            for hook in _rename_hooks.get():
+                hook(target, part)
             part.chmod(mode)
             os.replace(part, target)
         finally:
@@ -48,6 +54,19 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         if error.errno and error.filename in (None, os.fspath(part)):
             error.filename = os.fspath(path)
         raise
+
+
+@contextlib.contextmanager
+def before_each_rename(hook: Callable[[Path, Path], None]) -> Iterator[None]:
+    """Calls ``hook(target, draft)`` for each file that the block completes in this thread.
+
+    The target's links are resolved. If the hook raises, the target stays as it is.
+    """
+    token = _rename_hooks.set((*_rename_hooks.get(), hook))
+    try:
+        yield
+    finally:
+        _rename_hooks.reset(token)
 
 
 def check_folder(path: str | os.PathLike[str]) -> None:

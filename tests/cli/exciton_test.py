@@ -25,7 +25,7 @@ def test_a_run(tmp_path, capsys, exciton_study, monkeypatch):
     printed = capsys.readouterr()
     assert printed.out.strip() == str(tmp_path / "run/exciton.html")
     assert "2s is lost" in printed.err
-    assert {path.name for path in (tmp_path / "run").iterdir()} == {
+    assert {path.name for path in (tmp_path / "run").glob("[!.]*")} == {
         *("states.csv", "spectra.csv", "exciton.html"),
         *("maps.png", "levels.png", "spectra.png", "waves.png"),
     }
@@ -40,7 +40,7 @@ def test_a_magnetic_field(tmp_path, capsys):
     words = ["--magnetic-field", "0:300:100 kOe", "--electron-mass", "0.36", "--vector", "svg"]
     assert main(["exciton", *words, "--output", str(tmp_path / "run")]) == 0
     assert capsys.readouterr().out.strip() == str(tmp_path / "run/exciton.html")
-    assert {path.name for path in (tmp_path / "run").iterdir()} == {
+    assert {path.name for path in (tmp_path / "run").glob("[!.]*")} == {
         *("levels.csv", "fan.png", "fan.svg", "exciton.html")
     }
     assert "meV at 300 kOe" in (tmp_path / "run/exciton.html").read_text()

@@ -24,7 +24,7 @@ def test_a_matrix_of_wavelengths_and_millivolts(tmp_path, capsys, monkeypatch):
     assert "13 biases from -1 to 4 V, 175 photon energies" in printed.err
     assert "note" not in printed.err
     assert printed.out.splitlines()[-1] == str(folder / "fit.png")
-    assert {path.name for path in folder.iterdir()} == {"fit.png", "map.csv", "parameters.csv"}
+    assert {x.name for x in folder.glob("[!.]*")} == {"fit.png", "map.csv", "parameters.csv"}
     with open(folder / "parameters.csv", newline="") as file:
         rows = {row["parameter"]: row for row in csv.DictReader(file)}
     for name, true in (("field_per_volt", 1.2), ("splitting", simulated.solve()[1])):

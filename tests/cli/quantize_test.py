@@ -29,7 +29,8 @@ def shared(tmp_path_factory):
         patch.setattr(quantized_weights, "cache_dir", lambda: folder / "cache")
         patch.setattr(quantized_weights, "_BATCHES", 3)
         assert main(["quantize", str(original), "--output", str(path)]) == 0
-        assert main(["quantize", str(original), "--output", f"{original}/model.safetensors"]) == 2
+        own_weights = f"{original}/model.safetensors"
+        assert main(["quantize", str(original), "--output", own_weights, "--overwrite"]) == 2
         params = quantized_weights.load(open_checkpoint(original), None, 4)
     assert not list(folder.glob("cache/whisper/*/blocks"))
     floats = open_checkpoint(original).load_params()

@@ -70,7 +70,7 @@ def test_it_runs_again_but_spares_what_the_user_has_changed(shrink, capsys):
     (FOLDER / "dense.msgpack").write_text("mine")
     assert main(["quickstart"]) == 2
     (line,) = capsys.readouterr().err.splitlines()  # so nothing was trained
-    assert "dense.msgpack would be overwritten" in line
+    assert "dense.msgpack: not replaced" in line
     assert (FOLDER / "dense.msgpack").read_text() == "mine"
 
 

@@ -8,9 +8,8 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.cli._quickstart import own_files
 from gossamer.cli.main import main
-from gossamer.core.files import cache_entries
+from gossamer.core.files import cache_entries, own_files
 from gossamer.core.runs import metrics
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
@@ -79,8 +78,9 @@ def test_a_transducer_normalizes_by_the_stored_moments_of_sides(unpack):
 
 def test_the_quickstart_replaces_a_file_that_its_record_names(unpack):
     unpack("0.7.0")
-    own_files.write(Path("runs/quickstart"), {"dense.msgpack": b"new"})
-    assert Path("runs/quickstart/dense.msgpack").read_bytes() == b"new"
+    weights = Path("runs/quickstart/dense.msgpack")
+    assert weights.read_bytes() == b"weights"
+    assert not own_files.find_users_files([weights])
 
 
 @newest_release_first

@@ -29,8 +29,8 @@ import numpy as np
 import safetensors.numpy
 
 import gossamer
-from gossamer.cli._quickstart import own_files
 from gossamer.cli.main import main
+from gossamer.core.files import own_files, whole_file
 from gossamer.language.classification import classifier
 from gossamer.language.hub import bert
 from gossamer.language.texts import data
@@ -353,7 +353,9 @@ def write_formats() -> None:
     compression_test.write(RELEASE, ["scalecom"])
     quantized_network_test.write()
     Path("runs/quickstart").mkdir()
-    own_files.write(Path("runs/quickstart"), {"dense.msgpack": b"weights"})
+    weights = Path("runs/quickstart/dense.msgpack")
+    with own_files.protect([weights], overwrite=False):
+        whole_file.write_bytes(weights, b"weights")
 
     expected = {model: measure_recognizer(model) for model in RECOGNIZERS}
     expected["sides"] = measure_sides()

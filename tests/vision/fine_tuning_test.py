@@ -329,7 +329,7 @@ def test_quantize_takes_the_run(home, capsys):
         ("classify --model run timm", "timm: has no images"),
         ("classify --model timm pets", "`gossamer train vision`"),
         ("evaluate timm --data pets", "timm holds neither an image classifier nor a recognizer"),
-        ("quantize run --output run/classifier.safetensors", "is a file of the model itself"),
+        ("quantize run --output run/classifier.safetensors --overwrite", "of the model itself"),
         ("quantize run --output small.onnx", "must end in .safetensors"),
     ],
 )

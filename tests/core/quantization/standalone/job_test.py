@@ -267,7 +267,7 @@ def test_a_head_for_questions_finds_a_part_of_the_passage(tmp_path):
 @pytest.mark.slow
 def test_bad_input_gets_one_line_and_leaves_no_file(tmp_path, capsys, monkeypatch):
     def refused(words, model, samples, output="small.onnx"):
-        assert quantize(model, samples, output) == 2
+        assert quantize(model, samples, output, "--overwrite") == 2
         assert words in capsys.readouterr().err.splitlines()[-1]
 
     path = onnx_models.write_perceptron(tmp_path / "model.onnx")
