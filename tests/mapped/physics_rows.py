@@ -80,7 +80,12 @@ def heat_bath(seed):
     return sampling(spins.heat_bath, seed, anisotropy=0.1)
 
 
-@row("physics.spins.heat_bath", "physics.spins.over_relaxation", "physics.spins.chain")
+@row(
+    "physics.spins.heat_bath",
+    "physics.spins.over_relaxation",
+    "physics.spins.chain",
+    gradients=False,
+)
 def chained_samplers(seed):
     def make(model):
         return spins.chain(spins.heat_bath(model), spins.repeat(spins.over_relaxation(model), 2))

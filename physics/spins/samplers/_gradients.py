@@ -1,7 +1,8 @@
-"""Guards against derivatives through the discrete choices of a Monte Carlo step.
+"""Guards against derivatives through a sampler, which are not those of a thermal average.
 
-Automatic differentiation holds each choice to accept or reject fixed. It misses how their
-probabilities change, so the derivative of an average comes out wrong, often as exactly zero.
+Automatic differentiation holds each choice to accept or reject fixed, and misses how their
+probabilities change. Even where every move is accepted, two chains with the same random numbers
+drift apart exponentially, so the derivative along one chain grows without bound.
 
 The error is raised only once a cotangent reaches the step. Estimators that apply `stop_gradient` to
 their samples are right, and keep working. Forward mode cannot know whether a tangent will be used,
@@ -21,9 +22,10 @@ from ...tracing import is_traced
 
 _Tree = TypeVar("_Tree")
 _MESSAGE = (
-    "`{}` makes discrete random choices, so automatic differentiation through it does not give the "
-    "derivative of an average. Apply `jax.lax.stop_gradient` to the sampler's parameters, and use "
-    "d<A>/dx = -Cov(A, d(E / kT)/dx) with `jax.grad` of `energy`; or use finite differences."
+    "Automatic differentiation through `{}` does not give the derivative of a thermal average. "
+    "Apply `jax.lax.stop_gradient` to the sampler's parameters, and use reweighting: with "
+    "x = -E / kT from `energy`, weight the samples by `softmax(x - stop_gradient(x))`. "
+    "Or use finite differences."
 )
 
 
@@ -60,17 +62,18 @@ def _guard_jvp(name, axis_name, primals, tangents):
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
-def warn_of_gradient(name: str, value: jax.Array) -> jax.Array:
-    """Returns `value`, and logs if it is differentiated.
+def forbid_tangent(name: str, value: jax.Array) -> jax.Array:
+    """Returns `value`, and raises a `ValueError` as soon as it is differentiated.
 
-    This serves samplers whose spins are integers, which no cotangent ever reaches.
+    This serves samplers whose spins are integers. No cotangent ever reaches them, so
+    `forbid_gradient` would let a derivative of zero pass.
     """
     return value
 
 
-@warn_of_gradient.defjvp
-def _warn_of_gradient_jvp(name, primals, tangents):
-    return primals[0], _log_and_give_nan(tangents[0], sampler=name)
+@forbid_tangent.defjvp
+def _forbid_tangent_jvp(name, primals, tangents):
+    raise ValueError(_MESSAGE.format(name))
 
 
 def _log_and_give_nan(tangent: jax.Array, *, sampler: str) -> jax.Array:

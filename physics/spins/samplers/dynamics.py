@@ -22,6 +22,7 @@ from jax.core import Tracer
 from ...units import BOHR_MAGNETON, BOLTZMANN, GYROMAGNETIC
 from ..model.fields import anisotropies, fields
 from ..model.model import SpinModel
+from ._gradients import forbid_gradient
 from .sampler import Info, Sampler, State, circle, make_init, threefry, words
 
 
@@ -30,6 +31,9 @@ def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sam
 
     The noise has the temperature of the state.  Unlike the Monte Carlo samplers it takes a model
     with dipoles.  Averages have an error proportional to the time step.
+
+    `jax.grad` gives the derivative of one trajectory by the model or the initial spins. A
+    derivative by the temperature has a meaning only for an average, so it raises a `ValueError`.
 
     Args:
         model: vector spins.
@@ -60,9 +64,8 @@ def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sam
 
     def step(key: jax.Array, state: State) -> tuple[State, Info]:
         spins = state.spins
-        size = jnp.sqrt(
-            2 * damping * BOLTZMANN * state.temperature / (GYROMAGNETIC * moment * time_step)
-        )
+        temperature = forbid_gradient("llg", state.temperature, state.temperature)
+        size = jnp.sqrt(2 * damping * BOLTZMANN * temperature / (GYROMAGNETIC * moment * time_step))
         noise = size * _normal(key, spins.shape)
         first = slope(spins, field(spins) + noise)
         guess = spins + time_step * first

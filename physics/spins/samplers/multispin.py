@@ -26,7 +26,7 @@ from ...tracing import as_floats, reject_if
 from ...units import BOLTZMANN
 from ..model.halo import look, surround
 from ..model.model import SpinModel, is_zero
-from ._gradients import warn_of_gradient
+from ._gradients import forbid_tangent
 from .sampler import Info, Sampler, as_first_state, check_temperature, rotate, threefry, words
 
 REPLICAS = 32
@@ -109,7 +109,7 @@ def magnetization(bits: jax.Array) -> jax.Array:
 def _threshold(exchange: Any, state: PackedState, excess: int) -> jax.Array:
     """exp(-2 J excess / kT) as an integer of `BITS` bits."""
     cost = 2 * exchange * excess / (BOLTZMANN * state.temperature)
-    cost = warn_of_gradient("multispin_metropolis", cost)
+    cost = forbid_tangent("multispin_metropolis", cost)
     return jnp.round(jnp.exp(-cost) * 2.0**BITS).astype(jnp.uint32)
 
 

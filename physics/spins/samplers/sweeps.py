@@ -23,7 +23,7 @@ import numpy as np
 from ...tracing import require_concrete
 from ..model.fields import local_field
 from ..model.halo import surround
-from ..model.model import SpinModel, is_zero
+from ..model.model import SpinModel
 from ._gradients import forbid_gradient
 from .sampler import (
     Info,
@@ -161,10 +161,6 @@ def _sweep(model: SpinModel, rule: Rule, name: str, axis_name: str | None) -> Sa
     """A sampler that applies a rule to one color after the other."""
     check_local(model, name)
     lattice = model.lattice
-    # Without anisotropy, heat bath and over-relaxation accept every move of a vector spin.
-    is_differentiable = (
-        name != "metropolis" and model.spin == "vector" and is_zero(model.anisotropy)
-    )
 
     def step(key: jax.Array, state: State) -> tuple[State, Info]:
         seed = words(key)
@@ -186,8 +182,7 @@ def _sweep(model: SpinModel, rule: Rule, name: str, axis_name: str | None) -> Sa
             taken += jnp.sum(accepted, dtype=jnp.float32)
         if axis_name is not None:
             taken = jax.lax.psum(taken, axis_name)
-        if not is_differentiable:
-            spins, taken = forbid_gradient(name, (spins, taken), (model, state), axis_name)
+        spins, taken = forbid_gradient(name, (spins, taken), (model, state), axis_name)
         return state._replace(spins=spins), Info(taken / lattice.num_sites)
 
     return Sampler(make_init(model), step, model)

@@ -1,6 +1,8 @@
-"""Derivatives through discrete choices are errors, and the remedy that they name works."""
+"""Derivatives through samplers are errors, and the remedy that they name works."""
 
 import itertools
+import re
+from pathlib import Path
 
 import jax
 import jax.numpy as jnp
@@ -12,7 +14,9 @@ from gossamer.physics.spins import (
     SpinModel,
     energy,
     heat_bath,
+    llg,
     multispin_metropolis,
+    over_relaxation,
     repeat,
 )
 from gossamer.physics.spins.samplers import _gradients
@@ -36,15 +40,56 @@ def sample(model, temperature=KELVIN, replicas=2):
 @pytest.mark.slow
 def test_the_gradient_by_the_anisotropy_is_an_error():
     slope = jax.grad(lambda x: sample(SpinModel(LATTICE, anisotropy=x)).spins.mean())
-    with pytest.raises(ValueError, match=r"`heat_bath` makes discrete.*finite differences"):
+    with pytest.raises(ValueError, match=r"`heat_bath` does not.*reweighting.*finite differences"):
         jax.jit(slope)(0.1)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    ("make", "spin"),
+    [
+        (heat_bath, "vector"),
+        (over_relaxation, "vector"),
+        (llg, "vector"),
+        (multispin_metropolis, "ising"),
+    ],
+)
+def test_the_gradient_by_the_temperature_is_an_error(make, spin):
+    sampler, key = make(SpinModel(LATTICE, spin=spin)), jax.random.key(0)
+
+    def observe(temperature):
+        state, _ = repeat(sampler, 2).step(key, sampler.init(key, temperature))
+        return jnp.mean(jnp.float32(state[0]))
+
+    with pytest.raises(ValueError, match="use reweighting"):
+        jax.eval_shape(jax.grad(observe), KELVIN)
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_the_guides_reweighting_gives_the_specific_heat_of_finite_differences():
+    guide = (Path(__file__).parents[4] / "docs/spins.md").read_text(encoding="utf-8")
+    names = {}
+    exec("\n".join(re.findall(r"^```python\n(.*?)^```", guide, re.M | re.S)), names)
+    sampler, model = names["sampler"], names["small"]
+
+    @jax.jit
+    def mean_energy(temperature):
+        def measure(key):
+            return energy(model, sampler.step(key, sampler.init(key, temperature, "up"))[0].spins)
+
+        return jax.vmap(measure)(jax.random.split(jax.random.key(3), 1000)).mean()
+
+    expected = (mean_energy(660.0) - mean_energy(540.0)) / (120 * 36 * BOLTZMANN)
+    # Each estimate from 1,000 samples has a standard error of about 5%.
+    assert names["specific_heat"] == pytest.approx(expected, rel=0.2)
 
 
 @pytest.mark.release
 def test_forward_mode_logs_and_gives_nan():
     slope = jax.jacfwd(lambda x: sample(SpinModel(LATTICE, x, spin="ising")).spins.mean())
     _gradients._log_once.cache_clear()
-    with logs(match="discrete random choices"):
+    with logs(match="derivative of a thermal average"):
         assert np.isnan(jax.jit(slope)(1.0))
 
 
