@@ -39,10 +39,10 @@ def score_spans(
     queries: Hidden,
     projections: LayerPairs | None = None,
     *,
-    cosines: bool = False,
-    formula: Formula = "logit",
+    cosines: bool = True,
+    formula: Formula = "loss",
 ) -> SpanScores:
-    """Scores training spans for the spans of queries; with ``formula="loss"``, this is TracIn++.
+    """Scores training spans for the spans of queries, by default by TracIn++ with cosines.
 
     Args:
         model: the classifier, from `hub.bert.load`.
@@ -50,10 +50,10 @@ def score_spans(
         train: [N] training texts with their labels, each with a span hidden, see `spans.hide`.
         queries: [Q] texts with the label that is explained, each with a span hidden.
         projections: of the sketches; by default `draw_projections`.
-        cosines: whether to normalize the gradients, which we recommend. With inner products, a
-            few training spans with large gradients rank first for most queries.
-        formula: the difference that masking makes. "loss" follows the authors' code and is
-            recommended; "mixed" uses the logit for the queries' spans, and "logit" for all spans.
+        cosines: whether to normalize the gradients. With inner products, a few training spans with
+            large gradients rank first for most queries.
+        formula: the difference that masking makes. "loss" follows the authors' code;
+            "mixed" uses the logit for the queries' spans, and "logit" for all spans.
     """
     projections = projections or draw_projections(model)
     scores = score_formulas(
@@ -70,7 +70,7 @@ def score_formulas(
     projections: LayerPairs,
     formulas: Sequence[Formula],
     *,
-    cosines: bool = False,
+    cosines: bool,
 ) -> dict[Formula, SpanScores]:
     """Computes `score_spans` for several formulas, which share their gradients."""
     query_quantities, train_quantities = zip(*map(quantities_of, formulas), strict=True)

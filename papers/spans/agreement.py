@@ -180,7 +180,7 @@ def _test(
         return sketched_scores.multiply_gradients(at, projections, train.hidden, queries)
 
     spans = sketched_scores.score_formulas(
-        model, variants, train.hidden, queries, plain, list(FORMULAS)
+        model, variants, train.hidden, queries, plain, list(FORMULAS), cosines=False
     )
     is_in_class = answers[:, None] == train.hidden.label[None]
     # Each is [queries, texts].

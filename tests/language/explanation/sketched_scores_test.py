@@ -44,12 +44,14 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
     of_texts, of_masked = (
         np.array([gradients(jnp.asarray, v, x) for v in variants]) for x in (ids, masked)
     )
-    found = sketched_scores.score_spans(model, variants, texts, texts, whole)
+    found = sketched_scores.score_spans(
+        model, variants, texts, texts, whole, cosines=False, formula="logit"
+    )
     for scores, g in (found.spans, of_texts - of_masked), (found.whole_texts, of_texts):
         expected = (g @ g.mT).mean(axis=0)
         np.testing.assert_allclose(scores, expected, atol=1e-4 * np.abs(expected).max())
 
-    found = sketched_scores.score_spans(model, variants, texts, texts, whole, cosines=True)
+    found = sketched_scores.score_spans(model, variants, texts, texts, whole, formula="logit")
     for scores, g in (found.spans, of_texts - of_masked), (found.whole_texts, of_texts):
         units = g / np.linalg.norm(g, axis=-1, keepdims=True)
         np.testing.assert_allclose(scores, (units @ units.mT).mean(axis=0), atol=1e-4)
@@ -63,6 +65,14 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
     )
     of_losses = whole_losses - masked_losses
     for formula, of_queries in ("loss", of_losses), ("mixed", of_texts - of_masked):
-        found = sketched_scores.score_spans(model, variants, texts, texts, whole, formula=formula)
+        found = sketched_scores.score_spans(
+            model, variants, texts, texts, whole, cosines=False, formula=formula
+        )
         expected = (of_queries @ of_losses.mT).mean(axis=0)
         np.testing.assert_allclose(found.spans, expected, atol=1e-4 * np.abs(expected).max())
+
+    # By default, the score is the cosine of TracIn++, so an exact copy of a query ranks first.
+    found = sketched_scores.score_spans(model, variants, texts, texts, whole).spans
+    units = of_losses / np.linalg.norm(of_losses, axis=-1, keepdims=True)
+    np.testing.assert_allclose(found, (units @ units.mT).mean(axis=0), atol=1e-4)
+    assert found.argmax(axis=1).tolist() == [0, 1, 2]
