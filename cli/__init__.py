@@ -1,5 +1,1 @@
 """The console script ``gossamer``."""
-
-from ..core.moved_names import keep_attributes as _keep_attributes
-
-_keep_attributes(__name__)

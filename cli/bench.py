@@ -1,6 +1,5 @@
 """``gossamer bench``: list or run benchmarks; records machine and versions."""
 
-import argparse
 import datetime
 import json
 import os
@@ -10,7 +9,6 @@ import sys
 import time
 from pathlib import Path
 
-from ..core import moved_names
 from ..core.files import whole_file
 from ..core.guards.texts import show
 from . import benchmark_scripts
@@ -32,32 +30,6 @@ examples:
 ELSEWHERE = "the others are in the repository's benchmarks folder: run this from a checkout"
 WIDTH = 26  # characters of the column of names
 STUDY = "Compares distributed training methods across batch sizes, on image classification"
-# Benchmarks that tested a paper's claims; their names run `gossamer paper`.
-PAPERS = {
-    "compressed_training": "2104.11125",
-    "hybrid_learners": "2112.01433",
-    "large_step": "2112.01433",
-    "packed_size": "2206.07882",
-    "prompts_fusion": "2206.07882",
-    "stragglers": "2110.11199",
-}
-# Benchmarks whose names run their successors.
-RENAMED = {"text_latency": "fusion", "tuned_alike": "from_scratch"}
-# Other benchmarks of earlier releases: the last release that had each, and the nearest of today's
-# commands. That takes other options and may run for hours, so it is named and not started.
-REMOVED = {
-    "accelerator": ("0.4.0", "paper 2206.07882"),
-    "exported_prompts": ("0.4.0", "bench recognizers"),
-    "exported_search": ("0.4.0", "bench beam_search"),
-    "exported_speed": ("0.4.0", "bench onnx_products"),
-    "float_lora": ("0.8.0", "bench llm_formats"),
-    "hybrid_products": ("0.4.0", "bench transformer_products"),
-    "pretrained_classifier": ("0.4.0", "bench low_bit_training"),
-    "prompts_hybrid": ("0.4.0", "bench hybrid_paired"),
-    "prompts_learners": ("0.3.0", "bench speech_learners"),
-    "prompts_pocketsphinx": ("0.3.0", "bench recognizers"),
-    "span_agreement": ("0.4.0", "paper 2106.04753"),
-}
 
 
 def main(words: list[str]) -> int:
@@ -76,22 +48,6 @@ def main(words: list[str]) -> int:
         show(USAGE.format(names=_list(scripts)))
         return 0
     name, *options = words
-    if name in RENAMED:
-        show(f"{name} is now `gossamer bench {RENAMED[name]}`.", file=sys.stderr)
-        name = RENAMED[name]
-    if name in PAPERS:
-        return _run_paper(name, options)
-    if name == "devices" and name not in scripts:
-        from . import check
-
-        show("Without a checkout, devices is `gossamer check`.", file=sys.stderr)
-        return check.main(options)
-    if name in REMOVED:
-        release, successor = REMOVED[name]
-        raise ValueError(
-            f"the benchmark {name!r} was removed after release {release}, whose checkout still "
-            f"runs it; the nearest today is `gossamer {successor}`."
-        )
     if name not in scripts:
         known = ", ".join(["study", *scripts])
         raise ValueError(
@@ -107,28 +63,7 @@ def main(words: list[str]) -> int:
 
 def _environment(script: Script) -> dict[str, str]:
     """Lets a script, benchmarks/FIELD/NAME.py, and its processes find their helpers."""
-    return os.environ | {moved_names.BENCHMARKS: str(script.path.parents[1])}
-
-
-def _run_paper(name: str, options: list[str]) -> int:
-    """Tests the paper that a benchmark's name stands for; of its options `--figure` is left."""
-    from ..papers import catalog
-    from . import paper
-
-    number = PAPERS[name]
-    description = f"Runs `gossamer paper {number}`."
-    parser = argparse.ArgumentParser(f"gossamer bench {name}", description=description)
-    parser.add_argument("--figure", type=Path, help="where to put a copy of the figure")
-    known, unused = parser.parse_known_args(options)
-    if known.figure:
-        whole_file.check_folder(known.figure)
-    remark = f", which does not take {shlex.join(unused)}" if unused else ""
-    show(f"{name} is `gossamer paper {number}`{remark}.", file=sys.stderr)
-    status = paper.main([number])
-    if known.figure:
-        figure = paper.folder_of(catalog.find(number)) / "figure.png"
-        whole_file.write_bytes(known.figure, figure.read_bytes())
-    return status
+    return os.environ | {"GOSSAMER_BENCHMARKS": str(script.path.parents[1])}
 
 
 def _list(scripts: dict[str, Script]) -> str:

@@ -37,22 +37,6 @@ def parse_search(
     return with_defaults if with_defaults.beam > 1 else parsed
 
 
-# These two checks serve programs of earlier releases; the commands have `load_options`.
-def check_transducer(graph: GraphOptions, name: str) -> None:
-    """Raises ValueError if a transducer is given decoding options of hybrids."""
-    if graph != GraphOptions():
-        raise ValueError(f"{name} is a transducer, which has no graph; leave out `--graph.*`.")
-
-
-def check_hybrid(options: SearchOptions, name: str) -> None:
-    """Raises ValueError if a hybrid is given decoding options of transducers."""
-    if options.is_transducer:
-        raise ValueError(
-            f"{name} is a hybrid, whose words are searched in a graph: use `--graph.beam` and "
-            "`--graph.arpa`."
-        )
-
-
 def _tell_defaults(name: str, *, of_parakeet: object = None) -> Any:
     """Makes the help of an option name the default of each family that takes it."""
     defaults = {

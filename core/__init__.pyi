@@ -9,10 +9,3 @@ from . import onnx_graphs as onnx_graphs
 from . import processes as processes
 from . import quantization as quantization
 from . import training as training
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from . import files as files
-from . import hub as hub
-from . import layers as layers
-from . import runs as runs

@@ -139,9 +139,6 @@ def parallelize(
     return _MovingArguments(jitted, placement, static) if is_auto else jitted
 
 
-spread = parallelize  # its name in release 0.1.0
-
-
 def place(
     tree: Any,
     num_learners: int,

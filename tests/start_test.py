@@ -20,11 +20,10 @@ HEAVY = ("jax", "numpy", "flax", "optax", "tensorflow_datasets", "matplotlib", "
         "from gossamer.cli.main import main; assert main(['--help']) == 0",
         "from gossamer.cli.main import main; assert main(['--version']) == 0",
         "from gossamer.cli.main import main; assert main(['no-such-command']) == 2",
-        "from gossamer.speech import configs, language_model_run_config",
-        "from gossamer.speech.hybrids import hybrid_config",
-        "from gossamer.vision import run_config, study_config",
-        "from gossamer.language import run_config",
-        "from gossamer.language.translation import run_config",
+        "from gossamer.speech.config import hybrid, language_model_run, presets",
+        "from gossamer.vision import config, study_config",
+        "from gossamer.language import config",
+        "from gossamer.language.translation import config",
     ],
 )
 def test_nothing_heavy_is_imported(statement):

@@ -8,7 +8,6 @@ images are never mistaken for prepared ones.
 import contextlib
 import functools
 import hashlib
-import importlib
 import json
 import os
 import pathlib
@@ -208,10 +207,3 @@ def _digest(rows: Sequence[Row], on_error: str, rules: ImageRules) -> str:
         state = row.path.stat()
         digest.update(f"{row} {state.st_size} {state.st_mtime_ns}".encode())
     return digest.hexdigest()[:16]
-
-
-def __getattr__(name: str) -> Any:
-    """Kept for programs of earlier releases: what imports tensorflow-datasets."""
-    if name == "Folder":
-        return getattr(importlib.import_module("._builder", __package__), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

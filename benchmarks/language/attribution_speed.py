@@ -22,7 +22,8 @@ import jax
 import torch_classifier
 
 from gossamer.benchmarks._harness import peers
-from gossamer.core.attribution import Blocks, Padding, gradient_dot, sketch_gradients
+from gossamer.core.attribution import Blocks, gradient_dot, sketch_gradients
+from gossamer.core.attribution.blocks import Padding
 from gossamer.language.classification.losses import Nll
 from gossamer.language.texts.tokens import TEXTS
 

@@ -20,7 +20,8 @@ from pathlib import Path
 import numpy as np
 
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.core.attribution import Blocks, directional_scores, example_gradients
+from gossamer.core.attribution import Blocks
+from gossamer.core.attribution.directional import directional_scores, example_gradients
 from gossamer.language.classification import classifier
 from gossamer.language.classification.losses import Importance, Margin, Nll
 from gossamer.language.explanation import spans

@@ -11,7 +11,3 @@ from .rounds import run_delay_by_one as run_delay_by_one
 from .simulation import Scheme as Scheme
 from .simulation import replay as replay
 from .simulation import simulate as simulate
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .simulation import init_state as init_state

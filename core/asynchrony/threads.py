@@ -89,8 +89,6 @@ class Board:
             self.changed.notify_all()
         return len(self.failures[learner])
 
-    bury = record_failure  # its name in release 0.1.0
-
 
 def live(board: Board, i: int, learn: Learn, update, max_restarts: int, generator) -> None:
     """Runs a learner until the run is over, with restarts after failures.

@@ -19,26 +19,3 @@ from .solvers import LiSSA as LiSSA
 from .unrolling import metagradient_scores as metagradient_scores
 from .unrolling import train_unrolled as train_unrolled
 from .variants import noisy_variants as noisy_variants
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from . import blocks as blocks
-from . import checkpoints as checkpoints
-from . import curvature as curvature
-from . import directional as directional
-from . import gradient_similarity as gradient_similarity
-from . import influence as influence
-from . import kronecker as kronecker
-from . import parameters as parameters
-from . import representer as representer
-from . import sketches as sketches
-from . import solvers as solvers
-from . import spectrum as spectrum
-from . import unrolling as unrolling
-from . import variants as variants
-from .blocks import Padding as Padding
-from .directional import directional_scores as directional_scores
-from .directional import example_gradients as example_gradients
-from .directional import gradient_norms as gradient_norms
-from .influence import inverse_products as inverse_products
-from .variants import continued_variants as continued_variants

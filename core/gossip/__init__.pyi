@@ -16,9 +16,3 @@ from .gossip import dpsgd as dpsgd
 from .gossip import gradient_params as gradient_params
 from .gossip import mix as mix
 from .mixing_matrix import Topology as Topology
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .gossip import DelayState as DelayState
-from .gossip import MixState as MixState
-from .gossip import mix_by as mix_by

@@ -17,7 +17,3 @@ from .sparsification import gtop_k as gtop_k
 from .sparsification import local_top_k as local_top_k
 from .sparsification import random_k as random_k
 from .sparsification import scalecom as scalecom
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .sign import signs as signs

@@ -59,6 +59,3 @@ def _decode(bits: jax.Array, magnitudes: jax.Array, like: jax.Array) -> jax.Arra
     positive = jnp.unpackbits(bits, axis=1, count=like.size)
     signs = 2 * positive.astype(magnitudes.dtype) - 1
     return (magnitudes @ signs / len(magnitudes)).reshape(like.shape)
-
-
-signs = sign_compressor  # its name in release 0.1.0

@@ -9,7 +9,4 @@ deployed model computes the same function as the trained model.
 
 import lazy_loader
 
-from ..moved_names import keep_attributes as _keep_attributes
-
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
-_keep_attributes(__name__)

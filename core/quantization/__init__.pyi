@@ -14,6 +14,7 @@ from .granularity import groups as groups
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Policy as Policy
+from .policy import Rule as Rule
 from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
 from .policy import fake_quantize as fake_quantize
@@ -47,12 +48,3 @@ from .standalone.model import StandaloneModel as StandaloneModel
 from .standalone.model import load_pretrained as load_pretrained
 from .tensor import matmul as matmul
 from .tensor import pack as pack
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .policy import Pattern as Pattern
-from .policy import Rule as Rule
-from .policy import as_json as as_json
-from .policy import dequantize_tree as dequantize_tree
-from .policy import from_json as from_json
-from .policy import is_quantized as is_quantized

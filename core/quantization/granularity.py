@@ -99,8 +99,6 @@ class Granularity:
             )
 
 
-Blocks = Granularity  # its name in release 0.1.0
-
 TENSOR = Granularity()  # One scale for the whole tensor.
 MATRIX = Granularity("matrix")  # One scale for each matrix of a stack [..., in, out].
 CHANNEL = Granularity("channel")  # One scale for each output of a weight [..., in, out].

@@ -10,7 +10,3 @@ from .loop import staged as staged
 from .step import TrainState as TrainState
 from .step import init_state as init_state
 from .step import train_step as train_step
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .loop import State as State

@@ -1,7 +1,7 @@
 """Which names gossamer offers, from its source as griffe reads it: nothing is imported.
 
-A package offers what its stub lists above the line `KEPT`. A listed module that has no stub offers
-its functions and classes that have an example; if there are none, it offers its constants.
+A package offers what its stub lists. A listed module that has no stub offers its functions and
+classes that have an example; if there are none, it offers its constants.
 """
 
 import ast
@@ -13,7 +13,6 @@ from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
 PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "testing", "cli")
 HEADING = "# Section: "  # in a stub, it starts a table of the reference
-KEPT = "# Kept for programs of earlier releases, outside the reference."
 
 
 def read_modules(root: Path) -> dict[Path, Module]:
@@ -52,7 +51,7 @@ def has_example(member: Object) -> bool:
 def offered_by(module: Module) -> dict[str, Object]:
     """The definitions of what a package or a listed module offers, by their names there."""
     if has_stub(module):
-        listing, _, _ = module.filepath.with_suffix(".pyi").read_text("utf-8").partition(KEPT)
+        listing = module.filepath.with_suffix(".pyi").read_text("utf-8")
         imports = [node for node in ast.parse(listing).body if isinstance(node, ast.ImportFrom)]
         return {
             alias.name: _definition((module[node.module] if node.module else module)[alias.name])

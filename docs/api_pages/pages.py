@@ -22,8 +22,8 @@ API reference
 =============
 
 Start with :doc:`gossamer`, which lists the recommended call for each task. Each public name is
-documented once, under its shortest import path. Names from earlier releases that are not listed
-keep working. Array shapes are written ``[batch, time]``.
+documented once, under its shortest import path. Names that are not listed are internal.
+Array shapes are written ``[batch, time]``.
 
 {table}
 

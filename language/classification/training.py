@@ -18,7 +18,8 @@ import numpy as np
 import optax
 
 from ...core import hub, learners
-from ...core.attribution import Blocks, continued_variants
+from ...core.attribution import Blocks
+from ...core.attribution.variants import continued_variants
 from ...core.gossip.gossip import MixState
 from ...core.guards.texts import visible
 from ...core.runs import checkpoint, data_digest, data_paths, folder_lock, progress, run_folder

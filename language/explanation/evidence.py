@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from ...core.attribution import Blocks, directional_scores
+from ...core.attribution import Blocks
+from ...core.attribution.directional import directional_scores
 from ..classification import text_gradients
 from ..classification.classifier import TrainedClassifier, predict_ids
 from ..classification.losses import Margin

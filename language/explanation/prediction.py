@@ -35,8 +35,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from ...core.attribution import Blocks, example_gradients
-from ...core.attribution.directional import fit_blocks
+from ...core.attribution import Blocks
+from ...core.attribution.directional import example_gradients, fit_blocks
 from ..classification.classifier import TrainedClassifier, predict
 from ..classification.losses import Margin
 from ..texts.data import Text, as_arrays, check_texts

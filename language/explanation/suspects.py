@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from ...core.attribution import Blocks, directional_scores, example_gradients
+from ...core.attribution import Blocks
+from ...core.attribution.directional import directional_scores, example_gradients
 from ...core.guards import user_warnings
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Nll

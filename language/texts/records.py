@@ -40,10 +40,3 @@ def load_translations(config: str, split: str, data_dir: str | os.PathLike[str])
         options: Any = {"data_dir": paths.plain_path(data_dir), "file_format": "array_record"}
         builder: Any = data_folder.prepare(lambda: tfds.builder(config, **options))
         return builder.as_data_source(split=split)
-
-
-def __getattr__(name: str) -> Any:
-    """Kept for programs of earlier releases: what imports tensorflow-datasets."""
-    if name in ("Texts", "prepare"):
-        return getattr(importlib.import_module("._builder", __package__), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

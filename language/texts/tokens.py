@@ -26,7 +26,7 @@ import numpy as np
 import regex
 from tokenizers.models import WordPiece
 
-from ...core.attribution import Padding
+from ...core.attribution.blocks import Padding
 
 SPECIAL = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]")
 WORDS = re.compile(r"\w+|[^\w\s]")

@@ -1,5 +1,1 @@
 """Translation by an encoder-decoder Transformer."""
-
-from ...core.moved_names import keep_attributes as _keep_attributes
-
-_keep_attributes(__name__)

@@ -18,10 +18,3 @@ from .solver import solve_exciton as solve_exciton
 from .spectra import absorption as absorption
 from .spectra import free_step as free_step
 from .spectra import photocurrent as photocurrent
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .solver import DEFAULT_STATES as DEFAULT_STATES
-from .solver import LETTERS as LETTERS
-from .solver import TOLERANCE as TOLERANCE
-from .solver import parse_state as parse_state

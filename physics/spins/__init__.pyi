@@ -30,7 +30,3 @@ from .samplers.sweeps import metropolis as metropolis
 from .samplers.sweeps import over_relaxation as over_relaxation
 from .samplers.tempering import tempering as tempering
 from .study.textures import draw_spins as draw_spins
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .observables.curie import default_sampler as default_sampler

@@ -6,10 +6,8 @@ recordings are never mistaken for prepared ones, and it appears only when it is 
 """
 
 import functools
-import importlib
 import os
 from collections.abc import Sequence
-from typing import Any
 
 from ...core.files import record_folder
 from ...core.guards import user_warnings
@@ -45,10 +43,3 @@ def warn_of_skipped(messages: Sequence[str], of: int) -> None:
         reasons = "".join(f"\n  {message}" for message in messages[:3])
         more = f"\n  and {len(messages) - 3} more" if len(messages) > 3 else ""
         user_warnings.warn(f"Left out {len(messages)} of {of} utterances:{reasons}{more}")
-
-
-def __getattr__(name: str) -> Any:
-    """Kept for programs of earlier releases: what imports tensorflow-datasets."""
-    if name in ("Recordings", "prepare"):
-        return getattr(importlib.import_module("._builder", __package__), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -4,8 +4,3 @@ from .word_error import Difference as Difference
 from .word_error import WordErrorRate as WordErrorRate
 from .word_error import paired_difference as paired_difference
 from .word_error import word_error_rate as word_error_rate
-
-# isort: split
-# Kept for programs of earlier releases, outside the reference.
-from .by_set import OVERALL as OVERALL
-from .by_set import assign_words as assign_words

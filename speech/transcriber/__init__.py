@@ -4,7 +4,3 @@ The greedy and the beam search also serve Parakeet, whose networks are compiled 
 
 Each export holds a copy of this package and of `speech.pipeline`, so neither may import JAX.
 """
-
-from ...core.moved_names import keep_attributes as _keep_attributes
-
-_keep_attributes(__name__)

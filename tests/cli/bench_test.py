@@ -7,7 +7,6 @@ import pytest
 
 from gossamer.benchmarks._harness.plain_errors import run
 from gossamer.cli import bench, benchmark_scripts
-from gossamer.papers import catalog
 
 SCRIPT = '''"""Counts, against a peer that no one has.
 
@@ -124,24 +123,3 @@ def test_a_missing_input_of_a_script_is_one_line(tmp_path, monkeypatch):
     monkeypatch.delenv("GOSSAMER_DEBUG", raising=False)
     with pytest.raises(SystemExit, match=r"list\.tsv: no such file; check the path\.$"):
         run((tmp_path / "list.tsv").read_text)
-
-
-@pytest.mark.slow
-@pytest.mark.checkout
-def test_a_removed_benchmark_names_a_successor_that_exists(monkeypatch):
-    found = benchmark_scripts.find()
-    monkeypatch.setattr(benchmark_scripts, "find", lambda: found)
-    for name, (release, successor) in bench.REMOVED.items():
-        with pytest.raises(ValueError, match=f"release {release}.*`gossamer {successor}`"):
-            bench.main([name, "--its-option"])
-        command, target = successor.split()
-        assert name not in found
-        assert target in found if command == "bench" else catalog.find(target)
-
-
-@pytest.mark.slow
-@pytest.mark.checkout
-def test_an_old_name_runs_its_successor(monkeypatch):
-    monkeypatch.setattr(bench, "_run", lambda script, options: (script.name, options))
-    assert bench.main(["text_latency", "--turns", "6"]) == ("fusion", ["--turns", "6"])
-    assert bench.main(["tuned_alike"]) == ("from_scratch", [])

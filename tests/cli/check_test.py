@@ -6,7 +6,6 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.cli import benchmark_scripts
 from gossamer.cli._devices import catalog, comparison
 from gossamer.cli._devices.check import Check, Trial
 from gossamer.cli.main import main
@@ -101,12 +100,6 @@ def test_bad_input_writes_nothing(words, message, capsys, tmp_path):
     assert main(["check", *words]) == 2
     assert message in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
-
-
-def test_without_a_checkout_the_benchmark_of_devices_is_the_check(offer, monkeypatch):
-    offer(mine=lambda: np.nan)
-    monkeypatch.setattr(benchmark_scripts, "find", dict)
-    assert main(["bench", "devices"]) == 1
 
 
 @pytest.mark.release

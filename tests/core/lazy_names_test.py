@@ -11,7 +11,6 @@ import gossamer
 
 assert "gossamer.core.gossip" not in sys.modules
 assert gossamer.core.gossip.__name__ == "gossamer.core.gossip"
-assert gossamer.core.files.__name__ == "gossamer.core.files"
 assert "jax" not in sys.modules
 assert gossamer.core.gossip.unroll.unroll.__name__ == "unroll"
 assert not hasattr(gossamer.core, "no_such_package")

@@ -8,6 +8,8 @@ import numpy as np
 import optax
 
 from gossamer.core import attribution
+from gossamer.core.attribution import directional
+from gossamer.core.attribution.variants import stepped_variants
 from gossamer.core.training import landscape, weight_noise
 
 from ..arrays import draw
@@ -58,7 +60,7 @@ def tracin_f(seed):
 def tracin_of_a_divided_training_set(seed):
     def score(model, train):
         params, queries = model
-        variants = attribution.variants.stepped_variants(loss, params, [train[0]], step_size=0.1)
+        variants = stepped_variants(loss, params, [train[0]], step_size=0.1)
         return attribution.tracin(loss, [params, *variants], train, queries, engine="gradient")
 
     return score, (weights(seed), examples(2, seed)), examples(6, seed)
@@ -87,10 +89,10 @@ def self_influence(seed):
     return functools.partial(attribution.self_influence, loss), weights(seed), examples(6, seed)
 
 
-@row("core.attribution.directional_scores")
+@row("core.attribution.directional.directional_scores")
 def directional_scores(seed):
     def score(vectors, model):
-        return attribution.directional_scores(loss, model[0], vectors, model[1])
+        return directional.directional_scores(loss, model[0], vectors, model[1])
 
     vectors = jax.tree.map(lambda *x: np.stack(x), weights(seed + 3), weights(seed + 6))
     return score, vectors, (weights(seed), examples(6, seed))

@@ -9,15 +9,16 @@ import optax
 import orbax.checkpoint as ocp
 import pytest
 
+from gossamer.core.gradient_compression import error_feedback, low_rank, sparsification
+from gossamer.core.runs import checkpoint
+
 DRAWN = np.random.default_rng(0).normal(size=(4, 1104)).astype(np.float32)
 GRADIENTS = {"a": DRAWN[:, :64].reshape(4, 8, 8), "b": DRAWN[:, 64:80]}
 GRADIENTS |= {"c": DRAWN[:, 80:].reshape(4, 32, 32)}  # the only one that is not small
 
 
 def begin(name):
-    """Three steps, and the first state; by the paths of modules that all releases have."""
-    from gossamer.core import error_feedback, low_rank, sparsification
-
+    """Three steps, and the first state."""
     compressor = sparsification.clt_k() if name == "scalecom" else low_rank.power_sgd()
     optimizer = optax.chain(error_feedback.error_feedback(compressor, 2), optax.sgd(0.1))
 
@@ -33,8 +34,6 @@ def begin(name):
 
 def write(release, names=("scalecom", "power_sgd")):
     """What made the archive."""
-    from gossamer.core import checkpoint
-
     for name in names:
         advance, first = begin(name)
         folder = Path(release, name).absolute()

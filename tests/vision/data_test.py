@@ -1,5 +1,6 @@
 """Data sets: the bundled one, folders of images, and those of tensorflow-datasets."""
 
+import functools
 import hashlib
 import io
 import pickle
@@ -9,7 +10,8 @@ import pytest
 import tensorflow_datasets as tfds
 from PIL import Image
 
-from gossamer.vision import data, records
+from gossamer.core.files.image_rules import CURRENT_RULES
+from gossamer.vision import _rows, data, records
 
 
 @pytest.fixture
@@ -124,11 +126,18 @@ def test_folders_that_cannot_be_used_are_refused(pictures, tmp_path):
 
 @pytest.mark.slow
 def test_named_data_sets_are_those_of_tensorflow_datasets(pictures, tmp_path, monkeypatch):
+    from ..core.files.record_builder import RecordBuilder
+
     rows = records.list_images(pictures)
 
     def builder(name, *, data_dir, file_format):
         assert (name, file_format) == ("cifar10", "array_record")
-        return records.Folder("cifar10", rows, "raise", data_dir)
+        features = {
+            "image": tfds.features.Image(shape=(None, None, 3)),
+            "label": tfds.features.ClassLabel(names=_rows.class_names(rows)),
+        }
+        generate = functools.partial(_rows.generate, rows, "raise", CURRENT_RULES)
+        return RecordBuilder("cifar10", features, generate, data_dir)
 
     monkeypatch.setattr(tfds, "builder", builder)
     found = data.open_data("cifar10", data_dir=tmp_path / "data")

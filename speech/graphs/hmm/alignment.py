@@ -24,7 +24,6 @@ from .state_graph import NO_WORD, StateGraph
 STAY = 0.5  # self-loop probability, which hardly matters
 _LOG_STAY, _LOG_LEAVE = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
 LARGEST = 4096  # most states of a graph in a batch
-SIZES = (LARGEST,)  # unused; programs of release 0.1.0 may import it
 BAND = 2048  # states that `follow` keeps at each frame: some 75 words behind and 25 ahead
 
 

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from gossamer.core import attribution
+from gossamer.core.attribution.influence import inverse_products
 
 pytestmark = pytest.mark.newest
 TRAIN = np.random.default_rng(0).normal(size=(6, 3)).astype("f4")
@@ -43,7 +44,7 @@ def test_any_number_of_queries_gets_the_custom_gradients(num_queries, is_jitted)
 def test_conjugate_gradients_invert_each_curvature(curvature, float64):
     weights, train = np.float64(WEIGHTS), np.float64(TRAIN)
     found, expected = (
-        attribution.inverse_products(curvature(f), weights, train, train[:1], damping=3).vectors
+        inverse_products(curvature(f), weights, train, train[:1], damping=3).vectors
         for f in (sine, jnp.sin)
     )
     np.testing.assert_allclose(found, expected, rtol=1e-10)

@@ -5,8 +5,12 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.attribution import Blocks, directional_scores, example_gradients, gradient_dot
-from gossamer.core.attribution.directional import gradient_norms
+from gossamer.core.attribution import Blocks, gradient_dot
+from gossamer.core.attribution.directional import (
+    directional_scores,
+    example_gradients,
+    gradient_norms,
+)
 
 
 def draw_network(key):

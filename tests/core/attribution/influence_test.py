@@ -14,8 +14,8 @@ from gossamer.core.attribution import (
     Hessian,
     LiSSA,
     influence_function,
-    inverse_products,
 )
+from gossamer.core.attribution.influence import inverse_products
 
 SOLVERS = [
     CG(steps=20, tolerance=1e-12),

@@ -7,13 +7,9 @@ import numpy as np
 import pytest
 from jax.flatten_util import ravel_pytree
 
-from gossamer.core.attribution import (
-    EKFAC,
-    Fisher,
-    directional,
-    example_gradients,
-    inverse_products,
-)
+from gossamer.core.attribution import EKFAC, Fisher, directional
+from gossamer.core.attribution.directional import example_gradients
+from gossamer.core.attribution.influence import inverse_products
 
 
 def tapped_loss(params, taps, example):

@@ -6,7 +6,8 @@ import numpy as np
 import optax
 import pytest
 
-from gossamer.core.attribution import continued_variants, noisy_variants
+from gossamer.core.attribution import noisy_variants
+from gossamer.core.attribution.variants import continued_variants
 from gossamer.core.training import loop
 
 

@@ -26,7 +26,7 @@ def never(split, skipped):
 
 
 def make_builder(generate, folder):
-    from gossamer.core.files.record_builder import RecordBuilder, tfds
+    from .record_builder import RecordBuilder, tfds
 
     samples = tfds.features.Tensor(shape=(None,), dtype=np.int16, encoding="bytes")
     features = {"text": tfds.features.Text(), "number": np.int64, "samples": samples}

@@ -7,6 +7,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from gossamer.core.guards import outside
@@ -82,14 +83,22 @@ def test_preparing_data_asks_no_bucket(tmp_path, monkeypatch):
     """tensorflow-datasets can look for each new data set at Google; a release has, by default."""
     from tensorflow_datasets.core.utils import gcs_utils
 
-    from gossamer.language.texts import corpora, records
+    from gossamer.core.files import data_folder
+
+    from ..files.record_builder import RecordBuilder
+
+    def prepare(name):
+        def generate(split, skipped):
+            return [{"number": 1}]
+
+        data_folder.prepare(lambda: RecordBuilder(name, {"number": np.int64}, generate, tmp_path))
 
     asked = []
     monkeypatch.setattr(gcs_utils, "exists", asked.append)
-    records.prepare("texts", [corpora.Row("0", "A text.", "a", "train")], tmp_path)
+    prepare("texts")
     assert asked == []
     monkeypatch.setattr(gcs_utils, "_is_gcs_disabled", False)
-    records.prepare("others", [corpora.Row("0", "A text.", "a", "train")], tmp_path)
+    prepare("others")
     assert asked, "the stand-in sees what would be asked"
 
 

@@ -6,13 +6,9 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.attribution import (
-    EKFAC,
-    Fisher,
-    GaussNewton,
-    example_gradients,
-    inverse_products,
-)
+from gossamer.core.attribution import EKFAC, Fisher, GaussNewton
+from gossamer.core.attribution.directional import example_gradients
+from gossamer.core.attribution.influence import inverse_products
 from gossamer.language.classification.losses import (
     Importance,
     Margin,

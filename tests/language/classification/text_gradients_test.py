@@ -4,7 +4,8 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.attribution import Blocks, gradient_norms, sketch_gradients
+from gossamer.core.attribution import Blocks, sketch_gradients
+from gossamer.core.attribution.directional import gradient_norms
 from gossamer.language.classification import losses, text_gradients
 from gossamer.language.config import EncoderConfig
 from gossamer.language.networks import Classifier

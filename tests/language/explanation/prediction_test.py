@@ -4,7 +4,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.attribution import example_gradients
+from gossamer.core.attribution.directional import example_gradients
 from gossamer.language.classification.losses import Margin, Nll
 from gossamer.language.explanation import describe, explain, explain_all
 from gossamer.language.texts.data import BAD, GOOD, as_arrays

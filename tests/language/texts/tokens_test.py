@@ -7,7 +7,12 @@ import numpy as np
 import pytest
 from tokenizers import BertWordPieceTokenizer
 
-from gossamer.core.attribution import Blocks, directional_scores, example_gradients, gradient_norms
+from gossamer.core.attribution import Blocks
+from gossamer.core.attribution.directional import (
+    directional_scores,
+    example_gradients,
+    gradient_norms,
+)
 from gossamer.language.classification.losses import Importance, Nll, Removal
 from gossamer.language.config import EncoderConfig
 from gossamer.language.networks import Classifier

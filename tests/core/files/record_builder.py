@@ -1,13 +1,13 @@
-"""A builder of tensorflow-datasets for a `record_folder`. Kept for programs of earlier releases."""
+"""A builder of tensorflow-datasets, the oracle for `record_folder`."""
 
 import itertools
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ..guards import paths
-from . import data_folder, record_folder
-from .record_folder import Generate, Record
+from gossamer.core.files import data_folder, record_folder
+from gossamer.core.files.record_folder import Generate, Record
+from gossamer.core.guards import paths
 
 tfds = data_folder.import_tfds()
 
