@@ -9,12 +9,12 @@ A network's variables are its "params" and, with a policy, its "clips": those of
 those of weights under "weights".
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import jax
 
-from .policy import Policy, deploy, fake_quantize
+from .policy import Policy, deploy, fake_quantize, is_quantized
 from .quantizer import Params, Quantizer
 from .tensor import Quantized, Tensor
 
@@ -32,6 +32,10 @@ class Layer(Protocol):
 
     def variable(self, col: str, name: str, init_fn: Callable[..., Any], *args: Any) -> Any:
         """A variable of a collection, with its `value`."""
+        ...
+
+    def has_variable(self, col: str, name: str) -> bool:
+        """Whether a collection has such a variable."""
         ...
 
     def sow(self, col: str, name: str, value: Any) -> bool:
@@ -61,6 +65,11 @@ def site_quantizer(
         return None, {}
     clips: Any = {}
     if jax.eval_shape(quantizer.init, x):
+        if not layer.has_variable(CLIPS, name) and not layer.is_mutable_collection(CLIPS):
+            raise ValueError(
+                f"`variables` lack the clipping thresholds of {site_name(layer, name)}. Add them "
+                "to float variables with `model.from_float(variables, *inputs)`."
+            )
         clips = layer.variable(CLIPS, name, quantizer.init, x).value
     return quantizer, clips
 
@@ -87,6 +96,50 @@ def quantize_site(layer: Layer, policy: Policy | None, name: str, x: Tensor) -> 
 
 
 WEIGHTS = "weights"  # key of the weights' clips beside those of the sites
+
+
+def choose_clips(model: Any, params: Any, *inputs: Any, **keywords: Any) -> dict[str, Any]:
+    """Returns the collection "clips" as one batch calls for it, from a pass in float.
+
+    Args:
+        model: a flax module with a `policy`, and a method `survey` that runs all of its layers.
+        params: its float parameters.
+        *inputs: the arguments of that method.
+        **keywords: further ones, or another `method`.
+    """
+    keywords["method"] = keywords.get("method") or "survey"
+    _, noted = model.apply({"params": params}, *inputs, mutable=[CALIBRATION], **keywords)
+    # The float pass visits more sites than the quantized one, where some inputs are already codes.
+    needed = jax.eval_shape(lambda: model.init(jax.random.key(0), *inputs, **keywords))
+    sites = {
+        # `sow` collects the visits of a site in a tuple; each site is visited once.
+        layer: {name: noted[CALIBRATION][layer][name][0] for name in names}
+        for layer, names in needed.get(CLIPS, {}).items()
+    }
+    return sites | {WEIGHTS: fake_quantize(model.policy).init(params)}
+
+
+def split_clips(variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Moves the clips that are trained among "params" into their own collection."""
+    if "params" not in variables:
+        raise ValueError(
+            "for a Linen module, pass the full variables dictionary, such as "
+            f'`{{"params": ...}}`, got the keys {", ".join(map(str, variables)):.80}.'
+        )
+    params = dict(variables["params"])
+    clips = {WEIGHTS: {}, **variables.get(CLIPS, {}), **params.pop(CLIPS, {})}
+    return {**variables, "params": params, CLIPS: clips}
+
+
+def has_codes(variables: Mapping[str, Any]) -> bool:
+    """Whether the weights among a network's variables are quantized already."""
+    return any(map(is_quantized, jax.tree.leaves(variables["params"], is_quantized)))
+
+
+def is_deployed_by_layers(variables: Any) -> bool:
+    """Whether some variables have the form of `deploy_variables`."""
+    is_of_network = isinstance(variables, Mapping) and {*variables} == {"params", CLIPS}
+    return is_of_network and has_codes(variables)
 
 
 def quantize_variables(policy: Policy | None, variables: dict[str, Any]) -> dict[str, Any]:

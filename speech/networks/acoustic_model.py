@@ -19,6 +19,9 @@ References:
     (shared steps).
 """
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
@@ -31,6 +34,7 @@ from . import layers
 from .bound_aware import quantize_before_dropout
 from .layers import Dense
 from .lstm import LSTM
+from .policies import LSTM_POLICIES
 
 
 class AcousticModel(nn.Module):
@@ -42,8 +46,8 @@ class AcousticModel(nn.Module):
     Attributes:
         config: sizes and dropout rates; `AcousticModelConfig.preset` has the papers'.
         num_pdfs: number of classes (tied states); the papers have 32,000.
-        policy: for gossamer's training commands, which quantize the weights separately; by itself
-            it quantizes only activations. In your own loop, use `quantize` or `straight_through`.
+        policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
+            4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
 
     Example:
         >>> from gossamer.speech import AcousticModel, AcousticModelConfig
@@ -57,6 +61,9 @@ class AcousticModel(nn.Module):
     config: AcousticModelConfig
     num_pdfs: int
     policy: Policy | None = None
+
+    named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
+    """The policies that `quantize` accepts by name, which the layers apply themselves."""
 
     def setup(self):
         """See `flax.linen.Module.setup`."""

@@ -13,7 +13,7 @@ import jax.numpy as jnp
 
 from ...core import trees
 from ...core.quantization.policy import Policy, fake_quantize
-from ...core.quantization.sites import CALIBRATION, CLIPS, WEIGHTS
+from ...core.quantization.sites import CLIPS, WEIGHTS, choose_clips
 from .acoustic_model import AcousticModel
 from .language_model import LanguageModel
 from .transducer import Transducer
@@ -52,25 +52,12 @@ def calibrate(
 
     @jax.jit
     def survey(params, batch):  # not closed over, which would compile the weights as constants
-        _, noted = model.apply(
-            {"params": params}, *read(batch), method="survey", mutable=[CALIBRATION]
-        )
-        return noted.get(CALIBRATION, {})
+        return choose_clips(model, params, *read(batch))
 
-    seen = list(itertools.islice(batches, number))
-    if not seen:
+    of_batches = [survey(params, batch) for batch in itertools.islice(batches, number)]
+    if not of_batches:
         raise ValueError("`batches` must hold at least one batch.")
-    first = first_clips(model, params, *jax.eval_shape(read, seen[0]))
-    noted = [survey(params, batch) for batch in seen]
-    clips = jax.tree.map(lambda *values: jnp.mean(jnp.stack(values), axis=0), *noted)
-    # The float pass visits more sites than the quantized one, where some inputs are already codes.
-    sites = {
-        # `sow` collects the visits of a site in a tuple; each site is visited once.
-        layer: {site: clips[layer][site][0] for site in sites}
-        for layer, sites in first.items()
-        if layer != WEIGHTS
-    }
-    return sites | {WEIGHTS: first[WEIGHTS]}
+    return jax.tree.map(lambda *values: jnp.mean(jnp.stack(values), axis=0), *of_batches)
 
 
 def first_clips(model: Network, params: Any, *inputs: Any) -> dict[str, Any]:

@@ -13,6 +13,9 @@ References:
     transducers via end-to-end 4-bit quantization, 2022, arXiv:2206.07882.
 """
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
@@ -24,6 +27,7 @@ from . import layers
 from .bound_aware import quantize_before_dropout
 from .layers import Dense, Embedding
 from .lstm import LSTM
+from .policies import LSTM_POLICIES
 
 State = tuple[LSTMState, ...]  # of each layer, both parts [batch, size]
 
@@ -37,8 +41,8 @@ class LanguageModel(nn.Module):
     Attributes:
         config: sizes and dropout rate; `LanguageModelConfig.preset` has the papers'.
         vocabulary_size: number of labels, the blank (index 0) included.
-        policy: for gossamer's training commands, which quantize the weights separately; by itself
-            it quantizes only activations. In your own loop, use `quantize` or `straight_through`.
+        policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
+            4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
 
     Example:
         >>> from gossamer.speech import LanguageModel, LanguageModelConfig
@@ -52,6 +56,9 @@ class LanguageModel(nn.Module):
     config: LanguageModelConfig
     vocabulary_size: int
     policy: Policy | None = None
+
+    named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
+    """The policies that `quantize` accepts by name, which the layers apply themselves."""
 
     def setup(self):
         """See `flax.linen.Module.setup`."""

@@ -13,7 +13,7 @@ the products, takes float features. Their weights and activations have outliers,
 has a clip per group of 64 inputs and leaves activations in float.
 """
 
-from typing import Literal
+from typing import Any, Literal
 
 from ...core.quantization.granularity import CHANNEL, MATRIX, gates, groups
 from ...core.quantization.policy import Policy
@@ -29,12 +29,20 @@ def named_policy(name: PolicyName | None, kind: Kind = "recurrent") -> Policy | 
     """The policy of a name for a kind of network; None for None."""
     if name is None:
         return None
-    policies = _POLICIES if kind == "recurrent" else _TRANSFORMERS
+    policies = LSTM_POLICIES if kind == "recurrent" else _TRANSFORMERS
     if name not in policies:
         raise ValueError(
             f"`quantize` must be one of {', '.join(policies)} for a {kind} network, got {name!r}."
         )
     return policies[name]
+
+
+def policy_name(policy: Policy | None) -> PolicyName | None:
+    """The name of an LSTM network's policy; None for None."""
+    names: list[Any] = [name for name, named in LSTM_POLICIES.items() if named == policy]
+    if policy is not None and not names:
+        raise ValueError(f"the model's policy must be one of {', '.join(LSTM_POLICIES)}.")
+    return next(iter(names), None)
 
 
 _MATRICES = "encoder_projection|predictor_projection|output|bottleneck|states"
@@ -72,7 +80,7 @@ def _tailored(bits: int) -> Policy:
     return _policy(sawb_plus(bits, gates(4)), sawb_plus(bits, MATRIX), sites=_learned(bits))
 
 
-_POLICIES: dict[str, Policy] = {
+LSTM_POLICIES: dict[str, Policy] = {
     "int4_paper": _tailored(4),
     "int4_max": _policy(max_abs(4, MATRIX), max_abs(4, MATRIX), sites=_maximal(4)),
     "int4_weights": _policy(sawb_plus(4, gates(4)), sawb_plus(4, MATRIX), sites=_maximal(8)),

@@ -15,7 +15,8 @@ References:
     2021, arXiv:2103.09935.
 """
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import ClassVar, NamedTuple
 
 import flax.linen as nn
 import jax
@@ -30,6 +31,7 @@ from . import layers
 from .bound_aware import has_bounded_input, quantize_before_dropout
 from .layers import Dense, Embedding
 from .lstm import LSTM
+from .policies import LSTM_POLICIES
 
 
 class EncoderState(NamedTuple):
@@ -50,8 +52,8 @@ class Transducer(nn.Module):
     Attributes:
         config: sizes and dropout rates; `TransducerConfig.preset` has the papers'.
         vocabulary_size: number of labels, the blank (index 0) included.
-        policy: for gossamer's training commands, which quantize the weights separately; by itself
-            it quantizes only activations. In your own loop, use `quantize` or `straight_through`.
+        policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
+            4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
 
     Example:
         >>> from gossamer.speech import Transducer, TransducerConfig
@@ -66,6 +68,9 @@ class Transducer(nn.Module):
     config: TransducerConfig
     vocabulary_size: int
     policy: Policy | None = None
+
+    named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
+    """The policies that `quantize` accepts by name, which the layers apply themselves."""
 
     def setup(self):
         """Creates the layers of encoder, predictor and joiner, and the auxiliary CTC output."""

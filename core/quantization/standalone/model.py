@@ -28,7 +28,7 @@ from ...onnx_graphs.positions import limit_length
 from ...programs import compiled
 from ..files import packed_file, weight_file
 from ..fusion.inference import Inference
-from ..pretrained import network
+from ..pretrained import network, packed_layers
 from ..pretrained.network import PretrainedNetwork, for_inference
 from . import _answers
 from ._heads import Head
@@ -264,6 +264,8 @@ def load_pretrained(
         >>> loaded.apply(loaded.params, batches[0]).shape
         (32, 32)
     """
+    if packed_file.read_format(path) == packed_layers.FORMAT:
+        return packed_layers.load(path, apply)
     if apply is not None:
         return network.load_pretrained(path, apply, like)
     loaded = network.load_pretrained(path, _no_function)
