@@ -36,7 +36,7 @@ from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
-from .modules import frameworks, numbered_paths
+from .modules import frameworks, named_policies, numbered_paths
 from .policy import Policy, low_bits
 
 _serialization.register()
@@ -117,7 +117,7 @@ Module = TypeVar("Module", bound=_DataclassModule | _NnxModule)
 @overload
 def quantize(
     function: Module,
-    policy: Policy | None = None,
+    policy: Policy | str | None = None,
     *,
     weight_bits: int | None = None,
     activation_bits: int | None = None,
@@ -140,7 +140,7 @@ def quantize(
 ) -> QuantizedNetwork: ...
 def quantize(
     function: Any,
-    policy: Policy | None = None,
+    policy: Policy | str | None = None,
     *,
     weight_bits: int | None = None,
     activation_bits: int | None = None,
@@ -167,7 +167,9 @@ def quantize(
         function: a Flax Linen, Flax NNX or Equinox module, or a function ``(params, *inputs)``.
         policy: the rules that assign quantizers to parameters, by path, and to their input
             activations. Defaults to `low_bits` with the next three arguments, which cannot be
-            combined with `policy`.
+            combined with `policy`. `speech.Transducer`, `speech.AcousticModel` and
+            `speech.LanguageModel` also accept the name of one of the papers' policies, such as
+            "int4_bac"; their `named_policies` lists all names.
         weight_bits: the bit width of weights: 2, 3, 4 (the default) or 8.
         activation_bits: the bit width of activations: 2, 3, 4 (the default), 8, or 32 to leave them
             in float. Layers with 8-bit weights use at least 8-bit activations.
@@ -186,9 +188,10 @@ def quantize(
     Returns:
         For a module, a quantized copy that is an instance of the module's class, with the same
         parameters and methods. If the policy learns clipping thresholds, Linen's `init` adds them
-        to the variables; for NNX and Equinox, ``init(*inputs)`` returns a copy that contains them.
-        For a function, a `QuantizedNetwork` with the same call signature. After training, pass
-        either result to `pack_model` for deployment.
+        to the variables, and ``from_float(variables, *inputs)`` to float variables that are trained
+        already; both start them from the given batch. For NNX and Equinox, ``init(*inputs)``
+        returns a copy that contains them. For a function, a `QuantizedNetwork` with the same call
+        signature. After training, pass either result to `pack_model` for deployment.
 
     Raises:
         ValueError: if a policy rule matches no parameter or activation site, or selects a parameter
@@ -204,18 +207,22 @@ def quantize(
     """
     options = {"weight_bits": weight_bits, "activation_bits": activation_bits, "keep": keep}
     given: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
+    is_name = isinstance(policy, str) and bool(named_policies.list_policies(function))
     if policy is None:
         policy = low_bits(**given)
-    elif not isinstance(policy, Policy):
+    elif not isinstance(policy, Policy) and not is_name:
         raise TypeError(
             f"`policy` must be a `Policy`, got {policy!r}. To set the bit width, use the keyword "
-            "argument `weight_bits=`."
+            "argument `weight_bits=`. Only gossamer's speech models have named policies."
         )
     elif given:
         raise ValueError(
             f"cannot pass both `policy` and `{next(iter(given))}`, which only configures the "
             "default policy. Remove one of the two arguments."
         )
+    if (module := named_policies.quantize(function, policy)) is not None:
+        return module
+    assert isinstance(policy, Policy)
     if lora is not None and not isinstance(lora, bool):
         raise TypeError(
             f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "

@@ -25,6 +25,7 @@ from ..fusion.inference import Inference
 from ..fusion.program import fuse
 from ..modules import equinox_modules, linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
+from ..sites import is_deployed_by_layers
 from . import _module_file
 
 _serialization.register()  # here, since whatever deploys quantized parameters imports this module
@@ -167,6 +168,12 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
 
     @functools.wraps(function, updated=())
     def apply(params: Any, *inputs: Any, **keywords: Any) -> Any:
+        if is_deployed_by_layers(params):
+            raise ValueError(
+                "`deployed` cannot apply the papers' policies, which the model's own layers "
+                "follow. Call `small.module`, or the model that `quantize` returned, directly with "
+                "these variables."
+            )
         weights = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if is_float_linen and not weights:
             user_warnings.warn(

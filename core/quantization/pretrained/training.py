@@ -17,10 +17,11 @@ from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
 from ..any_network import QuantizedNetwork, find_function
 from ..dequantization import as_floats, warn_of_split_groups
-from ..modules import equinox_modules, frameworks, marks
+from ..modules import equinox_modules, frameworks, marks, named_policies
 from ..modules.frameworks import ModuleFunction, as_function
+from ..policy import dequantize_tree
 from ..scaled_weights import as_scaled
-from . import batch_statistics
+from . import batch_statistics, packed_layers
 from .network import PretrainedNetwork, describe
 
 Network = TypeVar("Network", bound=PretrainedNetwork)
@@ -140,6 +141,8 @@ def pack_model(
             "`variables=` is valid only together with `module=`. For other models, pass the "
             "variables positionally: `pack_model(model, variables)`."
         )
+    if (of_layers := _pack_layers(model, params, clips)) is not None:
+        return of_layers
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
 
@@ -194,6 +197,8 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         >>> nn.Dense(32).apply(rounded, x).shape
         (2, 32)
     """
+    if (of_layers := _pack_layers(model, params, clips)) is not None:
+        return {"params": dequantize_tree(of_layers.params["params"])}
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
     warn_of_split_groups(params)
@@ -234,6 +239,14 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
         return as_scaled(leaf, join(path))
 
     return jax.tree.map_with_path(convert, params, is_leaf=is_weight)
+
+
+def _pack_layers(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
+    """Packs a model that follows one of its named policies; returns None for any other model."""
+    if isinstance(model, packed_layers.PackedLayers):
+        model, params = model.module, model.params if params is None else params
+    module = named_policies.find_quantized(model)
+    return None if module is None or clips else packed_layers.pack(module, params or {})
 
 
 def _check_is_finite(weight: Any, name: str) -> None:

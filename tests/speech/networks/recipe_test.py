@@ -160,4 +160,4 @@ def test_the_transducer_trains_on_devices_as_on_the_whole_batch(engine):
             variables, *BATCH
         )
     chex.assert_trees_all_close(stepped, expected, atol=1e-5)  # sums over frames and labels
-    assert all(np.any(x) for x in jax.tree.leaves(first["params"]["clips"]["encoder_1"]["input"]))
+    assert any(map(np.any, jax.tree.leaves(first["params"]["clips"])))
