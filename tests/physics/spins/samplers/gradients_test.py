@@ -82,7 +82,7 @@ def test_the_guides_reweighting_gives_the_specific_heat_of_finite_differences():
 
     expected = (mean_energy(660.0) - mean_energy(540.0)) / (120 * 36 * BOLTZMANN)
     # Each estimate from 1,000 samples has a standard error of about 5%.
-    assert names["specific_heat"] == pytest.approx(expected, rel=0.2)
+    assert float(names["specific_heat"]) == pytest.approx(float(expected), rel=0.2)
 
 
 @pytest.mark.release
