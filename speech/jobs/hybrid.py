@@ -11,8 +11,8 @@ checkpoints and its alignment, so that an interrupted run resumes:
     tying.json         the trees
     stages/0 ..        checkpoints and metrics of each, alignment.npz with its targets
     hybrid.safetensors the acoustic model, packed
-    lexicon.txt        the pronunciations that it was trained with
-    words.arpa         n-grams of the training transcripts, with all words of the corpus
+    lexicon.txt        the pronunciations of the words of the corpus
+    words.arpa         n-grams of the training transcripts, whose words alone are recognized
     words.graph        built from these; a run from an export has that one's graph and no n-grams
     result.json        frame error rates
 """
@@ -171,8 +171,8 @@ def _write_words(config: HybridRun, folder: Path, texts: Sequence[str], spoken: 
 
     def count() -> None:
         lexicon.write(folder / LEXICON, spoken)
-        words = sorted(spoken.pronunciations)
-        arpa.write_arpa(folder / WORDS, ngram.train(texts, order=config.order, vocabulary=words))
+        # The lexicon has the held-out words too. With those, a test would show too few errors.
+        arpa.write_arpa(folder / WORDS, ngram.train(texts, order=config.order))
 
     source = config.start_from
     if source is not None and hybrid_source.is_export(source):
