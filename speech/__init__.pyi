@@ -14,11 +14,13 @@ from .decoding import beam_search as beam_search
 from .decoding import density_ratio as density_ratio
 from .decoding import greedy_decode as greedy_decode
 from .decoding import shallow_fusion as shallow_fusion
+from .decoding.word_decoder import WordDecoder as WordDecoder
 from .features import assemble as assemble
 from .features import drop_and_insert as drop_and_insert
 from .features import log_mel as log_mel
 from .features import normalize as normalize
 from .features import spec_augment as spec_augment
+from .graphs.hmm.frame_alignment import FrameAlignment as FrameAlignment
 from .networks.acoustic_model import AcousticModel as AcousticModel
 from .networks.language_model import LanguageModel as LanguageModel
 from .networks.transducer import Transducer as Transducer
@@ -26,6 +28,7 @@ from .pipeline.formats import Segment as Segment
 from .scoring.word_error import word_error_rate as word_error_rate
 from .training.batching import batches as batches
 from .training.ctc import ctc_loss as ctc_loss
+from .training.hybrid.aligning import align_frames as align_frames
 from .training.label_noise import bernoulli_switchout as bernoulli_switchout
 from .training.label_noise import nbest_smooth as nbest_smooth
 from .training.label_noise import top_k_sampling as top_k_sampling

@@ -15,6 +15,7 @@ from ..corpora.corpus import Utterance, Utterances
 from ..features.augmentation import speed_perturb, tempo_perturb
 from ..runtime.trunk import num_frames
 from ..text import Vocabulary
+from . import frame_targets
 from .batch_plan import Bucket, Item, PlannedBatch
 
 Batch = dict[str, np.ndarray]
@@ -34,6 +35,7 @@ def read_batch(
     alternatives: Alternatives | None = None,
     with_step: bool = False,
     with_index: bool = False,
+    targets: Sequence[np.ndarray | None] | None = None,
     encode: Encode | None = None,
     num_alternatives: int | None = None,
 ) -> Batch:
@@ -51,6 +53,7 @@ def read_batch(
         alternatives: see `loader.batches`.
         with_step: see `loader.batches`.
         with_index: see `loader.batches`.
+        targets: see `loader.batches`.
         encode: see `loader.batches`.
         num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
 
@@ -88,6 +91,17 @@ def read_batch(
         batch["step"] = np.full(num_rows, step, np.int32)
     if with_index:
         batch["index"] = np.array([usable[item.indices[0]] for item in planned.items], np.int32)
+    if targets is not None:
+        states = [
+            frame_targets.stretch(
+                targets[usable[item.indices[0]]],
+                item.speed,
+                frame_targets.num_frames(len(sound), sample_rate),
+            )
+            for item, sound in zip(planned.items, sounds, strict=True)
+        ]
+        shape = num_rows, frame_targets.num_frames(samples, sample_rate)
+        batch["targets"], batch["target_paddings"] = pad_rows(states, shape, np.int32)
     if num_learners is None:
         return batch
     return {

@@ -11,6 +11,7 @@ import grain
 import numpy as np
 
 from ..corpora.corpus import Corpus, Utterances
+from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..runtime import trunk
 from . import loader
 from .batch_reading import Batch, Encode
@@ -34,6 +35,7 @@ def batches(
     speed: tuple[float, float] = (1.0, 1.0),
     alternatives: Mapping[str, Sequence[str]] | None = None,
     frozen_encoder: str | None = None,
+    alignment: FrameAlignment | None = None,
 ) -> grain.DatasetIterator[Batch]:
     """Returns padded batches of recordings of similar length, loaded in the background.
 
@@ -55,6 +57,7 @@ def batches(
         speed: range of the speed perturbation, such as (0.9, 1.1).
         alternatives: n-best lists for `nbest_smooth`, as texts by the name of the utterance.
         frozen_encoder: the ``config.trunk`` of a transducer that reads a frozen encoder's frames.
+        alignment: the result of `align_frames`, for the frame targets of an `AcousticModel`.
 
     Returns:
         An iterator of dictionaries of NumPy arrays, whose first axis is the batch, or whose first
@@ -65,6 +68,8 @@ def batches(
         - ``labels`` and ``label_paddings``, ``[..., U]``; labels are padded with the blank, 0.
         - ``index``, each recording's position in the split.
         - With n-best lists, ``alternatives`` and ``alternative_paddings``, ``[..., n, U]``.
+        - With an alignment, ``targets`` and ``target_paddings``, ``[..., frames]``: the tied state
+          of each frame of `features.extract`, also under speed perturbation.
 
     Example:
         >>> corpus = gossamer.speech.open_data("prompts")
@@ -83,6 +88,11 @@ def batches(
             f"`num_devices` must divide `batch_size`, got {num_devices} and {batch_size}."
         )
     utterances: Utterances = getattr(corpus, split)
+    if alignment is not None and alignment.texts != tuple(utterances.texts):
+        raise ValueError(
+            f"`alignment` is not of the split {split} of {corpus.name}; it serves only the split "
+            "train of the corpus that `align_frames` was given."
+        )
     is_kept = utterances.seconds <= max_seconds
     if not is_kept.any():
         remedy = "raise `max_seconds`" if len(utterances) else "name some in the column `split`"
@@ -104,6 +114,7 @@ def batches(
         speed=speed,
         alternatives=alternatives,
         with_index=True,
+        targets=None if alignment is None else alignment.targets,
         encode=_find_encoder(frozen_encoder, corpus, is_perturbed=tuple(speed) != (1, 1)),
     )
 

@@ -23,6 +23,7 @@ if asked for
     alternative_paddings   [batch, number, labels] float32
     step                   [batch] int32, the number of the batch, the same in all rows
     index                  [batch] int32, the position of each row's first utterance in the split
+    targets                [batch, frames] int32, tied states; with target_paddings
     moments                [batch, 2, filters] float32, if the utterances have those of their sides
 
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
@@ -69,6 +70,7 @@ def batches(
     alternatives: Alternatives | None = None,
     with_step: bool = False,
     with_index: bool = False,
+    targets: Sequence[np.ndarray | None] | None = None,
     encode: Encode | None = None,
     num_threads: int = 2,
 ) -> grain.DatasetIterator[Batch]:
@@ -97,6 +99,8 @@ def batches(
             the bucket's labels are left out.
         with_step: whether to include ``step``.
         with_index: whether to include ``index``.
+        targets: the tied states of each utterance's frames, or None for one without. They follow
+            the speed, but neither the tempo nor joining.
         encode: a frozen encoder, whose frames then replace the waveforms.
         num_threads: background loaders; 0 loads in the calling thread. More than four become
             processes, once four threads have proved too slow.
@@ -127,6 +131,7 @@ def batches(
         alternatives=alternatives,
         with_step=with_step,
         with_index=with_index,
+        targets=targets,
         encode=encode,
     )
     load = functools.partial(load, num_learners=num_learners)
@@ -191,6 +196,7 @@ def _prepare(
     alternatives: Alternatives | None = None,
     with_step: bool = False,
     with_index: bool = False,
+    targets: Sequence[np.ndarray | None] | None = None,
     encode: Encode | None = None,
 ) -> tuple[batch_plan.BatchPlan, Callable[..., Batch]]:
     """Checks the options of `batches`, and plans all batches without loading any audio.
@@ -245,6 +251,7 @@ def _prepare(
         alternatives=alternatives,
         with_step=with_step,
         with_index=with_index,
+        targets=targets,
         encode=encode,
         num_alternatives=count_alternatives(alternatives or {}),
     )

@@ -55,6 +55,7 @@ REASONS = {
         speech.scoring.paired_difference speech.scoring.score speech.telephone_prompts
         speech.Corpus speech.batches speech.open_data
         speech.word_error_rate vision.classify vision.load vision.open_data
+        speech.WordDecoder speech.align_frames vision.batches vision.evaluation_batches
     """,
     "Host only: they compute with NumPy or SciPy, or their shapes depend on the values.": """
         core.attribution.faithfulness core.attribution.nearest core.gossip.mixing_analysis

@@ -18,15 +18,9 @@ from ....core.training.numbered_batches import NumberedBatches
 from ...audio.waveform_batches import pad_rows
 from ...corpora.corpus import Utterances
 from ...features.augmentation import speed_perturb
-from ...features.mel import STACK, frame_size
+from ..frame_targets import num_frames, stretch
 
 NO_TARGET = -1
-
-
-def num_frames(num_samples: int, sample_rate: int) -> int:
-    """The number of stacked feature frames of a recording."""
-    window, hop = frame_size(sample_rate)
-    return -(-max(0, 1 + (num_samples - window) // hop) // STACK)
 
 
 class FrameBatches(NumberedBatches):
@@ -145,12 +139,8 @@ class FrameBatches(NumberedBatches):
             speed = max(speed, len(sound) / max_samples)
             sound = speed_perturb(sound, self._rate, speed=speed)[:max_samples]
             new_frames = min(num_frames(len(sound), self._rate), max_frames)
-            # Each frame takes the target of the original frame that it came from.
-            source = np.minimum(
-                (np.arange(new_frames) * speed).astype(int), len(original_targets) - 1
-            )
             sounds.append(sound)
-            states.append(original_targets[source])
+            states.append(stretch(original_targets, speed, new_frames))
         waveform, paddings = pad_rows(sounds, (rows, max_samples))
         targets, missing = pad_rows(states, (rows, max_frames), np.int32)
         targets[missing == 1] = NO_TARGET
