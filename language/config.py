@@ -93,10 +93,10 @@ class LanguageRun:
     steps: Annotated[int, spellings.flag("--optimizer.steps", "--steps")] = 800
     """Number of training steps."""
     peak_learning_rate: Annotated[
-        float, spellings.flag("--optimizer.learning-rate", "--peak-learning-rate")
-    ] = 2e-3
-    """Peak learning rate of the one-cycle schedule. Use about 1e-4 for `minilm`. For a Hugging Face
-    Hub encoder, the default is replaced by 0.03 divided by the hidden size (4e-5 for BERT)."""
+        float | None, spellings.flag("--optimizer.learning-rate", "--peak-learning-rate")
+    ] = None
+    """Peak learning rate of the one-cycle schedule. Defaults to 2e-3 for `small`, and for a
+    pretrained encoder to 0.03 divided by its hidden size (4e-5 for BERT, 8e-5 for MiniLM)."""
     weight_decay: Annotated[float, spellings.flag("--optimizer.weight-decay", "--weight-decay")] = (
         0.01
     )

@@ -21,7 +21,7 @@ _NAMED = 30  # most classes that are listed
 
 
 def as_begun(config: LanguageRun) -> LanguageRun:
-    """Returns the configuration with the ways of reading that its run began with, if it has."""
+    """Returns the configuration with what its run, if that has begun, chose at its start."""
     if not (config.folder / "config.json").exists():
         return config
     stored = upgrade_config(run_folder.read_config(config.folder))
@@ -33,6 +33,7 @@ def as_begun(config: LanguageRun) -> LanguageRun:
         config,
         columns=columns,
         max_length=config.max_length or stored.get("max_length"),
+        peak_learning_rate=config.peak_learning_rate or stored.get("peak_learning_rate"),
         truncation_side=stored["truncation_side"],
     )
 

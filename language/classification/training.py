@@ -67,6 +67,7 @@ def train(config: LanguageRun) -> Result:
     config = runner.as_begun(config, config.folder)
     if config.has_hub_encoder:
         return _fine_tune(config)
+    config = dataclasses.replace(config, peak_learning_rate=choose_learning_rate(config))
     runner.check_run(config, config.folder, upgrade=upgrade_config)
     columns = config.columns
     corpus = data.load_corpus(config.corpus, columns=columns)
@@ -117,11 +118,8 @@ def _fine_tune(config: LanguageRun) -> Result:
         config,
         max_length=start.tokenizer.max_length,
         truncation_side=start.tokenizer.truncation_side,
+        peak_learning_rate=choose_learning_rate(config, start.network.config.size),
     )
-    if config.peak_learning_rate == LanguageRun.peak_learning_rate:
-        # The default is for training from scratch, and would undo the pretraining.  This rate is
-        # 4e-5 for BERT-base, within the range of 2e-5 to 5e-5 that BERT's paper recommends.
-        config = dataclasses.replace(config, peak_learning_rate=0.03 / start.network.config.size)
     runner.check_run(config, config.folder, upgrade=upgrade_config)
     folder = _open_run(config, corpus)
     if runner.is_new(folder):
@@ -235,8 +233,19 @@ def optimizer(config: LanguageRun) -> optax.GradientTransformation:
     )
 
 
+def choose_learning_rate(config: LanguageRun, pretrained_size: int = MINILM.size) -> float:
+    """Returns a run's peak learning rate, or the default for its encoder's hidden size."""
+    if config.peak_learning_rate is not None:
+        return config.peak_learning_rate
+    if config.encoder == "small":
+        return 2e-3
+    # The rate from scratch would undo the pretraining. This one is 4e-5 for BERT-base, within the
+    # range of 2e-5 to 5e-5 that BERT's paper recommends.
+    return 0.03 / pretrained_size
+
+
 def _schedule(config: LanguageRun) -> optax.Schedule:
-    return optax.cosine_onecycle_schedule(config.steps, config.peak_learning_rate)
+    return optax.cosine_onecycle_schedule(config.steps, choose_learning_rate(config))
 
 
 def _rule(
@@ -309,7 +318,7 @@ def make_variants(
     config: LanguageRun, start: TrainedClassifier, final: loop.TrainState, examples: Batch
 ) -> list[Any]:
     """Parameters near the final ones, by continued training at a small learning rate."""
-    schedule = optax.constant_schedule(config.peak_learning_rate / 50)
+    schedule = optax.constant_schedule(choose_learning_rate(config) / 50)
     step, state = make_step(config, start, schedule)
     # The optimizer's moments are kept: new ones would take large first steps.
     state = state._replace(params=final.params, opt_state=final.opt_state, step=final.step)

@@ -134,7 +134,15 @@ def test_runs_of_recognizers():
 @pytest.mark.release
 def test_a_classifier_of_0_2_0_with_an_apostrophe_resumes_and_is_explained():
     sizes = EncoderConfig(layers=1, size=4, heads=1, hidden=4)
-    config = LanguageRun("texts.tsv", model=sizes, max_length=8, steps=2, variants=1, run=RUN)
+    config = LanguageRun(
+        "texts.tsv",
+        model=sizes,
+        max_length=8,
+        steps=2,
+        peak_learning_rate=2e-3,
+        variants=1,
+        run=RUN,
+    )
     classes = sorted(label for _, label in READ["0.2.0"])
     splits = READ["0.2.0"], [("so", "pos")], [("well", "pos")]
     texts = ([data.Text("", text, classes.index(label)) for text, label in rows] for rows in splits)

@@ -1,6 +1,6 @@
 """What a run says of its texts, and how a run of an earlier release reads them."""
 
-from gossamer.language.classification import _reading
+from gossamer.language.classification import _reading, training
 from gossamer.language.config import LanguageRun
 from gossamer.language.texts import data
 
@@ -23,3 +23,10 @@ def test_a_run_without_columns_keeps_its_words_and_classes(tmp_path):
     config = _reading.as_begun(LanguageRun(run=tmp_path))
     assert config.columns.exact_labels
     assert remarks(config)[1].startswith("100% of the tokens are unknown")
+
+
+def test_minilm_is_fine_tuned_gently_and_a_stored_run_keeps_its_rate(tmp_path):
+    config = LanguageRun(encoder="minilm", run=tmp_path)
+    assert 5e-5 < training.choose_learning_rate(_reading.as_begun(config)) < 1e-4
+    (tmp_path / "config.json").write_text('{"encoder": "minilm", "peak_learning_rate": 0.002}')
+    assert training.choose_learning_rate(_reading.as_begun(config)) == 2e-3
