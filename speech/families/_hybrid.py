@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from ...core.guards import user_warnings
 from ..config import hybrid_folder
 from ..decoding.options import GraphOptions
 from ..pipeline.engine import Aligned, Engine, Piece, Result
@@ -78,14 +77,11 @@ def _as_graph_options(options: dict[str, Any], model: Model) -> GraphOptions:
         offered = ", ".join(sorted(FAMILY.options))
         raise ValueError(f"{model} has no option `{unknown[0]}`; it takes {offered}.")
     if "beam" in options:
-        if "graph_beam" in options:
-            raise ValueError(f"{model} is a hybrid; give `graph_beam`, and leave out `beam`.")
-        user_warnings.warn(
-            f"{model} is a hybrid, where `beam` is no number of hypotheses but a threshold in "
-            "nats, 14 by default; a lower one makes more errors. Leave it out, or write "
-            "`graph_beam`."
+        raise ValueError(
+            f"{model} is a hybrid, whose search keeps no fixed number of hypotheses; leave out "
+            "`beam`, or set the pruning threshold `graph_beam`, in nats (14 by default)."
         )
-    elif "graph_beam" in options:
+    if "graph_beam" in options:
         options["beam"] = options.pop("graph_beam")
     return GraphOptions(**options)
 

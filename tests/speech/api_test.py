@@ -157,12 +157,10 @@ def test_the_command_gives_the_same_words(capsys):
 
 
 @pytest.mark.slow
-def test_beam_of_a_hybrid_is_its_threshold_with_a_warning():
-    with pytest.warns(UserWarning, match="write `graph_beam`") as caught:
-        old = gossamer.speech.load("hybrid", beam=9)
-    assert caught[0].filename == __file__
-    new = gossamer.speech.load("hybrid", graph_beam=9)
-    assert old.engine.prepare().beam == new.engine.prepare().beam == 9
+def test_a_hybrid_takes_a_threshold_and_no_number_of_hypotheses():
+    with pytest.raises(ValueError, match="set the pruning threshold `graph_beam`"):
+        gossamer.speech.load("hybrid", beam=9)
+    assert gossamer.speech.load("hybrid", graph_beam=9).engine.prepare().beam == 9
 
 
 @pytest.fixture(scope="module")
