@@ -146,8 +146,7 @@ def _collect_garbage_seldom() -> None:
 
 def _join(cluster: str, arguments: list[str]) -> None:
     """Joins the processes of a cluster, if the command is one that runs on a cluster."""
-    command = [train.EARLIER_FIELDS.get(word, word) for word in arguments[:2]]
-    if command not in ON_CLUSTERS:
+    if arguments[:2] not in ON_CLUSTERS:
         known = ", ".join(" ".join(words) for words in ON_CLUSTERS)
         raise ValueError(f"`--cluster` is for {known}; leave it out.")
     from ..core import processes

@@ -17,7 +17,6 @@ FIELDS = {
     "classifier": "train a text classifier for use with `gossamer explain`",
     "translation": "train a Transformer translation model on any parallel corpus",
 }
-EARLIER_FIELDS = {"speech": "transducer", "language": "classifier"}  # understood, and never shown
 # The options that `--help` shows of each training; `COMMON` follows them.
 USUAL = {
     "parakeet": ("--data", "--data.language", "--model", "--blocks", "--optimizer.epochs"),
@@ -52,7 +51,7 @@ def main(words: list[str]) -> int:
     if not words or words[0] in HELP_FLAGS:
         show(USAGE.format(fields="\n".join(f"  {n:<18}{what}" for n, what in FIELDS.items())))
         return 0
-    field, rest = EARLIER_FIELDS.get(words[0], words[0]), words[1:]
+    field, rest = words[0], words[1:]
     if field not in FIELDS:
         raise ValueError(f"no field {field!r} to train; choose from {', '.join(FIELDS)}.")
     flags = {word.partition("=")[0] for word in rest}

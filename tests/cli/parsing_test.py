@@ -30,12 +30,12 @@ EARLIER = [
     ("train ngram --output o --data a b", "train ngram --output o --text a b"),
     (
         "train transducer demo --data l.tsv --model r --optimizer.learning-rate 1 --learners 2",
-        "train speech demo --data.corpus l.tsv --from r --optimizer.peak-learning-rate 1"
+        "train transducer demo --data.corpus l.tsv --from r --optimizer.peak-learning-rate 1"
         " --learners.number 2",
     ),
     (
         "train transducer paper_swb300 --optimizer.learning-rate 1",
-        "train speech paper-swb300 --optimizer.peak_learning_rate=1",
+        "train transducer paper-swb300 --optimizer.peak_learning_rate=1",
     ),
     *(
         (
@@ -49,7 +49,7 @@ EARLIER = [
     (
         "train classifier --data t.csv --model minilm --optimizer.steps 3"
         " --optimizer.learning-rate 1 --optimizer.weight-decay 1 --optimizer.microbatches 2",
-        "train language --corpus t.csv --encoder minilm --steps 3"
+        "train classifier --corpus t.csv --encoder minilm --steps 3"
         " --peak-learning-rate 1 --weight-decay 1 --microbatches 2",
     ),
     (

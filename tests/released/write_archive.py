@@ -69,13 +69,15 @@ _TRANSDUCER = (
 )
 _TWO_STEPS = "--optimizer.steps 2 --log-every 1"
 COMMANDS = {
-    "speech": f"train speech single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS}",
+    "speech": (
+        f"train transducer single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS}"
+    ),
     "sides": (
-        f"train speech single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS} "
+        f"train transducer single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS} "
         "--data.normalization side --readers 1"
     ),
     "trunk": (
-        f"train speech english {_RECORDINGS} {_TRANSDUCER} --optimizer.ctc-steps 0 {_TWO_STEPS}"
+        f"train transducer english {_RECORDINGS} {_TRANSDUCER} --optimizer.ctc-steps 0 {_TWO_STEPS}"
     ),
     "hybrid": (
         f"train hybrid {_RECORDINGS} --lexicon graphemic --rounds 1 --pdfs 12 --model.layers 1 "
@@ -98,10 +100,10 @@ COMMANDS = {
         f"--engine vmap --statistics-images 8 {_TWO_STEPS}"
     ),
     "phrases": (
-        "train language --corpus phrases --model.size 4 --model.heads 1 --model.hidden 4 "
+        "train classifier --corpus phrases --model.size 4 --model.heads 1 --model.hidden 4 "
         "--model.layers 1 --max-length 12 --steps 2 --variants 1 --variant-spacing 1 --log-every 1"
     ),
-    "bert": "train language --corpus texts.tsv --encoder encoder --steps 2 --log-every 1",
+    "bert": "train classifier --corpus texts.tsv --encoder encoder --steps 2 --log-every 1",
     "numbers": (
         "train translation --data numbers.tsv --model tiny --data.vocabulary 60 "
         "--data.max-length 16 --data.batch-tokens 64 --data.buckets 1 --learners 1 --beam 2 "
