@@ -1,8 +1,7 @@
 """Marks, lists and removes the entries of the cache, and keeps quantized models within a bound.
 
 ``$GOSSAMER_CACHE`` may name a folder that holds a user's work too. So a folder is an entry only if
-it has our mark, or contents that prove it ours; and of an entry only those files are counted and
-removed that its kind writes.
+it has our mark; and of an entry only those files are counted and removed that its kind writes.
 """
 
 import contextlib
@@ -42,13 +41,13 @@ def claim(folder: Path, kind: Kind) -> None:
     digests for names, but is never listed or cleared.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    if not _is_marked(folder, kind) and (_is_unused(folder) or _is_proven(folder, kind)):
+    if not _is_marked(folder, kind) and _is_unused(folder):
         whole_file.write_text(folder / MARK, _describe_mark(folder, kind))
 
 
 def is_entry(folder: Path, kind: Kind) -> bool:
     """Returns whether gossamer made a folder as an entry of this kind."""
-    return not os.path.islink(folder) and (_is_marked(folder, kind) or _is_proven(folder, kind))
+    return not os.path.islink(folder) and _is_marked(folder, kind)
 
 
 def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[Entry]:
@@ -126,15 +125,6 @@ def _describe_mark(folder: Path, kind: Kind) -> str:
 def _is_marked(folder: Path, kind: Kind) -> bool:
     try:
         return (folder / MARK).read_text(encoding="utf-8") == _describe_mark(folder, kind)
-    except (OSError, ValueError):
-        return False
-
-
-def _is_proven(folder: Path, kind: Kind) -> bool:
-    """Tells whether a folder has only files of its kind, whose contents show that they are ours."""
-    try:
-        has_only_ours = all(_is_own(path, folder, kind) for path in _list_files(folder))
-        return has_only_ours and kind.has_proof(folder)
     except (OSError, ValueError):
         return False
 

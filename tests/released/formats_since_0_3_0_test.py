@@ -218,8 +218,16 @@ def test_a_journal_is_read_but_not_mixed_with_results_of_another_version(
     assert write_archive.interrupt_transcription("now") == (False, "now")
 
 
-def test_the_entries_of_a_cache_are_known_and_cleared(later_release, unpack):
-    unpack(f"cache-{later_release}")  # Those of 0.4.0 have no marks.
+def test_a_cache_without_marks_is_left_alone(unpack):
+    unpack("cache-0.4.0")
+    paths = set(Path("cache").rglob("*"))
+    assert main(["cache", "--clear"]) == 0
+    assert set(Path("cache").rglob("*")) == paths
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
+def test_the_entries_of_a_cache_are_known_and_cleared(release, unpack):
+    unpack(f"cache-{release}")
     kinds = {entry.kind.description for entry in cache_entries.list_entries(Path("cache"))}
     assert kinds == {
         *("quantized model", "compiled programs", "decoding graphs", "encoded recordings"),
