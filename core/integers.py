@@ -47,10 +47,6 @@ _MAX_OPERAND_AND_SUM = {
     "int8": (2**7, 2**31 - 1),
 }
 
-# Largest operands of the trial products of 4096 terms. In the floating dtypes the largest sum is
-# close to 2^24, and 4095 has more digits than TF32 keeps.
-_TRIALS = {"float32": (4095, 1), "bfloat16": (255, 16), "int8": (127, 127), "int4": (7, 7)}
-
 
 def pack(codes: ArrayLike, bits: int, axis: int = -2) -> jax.Array:
     """Packs signed integer codes into bytes along one axis, as a little-endian bit stream.
@@ -218,24 +214,6 @@ def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
     return total
 
 
-def capabilities() -> dict[str, bool]:
-    """Which dtypes of operands multiply integer codes exactly on the present back end.
-
-    Each is tried in a compiled product [8, 4096] x [4096, 8], in the floating dtypes with sums
-    close to 2^24.  int4, which `integer_matmul` does without, does not compile on CPUs with
-    jax 0.10.2.  May be called while tracing.
-
-    Returns:
-        True for each of "float32", "bfloat16", "int8" and "int4" whose product is exact.
-
-    Example:
-        >>> from gossamer.core.integers import capabilities
-        >>> capabilities()["int8"]
-        True
-    """
-    return {name: _multiplies_exactly(name, *bounds) for name, bounds in _TRIALS.items()}
-
-
 def _check_bits(bits: int) -> None:
     if bits not in BITS:
         raise ValueError(f"`bits` must be one of {BITS}, got {bits}.")
@@ -310,19 +288,3 @@ def _matmul(x: jax.Array, w: jax.Array, dtype: np.dtype) -> jax.Array:
         x.astype(dtype), w.astype(dtype), precision=precision, preferred_element_type=total
     )
     return product.astype(jnp.float32)
-
-
-def _multiplies_exactly(dtype_name: str, max_abs_x: int, max_abs_w: int) -> bool:
-    generator = np.random.default_rng(0)
-    x = generator.integers(-max_abs_x, max_abs_x, (8, 4096), np.int32, endpoint=True)
-    w = generator.integers(-max_abs_w, max_abs_w, (4096, 8), np.int32, endpoint=True)
-    # Without cancellation the sums become large while their low digits stay random.
-    x[:4], w[:, :4] = np.abs(x[:4]), np.abs(w[:, :4])
-    x[0], w[:, 0] = max_abs_x, max_abs_w
-    expected = (x.astype(np.int64) @ w.astype(np.int64)).astype(np.float32)
-    try:
-        with jax.ensure_compile_time_eval():
-            product = np.asarray(_matmul(jnp.asarray(x), jnp.asarray(w), jnp.dtype(dtype_name)))
-    except Exception:  # Tracing, compiling and running fail with errors of many classes.
-        return False
-    return np.array_equal(product, expected)

@@ -1,5 +1,5 @@
 """What benchmarks and tests measure with, and nothing else here needs.
 
-Models of accelerators and clusters, readers of compiled programs, counted operations, other methods
-for excitons, the agreement of explanations, and the large-batch study of images.
+Readers of compiled programs and their rooflines, other methods for excitons, the agreement of
+explanations, and a study of speech learners.
 """

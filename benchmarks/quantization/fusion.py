@@ -27,7 +27,7 @@ import onnxruntime
 import scipy.stats
 
 from gossamer import __version__
-from gossamer.benchmarks._harness import minilm_peers, onnx_peers, plain_errors
+from gossamer.benchmarks._harness import onnx_peers, plain_errors
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.cli.benchmark_scripts import describe_host
@@ -39,6 +39,7 @@ from gossamer.core.quantization.standalone._texts import Batch, TextReader
 SHAPES = (1, 16), (32, 32), (8, 256)  # texts, and tokens of each
 NUM_IMAGES = 1, 4
 TURN_TOKENS = 256  # at least; a service sends one short text after the other
+_ONNX_NAME, _ONNX_REVISION = "Xenova/all-MiniLM-L6-v2", "751bff37182d3f1213fa05d7196b954e230abad9"
 
 
 def open_peers(name: str, samples: Path) -> list[Any]:
@@ -54,8 +55,8 @@ def open_peers(name: str, samples: Path) -> list[Any]:
             batches = _samples.read_samples(samples, source).batches
             onnx_peers.write_static(source.path, paths[0], 8, batches)
         if name.endswith("/all-MiniLM-L6-v2"):  # which is also published in int8
-            file, revision = "onnx/model_quantized.onnx", minilm_peers.ONNX_REVISION
-            paths.append(hub.download(minilm_peers.ONNX_NAME, file, revision=revision))
+            file, revision = "onnx/model_quantized.onnx", _ONNX_REVISION
+            paths.append(hub.download(_ONNX_NAME, file, revision=revision))
         return [onnx_peers.open_session(path, threads=1) for path in paths]
 
 

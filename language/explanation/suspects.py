@@ -19,11 +19,10 @@ import numpy as np
 
 from ...core.attribution import Blocks
 from ...core.attribution.directional import directional_scores, example_gradients
-from ...core.guards import user_warnings
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Nll
 from ..hub.minilm import SentenceEncoder
-from ..texts.data import Corpus, Text, as_arrays
+from ..texts.data import Text, as_arrays
 from ..texts.tokens import TEXTS
 from . import cross_validation
 from .cross_validation import word_features as word_features
@@ -160,38 +159,6 @@ def find_confidently_wrong(probabilities: np.ndarray, labels: np.ndarray) -> np.
     means = np.where(sizes > 0, sums / np.maximum(sizes, 1), np.inf)
     best = probabilities.argmax(1)
     return (best != labels) & (probabilities.max(1) >= means[best])
-
-
-def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Sequence[Any]]:
-    """Makes a table of a corpus, to correct and train on, with the most suspect texts first.
-
-    The first `relabel` texts get the suggested class, where it is more probable than their label.
-    If the judging models do hardly better than the commonest label, none does, with a warning.
-    """
-    labels = np.array([text.label for text in corpus.train])
-    if relabel and not measure_agreement(found, labels).is_enough:
-        user_warnings.warn(
-            "no label is changed, since the judging models do too little better than the commonest "
-            "label; give `judge_labels` more texts, or an `encoder`."
-        )
-        relabel = 0
-    classes = corpus.classes
-    rows: list[Sequence[Any]] = [("text", "label", "split", "suggested", "suspicion")]
-    for rank, row in enumerate(found.first(len(corpus.train))):
-        text, suggested = corpus.train[row], int(found.suggested[row])
-        label = suggested if rank < relabel and found.scores[row] > 0 else text.label
-        score = f"{found.scores[row]:.3f}"
-        rows.append((text.text, classes[label], "train", classes[suggested], score))
-    for split, texts in (("dev", corpus.dev), ("test", corpus.test)):
-        rows += [(text.text, classes[text.label], split, "", "") for text in texts]
-    return rows
-
-
-def find_evidence(
-    model: TrainedClassifier, train: Sequence[Text], rows: np.ndarray, *, number: int = 2
-) -> list[list[Text]]:
-    """Finds for each of the `rows` of `train` up to `number` texts that oppose its label most."""
-    return find_opposing(model, train, [train[row] for row in rows], number)
 
 
 def find_opposing(

@@ -14,8 +14,6 @@ import re
 from collections.abc import Sequence
 
 ORDER = 4
-# What mteval-v13a replaces and splits, for programs that import it; sacrebleu has its own.
-ENTITIES = {"&quot;": '"', "&amp;": "&", "&lt;": "<", "&gt;": ">"}
 SPLITS = (
     (re.compile(r"([{-~\[-` -&(-+:-@/])"), r" \1 "),  # punctuation but . , - '
     (re.compile(r"([^0-9])([.,])"), r"\1 \2 "),

@@ -187,11 +187,6 @@ def training_step(
     return learner_step(config, loss, optimizer)
 
 
-def learner_loss(config: SpeechConfig, loss: Callable[..., Any]) -> Callable[..., Any]:
-    """The loss of one learner with weight noise, if the run asks for any."""
-    return distribute.noisy_loss(loss, config.learners)
-
-
 def learner_step(
     config: SpeechConfig, loss: Callable[..., Any], optimizer: optax.GradientTransformation
 ) -> Callable[..., Any]:

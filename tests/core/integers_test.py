@@ -187,25 +187,3 @@ def test_refuses_contractions_that_may_round():
             ValueError, match=rf"`x` must have at most {longest} .* got {longest + 1}"
         ):
             product(longest + 1, dtype, bound)
-
-
-@pytest.mark.slow
-def test_capabilities_on_this_back_end():
-    found = integers.capabilities()
-    assert list(found) == ["float32", "bfloat16", "int8", "int4"]
-    assert found["float32"]
-    assert found["bfloat16"]
-    assert found["int8"]
-
-    inside = []
-    jax.jit(lambda x: (inside.append(integers.capabilities()), x)[1])(1.0)
-    assert inside == [found]
-
-
-@pytest.mark.slow
-def test_a_rounding_product_is_no_capability(monkeypatch):
-    def rounding_matmul(x, w, dtype):
-        return jnp.matmul(x.astype(jnp.float16), w.astype(jnp.float16)).astype(jnp.float32)
-
-    monkeypatch.setattr(integers, "_matmul", rounding_matmul)
-    assert not any(integers.capabilities().values())

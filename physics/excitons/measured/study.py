@@ -34,16 +34,6 @@ UNITS |= {"dielectric": "", "p_shift": "meV"}
 _RIVALS = 4  # other namings that are fitted, at most
 
 
-def find_lines(
-    spectra: Sequence[Spectrum], start: Material
-) -> tuple[list[Line], list[tuple[Spectrum, PeakFit]]]:
-    """Fits the lines of spectra, and names them by the states of a material."""
-    readings = _read(spectra, start, Setup())
-    return [line for reading in readings for line in reading.namings[0]], [
-        *map(_to_peaks, readings)
-    ]
-
-
 def run_study(
     start: Material,
     lines: Sequence[Line],

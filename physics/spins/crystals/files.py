@@ -27,8 +27,6 @@ ANGSTROM = parsing.ANGSTROM  # nm
 BOHR = units.BOHR  # nm
 NUMBER = parsing.NUMBER
 AXES = parsing.AXES
-PAIR = tb2j.PAIR
-ESPINS_PARTS = espins.PARTS
 
 
 def read(

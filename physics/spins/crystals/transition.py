@@ -64,7 +64,6 @@ from .saved_runs import (
 )
 
 ATTEMPTS = searches.ATTEMPTS
-ORDERED = searches.ORDERED
 
 # The numbers below are chosen by hand.  The tests check the search on magnets of known temperature.
 ROOM = 6  # a block of hardly coupled layers may have this multiple of the sites asked for

@@ -1,4 +1,4 @@
-"""Rates, limits and distances against closed forms and against simulated quadratics."""
+"""Rates and limits against closed forms and against simulated quadratics."""
 
 import numpy as np
 import pytest
@@ -48,15 +48,6 @@ def test_symmetry():
     assert mixing_analysis.is_symmetric(topology.exponential(4)) is False
 
 
-def test_connection_over_a_period():
-    pairs = np.kron(np.eye(2), np.full((2, 2), 0.5))
-    assert not mixing_analysis.is_connected(topology.from_matrix(pairs))
-    shuffled = pairs[np.ix_([0, 2, 1, 3], [0, 2, 1, 3])]
-    assert mixing_analysis.is_connected(topology.from_matrix(np.stack([pairs, shuffled])))
-    assert mixing_analysis.is_connected(topology.exponential(7))
-    assert mixing_analysis.is_connected(topology.complete(1))
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "expected"),
@@ -94,37 +85,6 @@ def test_contraction_of_static_graphs_is_a_power(num_steps):
 )
 def test_averaging_steps(graph, expected):
     assert mixing_analysis.averaging_steps(graph) == expected
-
-
-def test_expected_contraction_of_static_graphs():
-    for graph in GRAPHS.values():
-        expected = (1.0 - graph.spectral_gap()) ** 2
-        found = mixing_analysis.expected_contraction(graph)
-        assert found == pytest.approx(expected, rel=1e-10, abs=1e-14)
-
-
-@pytest.mark.slow
-def test_expected_contraction_of_a_bank_falls_towards_that_of_all_draws():
-    banks = [topology.random_ring(8, seed=0, period=period) for period in (16, 64, 1000)]
-    found = [mixing_analysis.expected_contraction(bank) for bank in banks]
-    assert found == sorted(found, reverse=True)
-    assert found[0] == pytest.approx(0.39, abs=5e-3)
-    assert found[-1] == pytest.approx(5.0 / 21.0, abs=0.02)
-
-
-@pytest.mark.slow
-def test_expected_contraction_bounds_random_sequences():
-    graph = topology.random_ring(8, seed=0, period=50)
-    bound = mixing_analysis.expected_contraction(graph)
-    generator = np.random.default_rng(1)
-    left = []
-    for _ in range(2000):
-        x = np.eye(8)[0] - 0.125
-        for step in generator.integers(50, size=3):
-            x = graph.matrix(step) @ x
-        left.append(x @ x / 0.875)
-    # Each lies in [0, 1]; five standard errors.
-    assert np.mean(left) < bound**3 + 5.0 * np.std(left) / np.sqrt(2000.0)
 
 
 @pytest.mark.slow
@@ -165,86 +125,6 @@ def test_step_size_limit_parts_decay_from_growth(name, order):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", GRAPHS)
-def test_stationary_distance_of_symmetric_graphs(name):
-    graph = GRAPHS[name]
-    a, h, s = 0.2, 1.5, 0.7
-    modes = eigenvalues(graph)[:-1]
-    awc = np.sum((a * s) ** 2 / (1.0 - (modes - a * h) ** 2))
-    atc = np.sum((modes * a * s) ** 2 / (1.0 - modes**2 * (1.0 - a * h) ** 2))
-    for order, total in (("awc", awc), ("atc", atc)):
-        found = mixing_analysis.stationary_distance(graph, a, order=order, curvature=h, noise_std=s)
-        assert found == pytest.approx(total / graph.num_learners, rel=1e-9, abs=1e-14)
-
-
-@pytest.mark.parametrize(("order", "rounded"), [("awc", 0.09934), ("atc", 0.02574)])
-def test_stationary_distance_on_the_ring_of_eight(order, rounded):
-    found = mixing_analysis.stationary_distance(topology.ring(8), 0.3, order=order)
-    assert found == pytest.approx(rounded, abs=5e-6)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("order", ORDERS)
-@pytest.mark.parametrize("name", CHANGING)
-def test_stationary_distance_of_simulated_quadratics(name, order):
-    graph, step_size, num_coordinates = CHANGING[name], 0.3, 4000
-    expected = mixing_analysis.stationary_distance(graph, step_size, order=order)
-    generator = np.random.default_rng(0)
-    x = np.zeros((graph.num_learners, num_coordinates))
-    distances = []
-    for step in range(12 * graph.period):
-        noise = generator.standard_normal(x.shape)
-        x = step_once(graph.matrix(step), x, noise, step_size, order)
-        distances.append(np.mean(np.square(x - x.mean(axis=0, keepdims=True)), axis=0))
-    settled = np.mean(distances[-graph.period :], axis=0)  # [num_coordinates]
-    error = np.std(settled) / np.sqrt(num_coordinates)
-    assert abs(np.mean(settled) - expected) < 5.0 * error
-
-
-def test_agreement_needs_no_curvature_but_a_connection():
-    found = mixing_analysis.stationary_distance(topology.ring(8), 0.1, curvature=0.0, order="awc")
-    modes = eigenvalues(topology.ring(8))[:-1]
-    assert found == pytest.approx(np.sum(0.01 / (1.0 - modes**2)) / 8.0, rel=1e-9)
-    with pytest.raises(ValueError, match=r"`step_size` must be below the limit .* got 0\.1 at"):
-        mixing_analysis.stationary_distance(
-            topology.from_matrix(np.eye(2)), 0.1, curvature=0.0, order="awc"
-        )
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("decay", [0.0, 0.5, 0.99])
-@pytest.mark.parametrize("name", GRAPHS)
-def test_effective_neighbors_of_symmetric_graphs(name, decay):
-    squares = eigenvalues(GRAPHS[name]) ** 2
-    expected = 1.0 / (1.0 - decay) / np.mean(squares / (1.0 - decay * squares))
-    found = mixing_analysis.effective_neighbors(GRAPHS[name], decay)
-    assert found == pytest.approx(expected, rel=1e-9)
-
-
-def test_effective_neighbors_in_the_limits():
-    ring, alone = topology.ring(8), topology.from_matrix(np.eye(5))
-    assert mixing_analysis.effective_neighbors(ring, 0.0) == pytest.approx(3.0, rel=1e-12)
-    assert mixing_analysis.effective_neighbors(ring, 1.0 - 1e-7) == pytest.approx(8.0, rel=1e-4)
-    assert mixing_analysis.effective_neighbors(alone, 0.7) == pytest.approx(1.0, rel=1e-12)
-    assert mixing_analysis.effective_neighbors(topology.complete(5), 0.7) == pytest.approx(5.0)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", CHANGING)
-def test_effective_neighbors_of_a_simulated_walk(name):
-    graph, decay, num_walks = CHANGING[name], 0.6, 4000
-    generator = np.random.default_rng(0)
-    z = np.zeros((graph.num_learners, num_walks))
-    variances = []
-    for step in range(25 * graph.period):
-        z = graph.matrix(step) @ (np.sqrt(decay) * z + generator.standard_normal(z.shape))
-        variances.append(np.mean(np.square(z), axis=0))
-    settled = np.mean(variances[-graph.period :], axis=0)
-    expected = 1.0 / (1.0 - decay) / mixing_analysis.effective_neighbors(graph, decay)
-    assert abs(np.mean(settled) - expected) < 5.0 * np.std(settled) / np.sqrt(num_walks)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "message"),
     [
@@ -255,12 +135,6 @@ def test_effective_neighbors_of_a_simulated_walk(name):
             lambda ring: mixing_analysis.step_size_limit(ring, curvature=0.0, order="awc"),
             "`curvature` must be",
         ),
-        (
-            lambda ring: mixing_analysis.stationary_distance(ring, 0.7, order="awc"),
-            "`step_size` must be below",
-        ),
-        (lambda ring: mixing_analysis.stationary_distance(ring, 0.1, order=""), "`order` must be"),
-        (lambda ring: mixing_analysis.effective_neighbors(ring, 1.0), r"`decay` must be in \[0, 1"),
     ],
 )
 def test_bad_arguments_are_refused(call, message):

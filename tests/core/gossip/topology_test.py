@@ -6,10 +6,16 @@ import math
 
 import numpy as np
 import pytest
+from scipy.sparse import csgraph
 
 from gossamer.core.gossip import mixing_analysis, topology
 
 SIZES = (1, 2, 3, 4, 5, 6, 8, 16)
+
+
+def is_connected(graph):
+    edges = sum(graph.matrix(step) for step in range(graph.period)) > 0
+    return csgraph.connected_components(edges, return_labels=False) == 1
 
 
 def two_rows(n):
@@ -61,7 +67,7 @@ def test_battery(family):
         assert 0.0 <= graph.spectral_gap() <= 1.0
         assert mixing_analysis.is_symmetric(graph) or family in DIRECTED
         if "random" not in family:
-            assert mixing_analysis.is_connected(graph)
+            assert is_connected(graph)
 
 
 @pytest.mark.slow
@@ -195,15 +201,6 @@ def test_random_graphs_contract_as_uniform_draws_do(family, n, expected):
     np.testing.assert_allclose(mean, target, rtol=0, atol=5.0 * 0.5 / math.sqrt(1000.0))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("n", [4, 5])
-def test_expected_contraction_of_all_relabelled_rings(n):
-    t = topology.ring(n).matrix()
-    relabelled = np.stack([t[np.ix_(p, p)] for p in itertools.permutations(range(n))])
-    found = mixing_analysis.expected_contraction(topology.from_matrix(relabelled))
-    assert found == pytest.approx((n - 3.0) / (3.0 * (n - 1.0)), rel=1e-10)
-
-
 def all_matchings(learners):
     """Every perfect matching of an even number of learners, as lists of pairs."""
     if not learners:
@@ -214,20 +211,6 @@ def all_matchings(learners):
         for peer in others
         for rest in all_matchings([i for i in others if i != peer])
     ]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("n", "expected"), [(4, 1.0 / 3.0), (5, 1.0 / 2.0), (6, 2.0 / 5.0)])
-def test_expected_contraction_of_all_matchings(n, expected):
-    matrices = []
-    for pairs in all_matchings(list(range(n + n % 2))):  # Whoever meets an extra learner rests.
-        w = np.eye(n)
-        for i, j in pairs:
-            if max(i, j) < n:
-                w[np.ix_([i, j], [i, j])] = 0.5
-        matrices.append(w)
-    found = mixing_analysis.expected_contraction(topology.from_matrix(np.stack(matrices)))
-    assert found == pytest.approx(expected, rel=1e-10)
 
 
 @pytest.mark.parametrize("family", [topology.random_ring, topology.random_matching])

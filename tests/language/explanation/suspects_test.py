@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from gossamer.core.attribution import faithfulness
-from gossamer.core.files import whole_file
 from gossamer.language.explanation import cross_validation, suspects
 from gossamer.language.hub import minilm
 from gossamer.language.texts import data
@@ -39,30 +38,11 @@ def test_wrong_labels_come_first(planted):
 def test_evidence_has_the_other_label(planted, phrases):
     corpus, _, found = planted
     rows = found.first(6)
-    shown = suspects.find_evidence(phrases["model"], corpus.train, rows)
+    shown = suspects.find_opposing(
+        phrases["model"], corpus.train, [corpus.train[x] for x in rows], 2
+    )
     for row, evidence in zip(rows, shown, strict=True):
         assert [each.label for each in evidence] == [1 - corpus.train[row].label] * 2
-
-
-@pytest.mark.release
-def test_the_table_is_a_corpus_with_mended_labels(planted, phrases, tmp_path, monkeypatch):
-    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
-    corpus, _, found = planted
-    path = tmp_path / "mended.tsv"
-    whole_file.write_table(path, suspects.as_table(corpus, found, relabel=80), separator="\t")
-    mended = data.load_corpus(str(path))
-    right = {text.text: text.label for text in phrases["corpus"].train}
-    assert {text.text for text in mended.train} == set(right)
-    assert sum(text.label != right[text.text] for text in mended.train) < 8
-    assert [each[1:] for each in mended.test] == [each[1:] for each in corpus.test]
-
-
-@pytest.mark.release
-def test_labels_that_look_right_stay(planted):
-    corpus, wrong, found = planted
-    head, *rows = suspects.as_table(corpus, found, relabel=len(corpus.train))
-    changed = [row[head.index("suspicion")] for row in rows if row[1] == row[3] != ""]
-    assert len(changed) == (found.scores > 0).sum() < 1.5 * wrong.sum()
 
 
 @pytest.mark.release
@@ -111,12 +91,3 @@ def test_what_cannot_be_judged_is_refused(phrases):
 )
 def test_judges_must_do_clearly_better_than_the_commonest_label(counts, is_enough):
     assert suspects.Agreement(*counts).is_enough == is_enough
-
-
-@pytest.mark.slow
-def test_a_table_is_not_relabeled_by_guesses(phrases):
-    corpus = phrases["corpus"]
-    labels = np.array([text.label for text in corpus.train])
-    guesses = suspects.Suspicions(1 - labels, np.resize([0.5, -0.5], len(labels)))
-    with pytest.warns(UserWarning, match="no label is changed"):
-        assert suspects.as_table(corpus, guesses, relabel=50) == suspects.as_table(corpus, guesses)

@@ -11,14 +11,39 @@ from gossamer.physics.excitons.line_shapes import (
     Phonons,
     Spot,
     abrupt_junction,
-    airy_tail,
     average_over_junction,
-    electro_optical_energy,
-    franz_keldysh,
     thermal_broadening,
 )
 from gossamer.physics.excitons.spectra import free_step
-from gossamer.physics.units import BOLTZMANN
+from gossamer.physics.units import BOLTZMANN, hbar_squared_over_mass
+
+
+def electro_optical_energy(material: Material, field) -> np.ndarray:
+    """(e^2 F^2 hbar^2 / 2 mu)^(1/3) in meV, for fields in V/um of any shape."""
+    return np.cbrt(np.asarray(field) ** 2 * float(hbar_squared_over_mass(material)) / 2)
+
+
+def franz_keldysh(material: Material, photon_energy, field: float) -> np.ndarray:
+    """Absorption of free pairs in a field: A / A_step = int_z^inf Ai, z = 2^(2/3) (E_g - w) / E_F.
+
+    Args:
+        material: its mass and gap.
+        photon_energy: meV, any shape.
+        field: F, V/um, positive.
+
+    Returns:
+        nm^-2 meV^-1, of the shape of `photon_energy`.
+    """
+    below = np.asarray(material.band_gap) - np.asarray(photon_energy)
+    argument = 2 ** (2 / 3) * below / electro_optical_energy(material, field)
+    return float(free_step(material)) * airy_tail(argument)
+
+
+def airy_tail(z) -> np.ndarray:
+    """int_z^inf Ai(t) dt, any shape."""
+    z = np.asarray(z, np.float64)
+    toward, _, away, _ = scipy.special.itairy(np.abs(z))  # from 0 to |z|, of Ai(t) and of Ai(-t)
+    return 1 / 3 - np.where(z < 0, -away, toward)
 
 
 def test_airy_tail():

@@ -3,10 +3,32 @@
 import numpy as np
 import pytest
 
-from gossamer.physics.excitons.measured.peaks import Peak, fit_peaks, name_peaks
+from gossamer.physics.excitons.measured._naming import Series, name_lines
+from gossamer.physics.excitons.measured._search import Resonance
+from gossamer.physics.excitons.measured.peaks import Peak
+
+from .samples import fit_peaks
 
 ENERGY = np.arange(1700.0, 1900.0, 1.0)
 TRUTH = ((1728.5, 3.0, 1.0), (1852.6, 2.5, 0.2))  # position, half width, height
+
+
+def name_peaks(peaks: tuple[Peak, ...], states: dict[str, tuple[float, float]]) -> dict[str, Peak]:
+    """Names lines by the states of a model that is nearly right.
+
+    It takes the naming in which distances, strengths and widths suit the model best.  The distances
+    from the brightest state may be off by a common factor.
+
+    Args:
+        peaks: lines of a spectrum; those less certain than they are wide are left out.
+        states: photon energy in meV and strength of each state that may be seen.
+
+    Returns:
+        The named lines by state.  A state may get no line, and a line no state.
+    """
+    lines = [Resonance(*peak, peak.width, peak.height * peak.width) for peak in peaks]
+    best = name_lines(lines, Series(states), (-np.inf, np.inf))[0]
+    return {name: peaks[index] for name, index in best.items() if name in states}
 
 
 def make_spectrum(asymmetry):

@@ -2,7 +2,14 @@
 
 import numpy as np
 
+from gossamer.physics.excitons.measured._free_shapes import fit_shapes
+from gossamer.physics.excitons.measured.peaks import ShapedFit
+
 PLANCK = 1239841.984  # meV nm
+
+
+def fit_peaks(photon_energy, values, *, dispersive):
+    return ShapedFit.of(fit_shapes(photon_energy, values, dispersive=dispersive))
 
 
 def peaks(energy, lines, asymmetry=0.0):

@@ -4,9 +4,7 @@ import numpy as np
 import pytest
 from scipy.special import voigt_profile
 
-from gossamer.physics.excitons.measured.peaks import fit_peaks
-
-from .samples import gaussians, noisy, peaks
+from .samples import fit_peaks, gaussians, noisy, peaks
 
 ENERGY = np.arange(1640.0, 1820.0, 1.0)
 PER_DEVIATION = np.sqrt(8 * np.log(2))
