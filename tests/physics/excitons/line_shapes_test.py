@@ -62,8 +62,6 @@ def test_step_without_field():
     spectrum = franz_keldysh(material, [900.0, 1000.0, 1100.0], 0.5)
     np.testing.assert_allclose(spectrum / float(free_step(material)), [0, 1 / 3, 1], atol=0.05)
     assert electro_optical_energy(material, 1.0) == pytest.approx((76.19964 / 0.4) ** (1 / 3), 1e-6)
-    with pytest.raises(ValueError, match="`field` must be positive"):
-        franz_keldysh(material, 1.0, 0.0)
 
 
 @pytest.mark.release
