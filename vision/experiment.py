@@ -48,7 +48,7 @@ from .config import VisionConfig
 from .data import ImageData, for_scoring, names_folder, open_configured
 from .policies import named_policy
 from .recipe import STATISTICS, Start
-from .run_data import digest as digest
+from .run_data import digest
 from .stored_config import upgrade_config
 
 RESULT = "result.json"

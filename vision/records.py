@@ -19,12 +19,11 @@ from PIL import Image
 
 from ..core.files import data_folder, images, record_folder, whole_file
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
-from ..core.files.images import SUFFIXES as SUFFIXES
 from ..core.guards import paths, user_warnings
 from . import prepared_sets
 from ._rows import SPLITS, class_names, generate
 from ._rows import decode as decode
-from .folders import Row as Row
+from .folders import Row
 from .folders import list_images as list_images
 from .prepared_sets import PreparedSet
 

@@ -23,10 +23,7 @@ from typing import NamedTuple
 from ..guards import limits, texts
 from . import table_source
 from .table_rules import CURRENT_RULES, TableRules
-from .table_source import QUOTED as QUOTED
 from .table_source import Row
-from .text_file import MARKS as MARKS
-from .text_file import NAMED as NAMED
 from .text_file import name_lines, tell
 from .text_file import read_text as read_text
 from .text_file import refuse as refuse

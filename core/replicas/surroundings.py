@@ -15,7 +15,6 @@ import optax
 from ..guards import user_warnings
 from ..programs import collective_order
 from . import accumulation, idle_axes
-from .chain_order import RULES as RULES
 from .chain_order import callers, is_in, log_once
 from .chain_order import check_average as check_average
 

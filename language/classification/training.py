@@ -32,8 +32,6 @@ from ..networks import Classifier
 from ..texts import data
 from ..texts.tokens import TEXTS
 from . import _advice, _reading, classifier, fine_tuning, text_gradients
-from ._reading import LENGTHS as LENGTHS
-from ._reading import WHOLE as WHOLE
 from .classifier import TrainedClassifier
 from .losses import Nll, nll
 from .stored_config import upgrade_config

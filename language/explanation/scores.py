@@ -18,8 +18,7 @@ from ..classification import text_gradients
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Margin, Nll
 from ..texts.tokens import TEXTS
-from .evidence import Examples as Examples
-from .evidence import mean_scores, raise_norms, select
+from .evidence import Examples, mean_scores, raise_norms, select
 
 # Each parameter matrix is sketched to SIZE x SIZE numbers.  The recall of a shortlist in
 # docs/experiments/language.md is measured with this size.

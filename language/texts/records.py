@@ -12,8 +12,7 @@ from typing import Any
 
 from ...core.files import data_folder, record_folder
 from ...core.guards import paths
-from ._rows import Row as Row
-from ._rows import folder_name, generate
+from ._rows import Row, folder_name, generate
 
 SPLITS = record_folder.SPLITS
 

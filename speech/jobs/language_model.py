@@ -24,7 +24,6 @@ from ...core.training import runner
 from ...core.training.runner import Model
 from .. import families
 from ..config.language_model_run import LanguageModelRun
-from ..config.packed_language_model import FORMATS as FORMATS
 from ..config.packed_language_model import PACKED
 from ..corpora import sentences
 from ..decoding.language_model import TrainedLanguageModel as TrainedLanguageModel

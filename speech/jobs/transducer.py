@@ -23,9 +23,7 @@ from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import checkpoint, data_digest, data_paths, folder_lock, metrics, run_folder
 from ...core.training import engines, runner
-from ...core.training.engines import MAX_RESTARTS as MAX_RESTARTS
-from ...core.training.engines import PATIENCE as PATIENCE
-from ...core.training.engines import Engine as Engine
+from ...core.training.engines import Engine
 from ...core.training.runner import Model, Task
 from ..config import private_paths, stored_paths
 from ..config.run import AugmentationConfig, SpeechConfig

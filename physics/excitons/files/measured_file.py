@@ -18,14 +18,9 @@ from ....core.files.text_file import name_lines
 from ...units import PLANCK as PLANCK
 from ..fitting import Line
 from ..measured._reading import Spectrum, WavelengthSpectrum
-from ._cells import MISSING as MISSING
-from ._cells import NUMBER as NUMBER
 from ._cells import STATE, to_number
-from ._column_titles import NAMES as NAMES
 from ._column_titles import field_of, kind_of, split_title
 from ._matrix_header import add_corner
-from ._number_table import COMMENTS as COMMENTS
-from ._number_table import SEPARATORS as SEPARATORS
 from ._number_table import NumberTable, find_marks, find_table, refuse_failed
 
 PLAUSIBLE = (300.0, 10_000.0)  # photon energies, meV

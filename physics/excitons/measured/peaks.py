@@ -9,10 +9,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ._naming import STRETCH as STRETCH
-from ._search import BACKGROUND as BACKGROUND
-from ._search import MOST as MOST
-from ._search import START_WIDTHS as START_WIDTHS
 from ._search import Trial
 from ._shapes import Shape, describe_lines
 

@@ -14,15 +14,12 @@ from ...tracing import require_concrete
 from ..fitting import FREE, Fit, Line, choose_free, fit_material
 from ..materials import Material
 from . import fit_figure
-from ._kinds import SYMMETRIC as SYMMETRIC
 from ._landmarks import doubt_material
 from ._naming import STRETCH
-from ._reading import DRIVEN as DRIVEN
-from ._reading import STILL as STILL
 from ._reading import Reading, read_spectrum
 from ._reading import Setup as Setup
 from ._reading import Spectrum as Spectrum
-from ._result import Study as Study
+from ._result import Study
 from ._stack import Stack as Stack
 from .peaks import PeakFit, ShapedFit
 

@@ -17,16 +17,8 @@ import numpy as np
 
 from ....core.files.table_file import read_text
 from ....core.guards import limits, user_warnings
-from ... import units
 from ._formats import espins, mcsolver, parsing, tb2j, uppasd, vampire
-from ._formats.parsing import Sites as Sites
 from .crystal import Crystal
-
-JOULE = parsing.JOULE  # meV
-ANGSTROM = parsing.ANGSTROM  # nm
-BOHR = units.BOHR  # nm
-NUMBER = parsing.NUMBER
-AXES = parsing.AXES
 
 
 def read(

@@ -31,8 +31,6 @@ from ...units import BOLTZMANN
 from ..model.applicability import EASY_PLANE
 from . import _derivatives, _stiffness
 from ._fourier import transform
-from ._stiffness import FLAT as FLAT
-from ._stiffness import STEP as STEP
 from ._symmetry import change_cell, free_axes, has_field, isolate
 from .crystal import Crystal
 
