@@ -20,7 +20,7 @@ import jax
 
 from ..policy import Policy, dequantize_tree
 from ..sites import CALIBRATION, CLIPS, choose_clips, has_codes, quantize_variables, split_clips
-from . import methods, named_policies
+from . import methods
 
 # The layers see codes in place of "params". A mutable "calibration" would leave them in float.
 _NEVER_MUTABLE = "params", CLIPS, CALIBRATION
@@ -57,7 +57,7 @@ def _subclass(kind: type) -> type:
     namespace: dict[str, Any] = {
         name: nn.nowrap(x) for name, x in vars(_Overrides).items() if callable(x)
     }
-    return methods.subclass((_subclass, kind), namespace | {named_policies.MARK: True})
+    return methods.subclass((_subclass, kind), namespace | {methods.FOLLOWS_NAMED_POLICY: True})
 
 
 def _for_layers(policy: Policy, variables: Mapping[str, Any]) -> dict[str, Any]:

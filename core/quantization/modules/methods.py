@@ -29,6 +29,7 @@ Runner = Callable[[Any, Method, tuple[Any, ...], dict[str, Any]], Any]
 """``(module, method, inputs, keywords) -> outputs``"""
 
 _ORIGIN = "_quantized_from"
+FOLLOWS_NAMED_POLICY = "_follows_named_policy"  # an attribute of the subclasses of `linen_layers`
 
 
 def subclass(origin: tuple[Any, ...], namespace: Mapping[str, Any], **options: Any) -> type:

@@ -5,8 +5,7 @@ from typing import Any
 
 from ..policy import Policy
 from .frameworks import find_linen
-
-MARK = "_follows_named_policy"  # an attribute of the subclasses that `quantize` makes
+from .methods import FOLLOWS_NAMED_POLICY
 
 
 def list_policies(model: Any) -> Mapping[str, Policy]:
@@ -37,4 +36,4 @@ def quantize(model: Any, policy: object) -> Any:
 def find_quantized(model: Any) -> Any:
     """Returns the module with a named policy that a model is, or whose `apply` it is; else None."""
     module = find_linen(model)
-    return module if getattr(type(module), MARK, False) else None
+    return module if getattr(type(module), FOLLOWS_NAMED_POLICY, False) else None
