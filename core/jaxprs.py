@@ -24,6 +24,9 @@ CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP}
 # Their names for that jaxpr.
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
 KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
+# The scope of a call whose custom derivative equals that of its body. As the default of a choice by
+# platform, it also computes the same as the other branches. Those and the rule are only faster.
+REFERENCE = "reference_implementation"
 WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
 WEIGHT_MATRICES = "weight_matrices"  # the scope of the copy that `mark_matrices` makes
 

@@ -26,6 +26,7 @@ import jax
 import jax.numpy as jnp
 
 from .. import varying
+from ..jaxprs import REFERENCE
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.quantizers import DYNAMIC
@@ -58,7 +59,8 @@ def lstm_scan(
         The unquantized hidden states ``[time, ..., batch, size]``, and the final state.
     """
     operands = varying.alike(projected, recurrent, state, clips)
-    outputs: Any = _scan(*operands, quantizer, name)
+    with jax.named_scope(REFERENCE):  # `quantize` must reach the product with the hidden state.
+        outputs: Any = _scan(*operands, quantizer, name)
     return outputs
 
 

@@ -65,3 +65,14 @@ def test_a_checkpoint_gives_its_outputs(name, unpack):
     variables = flax.serialization.msgpack_restore(Path(f"{name}.msgpack").read_bytes())
     outputs = jax.jit(gossamer.quantize(MODEL, POLICIES[name]).apply)(variables, *INPUTS)
     np.testing.assert_allclose(outputs, np.load(f"{name}-checkpoint.npy"), atol=ATOL)
+
+
+@pytest.mark.slow
+def test_keep_reproduces_what_straight_through_packed_behind_dropconnect(unpack):
+    unpack("dropconnect-0.10.0")
+    policy = gossamer.low_bits(4, 32, keep=".*(bottleneck|states|recurrent).*")
+    tx = gossamer.straight_through(optax.sgd(0.1), with_dropout, *INPUTS, policy=policy)
+    # The archive's states began from the same key as this checkpoint.
+    variables = flax.serialization.msgpack_restore(Path("default.msgpack").read_bytes())
+    small = gossamer.pack_model(tx, tx.init(variables), module=MODEL)
+    np.testing.assert_allclose(small(*INPUTS), np.load("straight_through.npy"), atol=ATOL)

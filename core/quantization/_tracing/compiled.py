@@ -11,7 +11,7 @@ from jax.extend.core import Literal
 
 from . import activations
 from .cpu_rewrites.attention import Planner
-from .operands import Concatenation, WeightView, list_views
+from .operands import Concatenation, Dropout, WeightView, list_views
 from .products import Rounding, Use
 from .reader import Reader, make_planner
 from .stored import Stored, input_clips
@@ -60,6 +60,7 @@ class _Description(NamedTuple):
     name: str
     like: Any
     is_frozen: bool
+    dropout: Dropout | None
     offsets: tuple[bytes, ...]  # for each axis, as int64
     start: int
     picks: tuple[Pick, ...]  # without their indices
@@ -96,6 +97,7 @@ def _box(value: Any) -> Any:
         name=value.name,
         like=value.like,
         is_frozen=value.is_frozen,
+        dropout=value.dropout,
         offsets=tuple(axis.astype(np.int64).tobytes() for axis in value.view.offsets),
         start=value.view.start,
         picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
@@ -122,4 +124,5 @@ def _unbox(value: Any) -> Any:
         value.floats,
         described.is_frozen,
         value.gradient_source,
+        described.dropout,
     )

@@ -1,6 +1,7 @@
 """What the reader carries in place of an array, from a parameter to its product."""
 
 import dataclasses
+import enum
 import itertools
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -10,6 +11,13 @@ import jax.numpy as jnp
 import numpy as np
 
 from .views import View
+
+
+class Dropout(enum.Enum):
+    """The last operation of DropConnect that a weight has passed; see `dropconnect`."""
+
+    SCALED = enum.auto()
+    MASKED = enum.auto()
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -23,10 +31,17 @@ class WeightView:
     is_frozen: bool = False  # it has passed `stop_gradient`
     # Of a stored weight that has passed a custom derivative: its values, which take its gradients.
     gradient_source: jax.Array | None = None
+    # If set, `floats` or `gradient_source` are the values after it, which no codes stand for.
+    dropout: Dropout | None = None
+
+    @property
+    def values(self) -> Any:
+        """The array of a weight under `dropout`."""
+        return self.gradient_source if self.floats is None else self.floats
 
     def is_whole(self, shape: Sequence[int]) -> bool:
         """Tells whether this is all of a parameter of that shape, in its own order."""
-        if self.view.picks or self.view.shape != tuple(shape):
+        if self.dropout or self.view.picks or self.view.shape != tuple(shape):
             return False
         return all(map(np.array_equal, self.view.offsets, View.whole(shape).offsets))
 

@@ -17,10 +17,10 @@ from ..convolution import convolve_by
 from ..granularity import CHANNEL
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
-from ..tensor import Tensor, mark, unmarked_matmul
+from ..tensor import Quantized, Tensor, mark, unmarked_matmul
 from . import convolutions
 from .layouts import Axes, elements
-from .stored import BY_ROW, Stored, is_fused, multiply, read, round_rows
+from .stored import BY_ROW, Stored, fake_quantize_inputs, is_fused, multiply, read, round_rows
 from .views import View
 
 KINDS = ("dot_general", "ragged_dot_general", *depthwise.CONVOLUTIONS)
@@ -48,18 +48,25 @@ class Product(NamedTuple):
 
 
 def arrange(
-    equation: JaxprEqn, operands: Sequence[Any], place: int, name: str, view: View
+    equation: JaxprEqn,
+    operands: Sequence[Any],
+    place: int,
+    name: str,
+    view: View,
+    masked: jax.Array | None = None,
 ) -> Product | None:
-    """Describes a product whose operand `place` is a view of a weight; None if unsupported."""
+    """Describes a product whose operand `place` is a view of a weight; None if unsupported.
+
+    Under DropConnect, `masked` are the values that are multiplied in place of the weight's codes.
+    """
     kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
     dtype = _dtype(equation)
     if not jnp.issubdtype(x.dtype, jnp.floating):
         x = x.astype(dtype)
     if kind == "dot_general":
-        product = _dot(
-            equation.params["dimension_numbers"], x, name, view, dtype, is_first=place == 0
-        )
-    elif place == 0 or any(mark.indices.size > 1 for mark in view.fills):
+        dimensions = equation.params["dimension_numbers"]
+        product = _dot(dimensions, x, name, view, dtype, masked, is_first=place == 0)
+    elif place == 0 or masked is not None or any(mark.indices.size > 1 for mark in view.fills):
         return None
     elif kind in depthwise.CONVOLUTIONS:
         product = _convolution(equation.params, x, name, view, dtype)
@@ -155,8 +162,31 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
         return unmarked_matmul(x, numbers.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)
 
 
+def _multiply_masked(
+    use: Use, stored: Stored, rounding: Rounding, dtype: Any, masked: jax.Array
+) -> jax.Array:
+    """Like `_multiply`, with the values of the weight's view after DropConnect."""
+    assert use.rows is not None and use.axes is not None  # noqa: PT018
+    x, (quantizer, clips) = use.rows(), rounding
+    matrices = masked.transpose(sum(use.axes, ())).reshape(*x.shape[:-2], x.shape[-1], -1)
+    submatrix = places(stored.layout, use)
+    if quantizer is None or not submatrix:
+        with mark(use.name, stored.codes, x):
+            return unmarked_matmul(x, matrices, dtype)
+    x = fake_quantize_inputs(stored, x, submatrix, (quantizer, clips), dtype)
+    with mark(use.name, stored.codes, Quantized(x, x, quantizer.bits)):
+        return unmarked_matmul(x, matrices, dtype)
+
+
 def _dot(
-    dimensions: Any, x: jax.Array, name: str, view: View, dtype: Any, *, is_first: bool
+    dimensions: Any,
+    x: jax.Array,
+    name: str,
+    view: View,
+    dtype: Any,
+    masked: jax.Array | None,
+    *,
+    is_first: bool,
 ) -> Product:
     """A `dot_general`, as rows ``[matrices, rows, in]`` times matrices ``[in, out]``.
 
@@ -189,10 +219,13 @@ def _dot(
         if (sequence := _order_as_stored(stored, view, summed_w)) != [*range(len(summed_w))]:
             # Transposing the inputs keeps their sharding, unlike permuting their elements.
             reordered = [tuple(axes[n] for n in sequence) for axes in summed]
-            product = _dot((reordered, shared), x, name, view, dtype, is_first=is_first)
+            product = _dot((reordered, shared), x, name, view, dtype, masked, is_first=is_first)
             return product.run(stored, rounding)
         order_of_y = [*stack, *free_x, *outputs]
-        y = _fill_matrices(_multiply(use, stored, rounding, dtype), rows, view, stack)
+        if masked is None:
+            y = _fill_matrices(_multiply(use, stored, rounding, dtype), rows, view, stack)
+        else:
+            y = _multiply_masked(use, stored, rounding, dtype, masked)
         y = y.reshape([sizes[label] for label in order_of_y])
         first, second = (free_x, free_w)[order]
         # A contracted axis that is indexed dynamically has joined the stack, and is summed here.

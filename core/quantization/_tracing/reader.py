@@ -32,7 +32,16 @@ from ...jaxprs import (
     split_while,
 )
 from ..quantizer import Params
-from . import all_gathers, layer_slices, products, sharding, shards, views
+from . import (
+    all_gathers,
+    custom_derivatives,
+    dropconnect,
+    layer_slices,
+    products,
+    sharding,
+    shards,
+    views,
+)
 from .cpu_rewrites import attention, recurrence
 from .cpu_rewrites.attention import AttentionStep, Planner
 from .editions import CURRENT_EDITION, Edition
@@ -114,10 +123,11 @@ class Reader:
         return interpret(closed, arguments, self._run_and_survey)
 
     def _run_and_survey(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
-        results = self._run(equation, operands)
+        plain = dropconnect.forget_scaled(operands)
+        results = self._run(equation, operands if dropconnect.may_mask(equation) else plain)
         if self.survey is not None:
-            names = [x.name for x in operands if isinstance(x, WeightView)]
-            self.survey.add_equation(equation, names, operands, results)
+            names = [x.name for x in plain if isinstance(x, WeightView)]
+            self.survey.add_equation(equation, names, plain, dropconnect.forget_scaled(results))
         return results
 
     def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
@@ -137,6 +147,8 @@ class Reader:
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
         if name in CUSTOM_DERIVATIVES and self._trains(operands):
+            if custom_derivatives.is_reference(equation) and self._needs_inputs(operands):
+                return self.evaluate(called_jaxpr(equation), operands)
             return self._keep_derivative(equation, operands)
         if name in _INLINED:
             self._warn_of_second_rounding(equation, operands)
@@ -163,6 +175,9 @@ class Reader:
             return self._use_concatenation(equation, operands)
         if self.adapters and (result := self._bypass_adapter(equation, operands)) is not None:
             return [result]
+        if (weight := dropconnect.find_operand(equation, operands)) is not None:
+            (values,) = bind(equation, [*map(self.as_array, operands)])
+            return [dropconnect.advance(weight, values)]
         if name in products.KINDS:
             return [self._product(equation, operands)]
         if isinstance(operands[0], WeightView):
@@ -222,6 +237,13 @@ class Reader:
             for x in stored
         )
 
+    def _needs_inputs(self, operands: Sequence[Any]) -> bool:
+        """Whether the inputs of any weight among some operands are quantized or watched."""
+        return any(
+            x.floats is not None or self.stored[x.name].activation is not None
+            for x in list_views(operands)
+        )
+
     def _is_factor(self, value: Any) -> bool:
         """Whether a value is a matrix of a merged adapter."""
         return isinstance(value, WeightView) and value.name in list_factors(self.adapters)
@@ -230,17 +252,23 @@ class Reader:
         """Multiplies codes in a function, and applies its custom derivative to their values."""
         stop = jax.lax.stop_gradient
         stored = {x.name: self.stored[x.name] for x in list_views(operands) if x.floats is None}
-        frozen = [x if is_tracked(x) else stop(x) for x in operands]
-        frozen = map_views(
-            lambda x: dataclasses.replace(x, floats=stop(x.floats), gradient_source=None), frozen
-        )
-        reader = dataclasses.replace(
-            self, stored=stop(stored), float_weights=stop(self.float_weights)
-        )
-        values = reader.evaluate(called_jaxpr(equation), frozen)
-        names = [x.name if isinstance(x, WeightView) else None for x in operands]
+
+        def freeze(view: WeightView) -> WeightView:
+            source = stop(view.gradient_source) if view.dropout else None
+            return dataclasses.replace(view, floats=stop(view.floats), gradient_source=source)
+
+        frozen = map_views(freeze, [x if is_tracked(x) else stop(x) for x in operands])
         arrays = [*map(self._unwatched, operands)]
-        sources = bind_for_gradients(equation, arrays, names, self.adapters)
+        call = custom_derivatives.Call(called_jaxpr(equation), operands, arrays, self.rounding)
+        reader = dataclasses.replace(
+            self,
+            stored=custom_derivatives.freeze_weights(stored),
+            rounding=call.rounding,
+            float_weights=stop(self.float_weights),
+        )
+        values = reader.evaluate(call.body, frozen)
+        names = [x.name if isinstance(x, WeightView) else None for x in operands]
+        sources = bind_for_gradients(equation, call.arrays, names, self.adapters)
 
         def stays_weight(view: WeightView) -> bool:
             return view.floats is None and self._edition(view).follows_custom_derivatives
@@ -249,7 +277,10 @@ class Reader:
             if self._is_factor(value):  # `_bypass_adapter` must still recognize it
                 return dataclasses.replace(value, floats=_with_derivative_of(value.floats, source))
             if not is_tracked(value) or not all(map(stays_weight, list_views([value]))):
-                return _with_derivative_of(reader.as_array(value), source)
+                array = reader.as_array(value)
+                if call.differentiates_body and jnp.issubdtype(jnp.result_type(array), jnp.inexact):
+                    source = source + array  # whose only tangent is that of the clips
+                return _with_derivative_of(array, source)
             if isinstance(value, Concatenation):
                 ends = [*itertools.accumulate(x.like.shape[value.axis] for x in value.parts)]
                 parts = map(attach, value.parts, jnp.split(source, ends[:-1], value.axis))
@@ -285,7 +316,7 @@ class Reader:
         )
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
-            WeightView(weight.name, view, result.aval, x, is_frozen, source)
+            WeightView(weight.name, view, result.aval, x, is_frozen, source, weight.dropout)
             for view, x, source, result in zip(
                 results, floats, sources, equation.outvars, strict=True
             )
@@ -347,7 +378,8 @@ class Reader:
         if isinstance(weight, WeightView):
             # Only a watcher reads these rows, whose reshape explicit sharding might refuse.
             whole = [x if n == place else sharding.replicate(x) for n, x in enumerate(plain)]
-            product = products.arrange(equation, whole, place, weight.name, weight.view)
+            masked = weight.values if weight.dropout else None
+            product = products.arrange(equation, whole, place, weight.name, weight.view, masked)
         if product is None:
             return bind(equation, [*map(self.as_array, plain)])[0]
         if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
@@ -365,14 +397,14 @@ class Reader:
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
         def run(view: View, others: list[Any], stored: Stored, clips: Params) -> jax.Array:
-            again = products.arrange(equation, others, place, weight.name, view)
+            again = products.arrange(equation, others, place, weight.name, view, others[place])
             assert again is not None
             return again.run(stored, (quantizer, clips))
 
-        others = [None if n == place else x for n, x in enumerate(plain)]
+        others = _replace(plain, {place: weight.values if weight.dropout else None})
         like = equation.outvars[0].aval
         y = sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
-        if weight.gradient_source is None:
+        if weight.gradient_source is None or weight.dropout:
             return y
         factors = [
             weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in others
@@ -407,6 +439,8 @@ class Reader:
             return jnp.concatenate([*map(self.as_array, value.parts)], value.axis)
         if not isinstance(value, WeightView):
             return value
+        if value.dropout:  # Scaling it has been noted as a use of its values.
+            return value.values
         use = Use(value.name, value.view, is_looked_up=is_looked_up)
         self.notes = self.watch(use, self.notes)
         if value.floats is not None:
@@ -531,7 +565,12 @@ class Reader:
             lambda notes, branch=branch: self._within(branch, arguments, notes)
             for branch in options["branches"]
         ]
-        if platforms := options.get("branches_platforms"):
+        platforms = options.get("branches_platforms")
+        has_reference = platforms and custom_derivatives.calls_reference(options["branches"][-1])
+        if has_reference and self._needs_inputs(arguments):
+            # The kernel of another platform would hide the products of the default, which is last.
+            outputs, self.notes = branches[-1](self.notes)
+        elif platforms:
             pairs = zip(platforms, branches, strict=True)
             chosen = {name: branch for names, branch in pairs for name in names or ["default"]}
             outputs, self.notes = jax.lax.platform_dependent(self.notes, **chosen)

@@ -218,6 +218,29 @@ def multiply(
     return y if np.array_equal(columns, np.arange(y.shape[-1])) else y[..., columns]
 
 
+def fake_quantize_inputs(
+    stored: Stored,
+    x: jax.Array,
+    places: tuple[Any, np.ndarray, np.ndarray],
+    rounding: tuple[Quantizer, Params],
+    dtype: Any,
+) -> jax.Array:
+    """Returns inputs with the errors that `multiply` gives them, for dequantized weights."""
+    (matrices, rows, _), (quantizer, clips) = places, rounding
+    smoothing, rotation = _choose(stored, matrices).smoothing, stored.rotation
+    wide = widen(x, rows, stored.codes.shape[-2])
+    evened = smooth_and_rotate(wide, smoothing, rotation, dtype)
+    if quantizer.blocks == CHANNEL:  # A channel is a row, as in `round_rows`.
+        rounded = quantizer.apply(clips, evened.mT).mT
+    else:
+        rounded = quantizer.apply(clips, evened)
+    if smoothing is not None:
+        rounded = rotate(rounded, rotation) / (rotation * smoothing[..., None, :])
+    if not np.array_equal(rows, np.arange(rounded.shape[-1])):
+        rounded = rounded[..., rows]
+    return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded
+
+
 def read(view: View, stored: Stored, name: str) -> jax.Array:
     """Dequantizes a view; a lookup unpacks only its rows."""
     return fill(_read_elements(view, stored, name), view)

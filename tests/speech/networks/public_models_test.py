@@ -1,6 +1,7 @@
 """The papers' speech models by their public names, and what the manual's tables say of them."""
 
 import dataclasses
+import functools
 import math
 import re
 from pathlib import Path
@@ -14,6 +15,8 @@ import pytest
 import gossamer
 from gossamer import speech
 from gossamer.speech.networks.policies import named_policy
+
+from ...arrays import draw
 
 KEY = jax.random.key(0)
 NUM_LABELS = 32  # With 32 cells, every matrix has the 1,024 elements that quantization requires.
@@ -109,21 +112,23 @@ def test_both_recommended_ways_quantize_the_recurrent_weights(name):
 
 
 @pytest.mark.slow
-def test_quantize_reaches_the_recurrent_weights_in_training_only_without_dropconnect():
-    def create(**changes):
-        model = speech.Transducer(dataclasses.replace(RNNT, **changes), NUM_LABELS)
-        params = jax.jit(model.init)(KEY, FEATURES, PADDINGS, LABELS)
-        return gossamer.quantize(model, activation_bits=8), params
-
+def test_both_ways_reach_the_recurrent_weights_behind_dropconnect():
     # With sizes of its own, since modules of equal shapes are expected to be quantized alike.
-    quantized, params = create(dropconnect=0.25, encoder_size=64, predictor_size=64)
-    with pytest.warns(gossamer.GossamerUserWarning, match="stay in float: .*recurrent"):
-        jax.eval_shape(lambda params: transducer_loss(quantized, params), params)
+    config = dataclasses.replace(RNNT, dropconnect=0.25, encoder_size=64, predictor_size=64)
+    model = speech.Transducer(config, NUM_LABELS)
+    shapes = jax.eval_shape(model.init, KEY, FEATURES, PADDINGS, LABELS)
+    params = jax.tree.map(lambda x: jnp.asarray(draw(*x.shape) / 8), shapes)
+    unused = ".*ctc_output.*"  # by this loss
 
-    quantized, params = create(dropconnect=0.0)
+    quantized = gossamer.quantize(model, keep=unused)
     gradients = jax.jit(jax.grad(lambda params: transducer_loss(quantized, params)))(params)
-    assert np.abs(gradients["params"]["encoder_1"]["recurrent"]).max() > 0
+    is_dropped = gradients["params"]["encoder_1"]["recurrent"] == 0
+    assert abs(is_dropped.mean() - 0.25) < 0.02  # eight standard deviations of 32,768 draws
     assert recurrent_bits(gossamer.pack_model(quantized, params)) == {4}
+
+    loss, policy = functools.partial(transducer_loss, model), gossamer.low_bits(4, 32, keep=unused)
+    tx = gossamer.straight_through(optax.sgd(0.1), loss, policy=policy)
+    assert recurrent_bits(gossamer.pack_model(tx, jax.jit(tx.init)(params))) == {4}
 
 
 @pytest.mark.slow

@@ -1,0 +1,68 @@
+"""Follows a weight through DropConnect, ``jnp.where(keep, weight / keep_probability, 0)``.
+
+A mask does not commute with the rotation of a weight, so the codes cannot be masked. The reader
+runs both operations on the dequantized weight, and carries the result in the weight's view. A later
+matmul is then still a use of that weight, and its inputs are quantized as they are when deployed.
+
+A weight that is only scaled, or only masked, is not followed: in the deployed model, it would not
+be multiplied as it stands.
+
+References:
+    L. Wan et al., "Regularization of Neural Networks using DropConnect", 2013.
+"""
+
+import dataclasses
+from collections.abc import Sequence
+from typing import Any
+
+import jax
+import numpy as np
+from jax.core import Tracer
+from jax.extend.core import JaxprEqn
+
+from ...jaxprs import PLAIN_CALLS, called_jaxpr, open_jaxpr
+from .operands import Dropout, WeightView, is_matrix, is_tracked
+
+
+def find_operand(equation: JaxprEqn, operands: Sequence[Any]) -> WeightView | None:
+    """Returns the weight that an equation scales or masks as DropConnect does, if any."""
+    weight, *others = [x for x in operands if is_tracked(x)] or [None]
+    if others or not isinstance(weight, WeightView) or not is_matrix(weight):
+        return None
+    result: Any = equation.outvars[0].aval
+    if equation.primitive.name == "div":
+        is_dropout = weight is operands[0] and not weight.dropout and _is_probability(operands[1])
+    else:
+        is_dropout = equation.primitive.name == "select_n" and _is_scaled(weight)
+    return weight if is_dropout and result.shape == weight.like.shape else None
+
+
+def advance(weight: WeightView, values: jax.Array) -> WeightView:
+    """Returns the view of a weight after the next of the two operations, which gave `values`."""
+    dropout = Dropout.MASKED if weight.dropout else Dropout.SCALED
+    field = "gradient_source" if weight.floats is None else "floats"
+    return dataclasses.replace(weight, dropout=dropout, **{field: values})
+
+
+def may_mask(equation: Any) -> bool:
+    """Tells whether a scaled weight may still get its mask, in an equation or after it."""
+    if not isinstance(equation, JaxprEqn):
+        return False
+    if equation.primitive.name in PLAIN_CALLS:  # such as `jnp.where`
+        steps = open_jaxpr(called_jaxpr(equation))[0].eqns
+        return any(step.primitive.name == "select_n" for step in steps)
+    return equation.primitive.name in ("select_n", "pvary")
+
+
+def forget_scaled(values: Sequence[Any]) -> list[Any]:
+    """Replaces the weights that are scaled, but not masked, by their plain arrays."""
+    return [x.values if _is_scaled(x) else x for x in values]
+
+
+def _is_scaled(value: Any) -> bool:
+    return isinstance(value, WeightView) and value.dropout is Dropout.SCALED
+
+
+def _is_probability(divisor: Any) -> bool:
+    """Tells whether a divisor may be a probability, unlike the square root of a layer's width."""
+    return np.size(divisor) == 1 and (isinstance(divisor, Tracer) or bool(0 < divisor <= 1))
