@@ -105,7 +105,7 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
     from ..speech.jobs import transducer
     from ..speech.training import training_data
 
-    model = arguments.join_partners(transducer.find_recognizer(name))
+    model = transducer.find_recognizer(name)
     data = dataclasses.replace(
         model.config.data,
         corpus=arguments.corpus,
@@ -135,8 +135,8 @@ def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any
     from ..speech.pipeline.pipeline import Pipeline
     from ..speech.training.fine_tuning import written_corpus
 
-    if arguments.weighted_paths or arguments.combine:
-        raise ValueError(f"{name} is pretrained, and takes no language models and no `--combine`.")
+    if arguments.weighted_paths:
+        raise ValueError(f"{name} is pretrained, and takes no language models.")
     tokens = fine_tuning_report.open_tokens(name)
     corpus = written_corpus.load(FineTuningData(arguments.corpus), tokens).corpus
     engine = families.open_model(name, "auto", {"beam": arguments.beam})

@@ -1,4 +1,4 @@
-"""``gossamer export MODEL``: export a recognizer to ONNX or StableHLO."""
+"""``gossamer export MODEL``: export a recognizer to ONNX, or a hybrid to a compact folder."""
 
 import dataclasses
 import sys
@@ -15,16 +15,15 @@ from ._parsing import parse
 if TYPE_CHECKING:
     from ..speech.decoding.recognizer import Recognizer
 
-DESCRIPTION = """Export a speech recognition model. A transducer is exported to StableHLO, or to a
-self-contained folder that needs only NumPy, ONNX Runtime and soundfile. A hybrid model is exported
-to a compact folder for `gossamer transcribe`.
+DESCRIPTION = """Export a speech recognition model. A transducer is exported to a self-contained
+folder that needs only NumPy, ONNX Runtime and soundfile. A hybrid model is exported to a compact
+folder for `gossamer transcribe`.
 
 examples:
   gossamer export runs/quantized --output exported
   python exported recording.wav
   gossamer export runs/float --quantize int4_paper --output exported
   gossamer export runs/quantized --language-model runs/external --source-model runs/source
-  gossamer export prompts --stablehlo recognizer.stablehlo
   gossamer export runs/hybrid --arpa words.arpa --output small
   gossamer export runs/whisper --quantize int4_weights --output small"""
 _COMMON = ("--output", "--overwrite", "--quantize", "--language-model")
@@ -68,15 +67,10 @@ class Arguments:
     acoustic_scale: float | None = None
     """Weight of a hybrid model's acoustic log-likelihoods. Tune it with
     `gossamer evaluate --tune`."""
-    stablehlo: Path | None = None
-    """Write one StableHLO file for `jax.export.deserialize` instead of a folder. Supports only
-    greedy decoding."""
-    seconds: float = 12.0
-    """Duration in seconds that audio is padded to, for `--stablehlo`."""
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer export``: writes a hybrid's small folder, StableHLO, or an ONNX folder.
+    """Runs ``gossamer export``: writes a hybrid's small folder, or an ONNX folder.
 
     `words` are the command-line arguments. Returns the exit status.
     """
@@ -85,7 +79,7 @@ def main(words: list[str]) -> int:
         raise ValueError("`--source-model` needs `--language-model`; give both, or neither.")
     hybrid = hybrid_folder.find(arguments.model)
     if hybrid is not None:
-        _check_few(arguments, *_OF_HYBRIDS, kind="a hybrid is exported with its graph alone")
+        _check_hybrid_options(arguments)
         from ..speech.deployment import hybrid_export
 
         sizes = hybrid_export.export(
@@ -104,19 +98,6 @@ def main(words: list[str]) -> int:
             f"{arguments.model} is no hybrid, and searches no words; leave out `--arpa` and "
             "`--acoustic-scale`."
         )
-    if arguments.stablehlo is not None:
-        _check_few(
-            arguments,
-            *("quantize", "stablehlo", "seconds"),
-            kind="`--stablehlo` searches greedily in one file",
-        )
-        from ..core.files import whole_file
-        from ..speech.deployment import stablehlo
-
-        whole_file.check_not_input([arguments.stablehlo], [arguments.model])
-        size = stablehlo.export(_find(arguments), arguments.stablehlo, seconds=arguments.seconds)
-        show(f"{arguments.stablehlo}: {size / 1e6:.1f} MB", file=sys.stderr)
-        return 0
     # A transducer goes to ONNX, whose packages are an optional extra.
     try:
         from ..speech.deployment import export
@@ -144,12 +125,13 @@ def _print_sizes(sizes: dict[str, int]) -> None:
         show(f"{name:<{width}}{size / 1e6:8.2f} MB", file=sys.stderr)
 
 
-def _check_few(arguments: Arguments, *used: str, kind: str) -> None:
-    """Refuses all options but those that are used."""
-    plain = Arguments(**{name: getattr(arguments, name) for name in ("model", *used)})
+def _check_hybrid_options(arguments: Arguments) -> None:
+    """Refuses the options that only a transducer has."""
+    plain = Arguments(**{name: getattr(arguments, name) for name in ("model", *_OF_HYBRIDS)})
     for field in dataclasses.fields(arguments):
         if getattr(arguments, field.name) != getattr(plain, field.name):
-            raise ValueError(f"{kind}; leave out `--{field.name.replace('_', '-')}`.")
+            flag = field.name.replace("_", "-")
+            raise ValueError(f"a hybrid is exported with its graph alone; leave out `--{flag}`.")
 
 
 def _find(arguments: Arguments) -> "Recognizer":

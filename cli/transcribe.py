@@ -66,35 +66,17 @@ class Arguments(ModelOptions, Options):
     run: Annotated[Path | None, spellings.HIDDEN] = None
     """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
-    """Inference runtime. `auto` uses NumPy, which starts fastest, or JAX with `--combine`. `onnx`
+    """Inference runtime. `auto` uses NumPy, which starts fastest. `onnx`
     requires a folder written by `gossamer export`."""
     part_seconds: float = 0.32
     """Seconds of audio per streaming step."""
-
-    @property
-    def needs_jax(self) -> bool:
-        """Whether decoding needs JAX, which takes seconds to start."""
-        return self.runtime == "jax" or (self.runtime == "auto" and bool(self.combine))
 
     @property
     def model(self) -> str:
         """The run folder, or the name of the bundled model."""
         transducer = self.is_transducer or self.stream or self.runtime == "onnx"
         default = bundled.ENGLISH if transducer else hybrid_folder.ENGLISH.name
-        if self.combine and not _has_trunk(self.combine[0]):
-            default = "prompts"  # an ensemble needs the same frames of all
         return str(self.run or self.pretrained or default)
-
-
-def _has_trunk(name: str) -> bool:
-    """Tells whether a transducer of `--combine` has a hybrid's network as its frozen encoder."""
-    from ..core.quantization.files.packed_file import read_format
-    from ..speech.config.packed_recognizer import TRUNK_FORMAT
-
-    path = Path(name)
-    if not path.exists() and name in bundled.shipped():
-        path = bundled.shipped_file(name)
-    return read_format(path / bundled.PACKED if path.is_dir() else path) == TRUNK_FORMAT
 
 
 def _parse(words: list[str]) -> Arguments:
@@ -200,11 +182,6 @@ def _check(arguments: Arguments) -> None:
         raise ValueError(
             f"`--nbest` must be between 1 and `--beam`, got {arguments.nbest} with a beam of "
             f"{arguments.beam}; add `--beam {max(8, arguments.nbest)}`."
-        )
-    if arguments.stream and arguments.beam > 1 and arguments.needs_jax:
-        raise ValueError(
-            "`--stream` is greedy in JAX; set `--beam 1`, or leave out what needs JAX: "
-            "`--runtime jax`, `--combine`."
         )
     if arguments.runtime == "onnx" and not (arguments.run or os.path.isdir(arguments.model)):
         raise ValueError(

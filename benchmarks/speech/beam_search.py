@@ -68,9 +68,9 @@ def build(batch: int, beam: int):
         if beam == 1:
             return greedy_decode(encoded, paddings, **network)
         fusion = None if language_models is None else language_models.fusion()
-        return beam_search(
-            encoded, paddings, beam=beam, nbest=1, fusion=fusion, limit_to_frames=True, **network
-        )
+        # The peers' limit, so that all do the same work.
+        network["max_symbols_per_frame"] = MAX_SYMBOLS
+        return beam_search(encoded, paddings, beam=beam, nbest=1, fusion=fusion, **network)
 
     return decode
 

@@ -1,12 +1,10 @@
 """Compares the WER of runs on the same held-out prompts, with paired bootstrap intervals.
 
     python benchmarks/speech/prompts_paired.py runs/all runs/no-masks runs/no-speed
-    python benchmarks/speech/prompts_paired.py runs/a runs/b runs/a+runs/b
 
 Development and test utterances together (105, 659 words); the difference of each run from the first
 with its 95% interval by a paired bootstrap over utterances, which the spread between utterances
-does not widen. A run is a folder, a packed recognizer or a bundled model; several joined by a plus
-form an ensemble.
+does not widen. A run is a folder, a packed recognizer or a bundled model.
 """
 
 import argparse
@@ -29,7 +27,7 @@ def main():
 
 def compare(groups: dict[str, list[str]]) -> None:
     """Prints a table of groups of runs, each pooled; the first is what others are compared to."""
-    models = {name: [find_model(run) for run in runs] for name, runs in groups.items()}
+    models = {name: list(map(transducer.find_recognizer, runs)) for name, runs in groups.items()}
     utterances = held_out()
     print_table(
         {name: [count_errors(model, utterances) for model in team] for name, team in models.items()}
@@ -52,11 +50,6 @@ def print_table(counts: dict[str, list[np.ndarray]]) -> None:
     for name in others:
         rate = 100 * errors[name].sum() / lengths.sum()
         print(f"{name:40}{rate:8.1f}{difference(errors[name] - errors[first], lengths):>26}")
-
-
-def find_model(name: str) -> Recognizer:
-    """A run, or several that read together."""
-    return recognizer.combine([transducer.find_recognizer(member) for member in name.split("+")])
 
 
 def count_errors(model: Recognizer, utterances: list[corpus.Utterance]) -> np.ndarray:

@@ -82,7 +82,7 @@ def main():
             print(f"\n{folder}", flush=True)
             config = configure(change, options.steps, options.rate, seed, str(lists))
             transducer.train(config, folder)
-            model = prompts_paired.find_model(str(folder))
+            model = transducer.find_recognizer(str(folder))
             errors = prompts_paired.count_errors(model, prompts_paired.held_out())
             store_result(name, errors, RESULTS)
     print()

@@ -14,7 +14,6 @@ from .granularity import groups as groups
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Policy as Policy
-from .policy import Rule as Rule
 from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
 from .policy import fake_quantize as fake_quantize

@@ -44,10 +44,9 @@ def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
 
 
 def check_whole(config: SpeechConfig) -> None:
-    """Refuses a transducer with a frozen encoder where all must run in JAX or ONNX Runtime."""
+    """Refuses a transducer with a frozen encoder where all must run in ONNX Runtime."""
     if config.model.trunk is not None:
         raise ValueError(
             f"this transducer uses the frozen encoder of {config.model.trunk}, which runs in "
-            "NumPy, so it can be neither exported nor streamed in JAX; use `gossamer transcribe` "
-            "without `--runtime`."
+            "NumPy, so it cannot be exported; use `gossamer transcribe` with its file."
         )

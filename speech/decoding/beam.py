@@ -11,8 +11,8 @@ hypothesis that has consumed every frame is complete; as that happens only at i 
 hypotheses never need merging.
 
 Hypotheses of a beam are distinct, so only two paths can reach the same sequence: the blank after
-``y v`` and the label v after ``y``.  The prefix relation is tracked exactly for every pair of a
-beam; nothing is hashed.  Merging precedes pruning, so that equal sequences never take two slots.
+``y v`` and the label v after ``y``.  Merging precedes pruning, so that equal sequences never take
+two slots.  The sequences themselves are kept as hashes and back-pointers; see `_history`.
 
 With durations, a hypothesis also stays as it is by waiting; `transcriber.durations` explains that.
 
@@ -32,14 +32,15 @@ from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..text import resolve_blank_id
 from ..transcriber import durations as timing
-from . import _symbol_limit
-from ._symbol_limit import NOTHING_BLOCKED, OnLimit
+from ..transcriber import label_limits
+from ..transcriber.label_limits import LabelLimits
+from . import _history
+from ._history import History
 
 PredictorStep = Callable[[jax.Array, Any], tuple[jax.Array, Any]]
 Joiner = Callable[[jax.Array, jax.Array], jax.Array]
 
-# Average labels per frame if neither bound is given: the default `max_symbols_per_frame`.
-_LABELS_PER_FRAME = 4
+_MAX_SLICES = 32
 
 
 class NBest(NamedTuple):
@@ -58,13 +59,23 @@ class Fusion(NamedTuple):
     step: PredictorStep  # (tokens [batch], state) -> (increments [batch, vocabulary], state)
 
 
-class _Sequences(NamedTuple):
-    """Label sequences with their scores, a fixed number of slots for each utterance."""
+class _Beam(NamedTuple):
+    """The hypotheses of each utterance, in a fixed number of slots."""
 
-    scores: jax.Array  # [batch, places] float32, -inf in empty slots
-    num_labels: jax.Array  # [batch, places] int32
-    labels: jax.Array  # [batch, places, max_labels] int32
-    frames: jax.Array  # [batch, places, max_labels] int32
+    scores: jax.Array  # [batch, beam] float32, -inf in empty slots
+    num_labels: jax.Array  # [batch, beam] int32
+    in_frame: jax.Array  # [batch, beam] int32, labels emitted at the current frame
+    last_labels: jax.Array  # [batch, beam] int32, any for the empty sequence
+    hashes: jax.Array  # [batch, beam, 2] uint32, of the labels
+    parent_hashes: jax.Array  # [batch, beam, 2] uint32, of all labels but the last
+
+
+class _Complete(NamedTuple):
+    """The best hypotheses that have consumed every frame, ``[batch, nbest]``, the best first."""
+
+    scores: jax.Array  # float32, -inf in empty slots
+    num_labels: jax.Array  # int32
+    places: jax.Array  # int32, in the beam before the last blank
 
 
 class _Memory(NamedTuple):
@@ -80,13 +91,12 @@ class _Search(NamedTuple):
     """The state of the search between two iterations."""
 
     step: jax.Array  # [] int32, the alignment length
-    beam: _Sequences  # places: beam
-    starts: jax.Array  # [batch, beam, beam] bool, whether sequence [b, k] starts with [b, j]
+    beam: _Beam
+    history: History
     waiting: jax.Array  # [batch, beam, waits], log share of each score by the steps left to wait
     memory: _Memory
-    complete: _Sequences  # places: nbest, the best first
+    complete: _Complete
     is_invalid: jax.Array  # [batch] bool, whether any score was NaN or +inf
-    blocked: jax.Array  # [batch] float32, the highest log probability of a label beyond the limit
 
 
 class _Waiting(NamedTuple):
@@ -116,11 +126,10 @@ def beam_search(
     nbest: int | None = None,
     fusion: Fusion | None = None,
     blank_id: int = 0,
-    max_symbols_per_frame: int | None = 4,
+    max_symbols_per_frame: int | None = None,
     max_labels: int | None = None,
     durations: Sequence[int] | None = None,
     limit_to_frames: bool = False,
-    on_limit: OnLimit | None = None,
 ) -> NBest:
     """Finds a transducer's likeliest label sequences by beam search; call it inside `jax.jit`.
 
@@ -137,20 +146,15 @@ def beam_search(
         fusion: language model scores to add; none by default.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
         max_symbols_per_frame: labels after which a blank is forced, counted on the likelier path
-            where alignments merged; None for no bound.  Without one, a model that repeats itself
-            can fill the beam with labels of one frame. If the bound blocks what would have been the
-            best hypothesis, the search warns; under `jax.jit`, use `on_limit`.
+            where alignments merged. The default, 256, only ends a repetition.
         max_labels: length limit, U_max of the paper; a sequence without padding has reached it.
-            None leaves room for `max_symbols_per_frame` labels at every frame, or for 4 per
-            frame on average if that is None too. It is also the width of the results, so pass it
-            if they go into `nbest_smooth` and a loss, whose cost grows with that width.
+            The default is `max_symbols_per_frame`, or else 4, times the number of frames. It is
+            also the width of the results, so pass it if they go into `nbest_smooth` and a loss,
+            whose cost grows with that width.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
         limit_to_frames: without `max_labels`, whether a sequence has at most as many labels as its
-            utterance has frames. That is faster, and enough if labels are longer than frames.
-        on_limit: a function that replaces the warning about `max_symbols_per_frame`, which a
-            compiled search cannot give. It is called once, while tracing, with the probability
-            ``[batch]`` of the likeliest label that the limit blocked, or 0 where it blocked none.
+            utterance has frames.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
@@ -184,23 +188,52 @@ def beam_search(
         max_symbols_per_frame=max_symbols_per_frame,
         max_labels=max_labels,
     )
+    return search_within(
+        LabelLimits(max_symbols_per_frame, max_labels, limit_to_frames),
+        encoded,
+        encoded_paddings,
+        predictor_step=predictor_step,
+        joiner=joiner,
+        initial_state=initial_state,
+        beam=beam,
+        nbest=beam if nbest is None else nbest,
+        fusion=fusion,
+        blank_id=blank_id,
+        durations=durations,
+    )
+
+
+def search_within(
+    limits: LabelLimits,
+    encoded: jax.Array,
+    encoded_paddings: jax.Array,
+    *,
+    predictor_step: PredictorStep,
+    joiner: Joiner,
+    initial_state: Any,
+    beam: int,
+    nbest: int,
+    fusion: Fusion | None,
+    blank_id: int = 0,
+    durations: Sequence[int] | None = None,
+    limit_untrained: bool = False,
+) -> NBest:
+    """Runs `beam_search` on checked arguments.
+
+    With `limit_untrained`, a model that has learned nothing also has `label_limits.UNTRAINED`.
+    """
     inputs = encoded, encoded_paddings
     encoded, encoded_paddings, initial_state = shard_like((*inputs, initial_state), *inputs)
     blank_id = find_blank(blank_id, encoded, predictor_step, joiner, initial_state, durations)
     batch, num_frames, _ = encoded.shape
-    nbest = beam if nbest is None else nbest
     lengths = jnp.sum(encoded_paddings == 0, axis=1)[:, None]  # [batch, 1]
-    labels_per_frame = 1 if limit_to_frames else max_symbols_per_frame or _LABELS_PER_FRAME
-    label_limit = max_labels or labels_per_frame * lengths
-    room = max_labels or labels_per_frame * num_frames
+    room = limits.total(num_frames)
     waits = timing.find_waits(timing.check(durations))
 
-    def empty(places: int, is_started: jax.Array) -> _Sequences:
-        """Slots for sequences; where `is_started`, the first holds the empty one with score 0."""
-        first = (jnp.arange(places) == 0)[None] & is_started
-        labels = jnp.zeros((batch, places, room), jnp.int32)
-        num_labels = jnp.zeros((batch, places), jnp.int32)
-        return _Sequences(jnp.where(first, 0.0, -jnp.inf), num_labels, labels, labels)
+    def start_scores(places: int, is_started: jax.Array) -> jax.Array:
+        """Scores of empty slots; where `is_started`, the first holds the empty sequence."""
+        is_first = (jnp.arange(places) == 0)[None] & is_started
+        return jnp.where(is_first, jnp.float32(0), -jnp.inf)
 
     def advance(tokens: jax.Array, predictor_state: Any, fusion_state: Any) -> _Memory:
         """Feeds one token to the predictor and to the language models of each hypothesis."""
@@ -238,15 +271,19 @@ def beam_search(
         )
         return memory
 
-    def score(search: _Search) -> tuple[jax.Array, _Waiting, jax.Array]:
-        """Scores all extensions, ``[batch, beam, vocabulary]``; the blank's score is of staying.
+    def is_at_limit(sequences: _Beam, frame: jax.Array) -> jax.Array:
+        """Whether each hypothesis must take a blank, ``[batch, beam]``."""
+        position = sequences.num_labels, sequences.in_frame, frame, lengths
+        is_reached = limits.is_reached(*position)
+        if is_untrained is not None:
+            is_reached |= is_untrained[:, None] & label_limits.UNTRAINED.is_reached(*position)
+        return is_reached
 
-        The last result is the log probability ``[batch]`` of the best extension's label, if
-        `max_symbols_per_frame` forbids it.
-        """
+    def score(search: _Search) -> tuple[jax.Array, _Waiting]:
+        """Scores all extensions, ``[batch, beam, vocabulary]``; the blank's score is of staying."""
         sequences, memory = search.beam, search.memory
         frame = search.step - sequences.num_labels
-        current = merge_rows(take(encoded, jnp.minimum(frame, num_frames - 1)))
+        current = merge_rows(_take_frames(encoded, jnp.minimum(frame, num_frames - 1)))
         log_probs, of_durations = split_logits(joiner(current, memory.predicted), durations)
         _check_vocabulary(log_probs.shape[1], blank_id, memory.increments)
         gains = split_rows(log_probs + memory.increments, batch)
@@ -258,49 +295,36 @@ def beam_search(
         staying = jnp.logaddexp(waited, after_blank)
         scores = _set_blank(scores, blank_id, jax.nn.logsumexp(staying, axis=2))
         is_blank = (jnp.arange(gains.shape[2]) == blank_id)[None, None]
-        is_allowed = (sequences.num_labels < label_limit)[:, :, None] | is_blank
+        is_allowed = ~is_at_limit(sequences, frame)[:, :, None] | is_blank
         is_allowed &= (sequences.scores > -jnp.inf)[:, :, None]
         scores = jnp.where(is_allowed, scores, -jnp.inf)
-        waiting = _Waiting(staying, _by_wait(of_durations, waits.after_label))
-        if max_symbols_per_frame is None:
-            return scores, waiting, search.blocked
-
-        emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
-        is_full = (sequences.num_labels >= max_symbols_per_frame) & (emitted == frame)
-        limited = jnp.where(is_full[:, :, None] & ~is_blank, -jnp.inf, scores)
-        is_blocked = scores.max(axis=2) > limited.max(axis=(1, 2))[:, None]  # [batch, beam]
-        of_labels = jnp.where(is_blank, -jnp.inf, split_rows(log_probs, batch)).max(axis=2)
-        return limited, waiting, jnp.where(is_blocked, of_labels, NOTHING_BLOCKED).max(axis=1)
+        return scores, _Waiting(staying, _by_wait(of_durations, waits.after_label))
 
     def step(search: _Search) -> _Search:
         """Extends every hypothesis by one symbol, merges equal ones, and keeps the best."""
         old = search.beam
         frame = search.step - old.num_labels
-        scores, waiting, blocked = score(search)
-        blocked = jnp.fmax(search.blocked, blocked)
+        scores, waiting = score(search)
         is_invalid = search.is_invalid | ~jnp.all(scores < jnp.inf, axis=(1, 2))
         is_last = frame == lengths - 1
-        complete = _best(
-            search.complete,
-            old._replace(scores=jnp.where(is_last, scores[:, :, blank_id], -jnp.inf)),
-        )
+        final_scores = jnp.where(is_last, scores[:, :, blank_id], -jnp.inf)
+        complete = _add_complete(search.complete, final_scores, old.num_labels)
         scores = _set_blank(scores, blank_id, jnp.where(is_last, -jnp.inf, scores[:, :, blank_id]))
-        merge = _merge(search, scores, blank_id)
-        scores = _sharding.per_example(_remove_candidates, scores, merge.parents, _last(old))
+        merge = _merge(old, scores, blank_id)
+        scores = _sharding.per_example(_remove_candidates, scores, merge.parents, old.last_labels)
         scores = _set_blank(scores, blank_id, merge.scores)
 
         kept, index = _sharding.top_k(scores.reshape(batch, -1), beam)
         source, token = index // scores.shape[2], index % scores.shape[2]
         is_longer = token != blank_id
+
+        # Where two paths merged, the likelier one gives the frames.
         is_later = ~is_longer & take(merge.is_later, source)
-        num_labels = take(old.num_labels, source)
-        slot = jnp.where(is_longer, num_labels, old.labels.shape[2])  # out of bounds: dropped
-        labels = write_at(take(old.labels, source), slot, token)
-        slot = jnp.where(is_later, num_labels - 1, slot)
-        frames = take(old.frames, jnp.where(is_later, take(merge.parents, source), source))
-        emitted = take(frame, source) + is_later  # the parent has one label less, one frame more
-        frames = write_at(frames, slot, emitted)
-        new = _Sequences(kept, num_labels + is_longer, labels, frames)
+        path_source = jnp.where(is_later, take(merge.parents, source), source)
+        path_token = jnp.where(is_later, take(old.last_labels, source), token)
+        history = _history.record(search.history, search.step, path_source, path_token)
+        in_frame = jnp.where(is_longer | is_later, take(old.in_frame, path_source) + 1, 0)
+        new = _next_beam(old, source, token, is_longer)._replace(scores=kept, in_frame=in_frame)
 
         arriving = merge.arrivals[:, :, None] + take(waiting.after_label, merge.parents % beam)
         merged = jnp.logaddexp(waiting.staying, arriving) - merge.scores[:, :, None]
@@ -310,40 +334,51 @@ def beam_search(
         shares = jnp.where(kept[:, :, None] > -jnp.inf, shares, -jnp.inf)  # not NaN in empty slots
 
         memory = extend(merge_rows(is_longer), merge_rows(token), _reorder(search.memory, source))
-        if fusion is None:  # stop once the beam's total mass is below the worst complete score
-            rest = jax.nn.logsumexp(new.scores, axis=1, keepdims=True)
-            is_done = rest < complete.scores[:, -1:]
-            new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
-        starts = _starts(search.starts, new, source, token, is_longer)
-        return _Search(search.step + 1, new, starts, shares, memory, complete, is_invalid, blocked)
+        # Stop once the beam's total mass is below the worst complete score; only fusion adds any.
+        recovery = 0 if fusion is None else label_limits.MAX_RECOVERY_NATS
+        rest = jax.nn.logsumexp(new.scores, axis=1, keepdims=True)
+        is_done = rest + recovery < complete.scores[:, -1:]
+        new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
+        return _Search(search.step + 1, new, history, shares, memory, complete, is_invalid)
 
     blanks = shard_like(jnp.full(batch, blank_id, jnp.int32), encoded)
     fusion_state = None if fusion is None else shard_like(fusion.initial_state(batch), encoded)
     memory = advance(blanks, initial_state, fusion_state)
+    is_untrained = None
+    if limit_untrained:
+        first_log_probs, _ = split_logits(joiner(encoded[:, 0], memory.predicted), durations)
+        is_untrained = label_limits.is_untrained(first_log_probs)
+    counts, hashes = jnp.zeros((batch, beam), jnp.int32), jnp.zeros((batch, beam, 2), jnp.uint32)
+    pointers = jnp.zeros((batch, num_frames + room, beam), jnp.int32)
+    no_labels = jnp.zeros((batch, nbest), jnp.int32)
     no_wait = jnp.where(jnp.arange(waits.after_label.shape[1]) == 0, jnp.float32(0), -jnp.inf)
     start = _Search(
         step=jnp.int32(0),
-        beam=empty(beam, lengths > 0),
-        starts=jnp.broadcast_to(jnp.eye(beam, dtype=bool), (batch, beam, beam)),
+        beam=_Beam(start_scores(beam, lengths > 0), counts, counts, counts, hashes, hashes),
+        history=History(pointers, pointers),
         waiting=jnp.tile(no_wait, (batch, beam, 1)),
         memory=jax.tree.map(lambda leaf: repeat_rows(leaf, beam) if leaf.ndim else leaf, memory),
-        complete=empty(nbest, lengths == 0),
+        complete=_Complete(start_scores(nbest, lengths == 0), no_labels, no_labels),
         is_invalid=jnp.zeros(batch, bool),
-        blocked=jnp.full(batch, NOTHING_BLOCKED, jnp.float32),
     )
     search = varying.while_loop(
         lambda search: jnp.any(search.beam.scores > -jnp.inf), step, shard_like(start, encoded)
     )
-    scores, num_labels, labels, frames = search.complete
-    _symbol_limit.report(search.blocked, max_symbols_per_frame, on_limit)
-    num_labels = jnp.where(scores > -jnp.inf, num_labels, 0)
-    is_padded = jnp.arange(labels.shape[2])[None, None] >= num_labels[:, :, None]
-    return NBest(
-        jnp.where(is_padded, blank_id, labels),
-        is_padded.astype(jnp.float32),
-        jnp.where(is_padded, 0, frames),
-        jnp.where(search.is_invalid[:, None], jnp.nan, scores),
+    scores, num_labels, places = search.complete
+    is_found = scores > -jnp.inf
+    num_labels = jnp.where(is_found, num_labels, 0)
+    steps = jnp.where(is_found, lengths - 1 + num_labels, 0)  # before the blank of the last frame
+    labels, frames = _history.trace_back(
+        search.history,
+        steps,
+        places,
+        num_steps=search.step,
+        width=room,
+        blank_id=blank_id,
     )
+    is_padded = jnp.arange(room)[None, None] >= num_labels[:, :, None]
+    scores = jnp.where(search.is_invalid[:, None], jnp.nan, scores)
+    return NBest(labels, is_padded.astype(jnp.float32), frames, scores)
 
 
 def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None) -> None:
@@ -390,17 +425,26 @@ def _check_vocabulary(vocabulary_size: int, blank_id: int, increments: jax.Array
         )
 
 
+def _take_frames(encoded: jax.Array, frames: jax.Array) -> jax.Array:
+    """Returns the encoder vectors ``[batch, beam, E]`` at ``frames [batch, beam]``."""
+    if _sharding.is_partitioned(encoded) or frames.size > _MAX_SLICES:
+        return take(encoded, frames)
+
+    def slice_each(encoded: jax.Array, frames: jax.Array) -> jax.Array:
+        # XLA counts a gather as reading all of `encoded`, and would wake its threads in every step.
+        vectors = [
+            jax.lax.dynamic_slice(encoded, (row, frames[row, place], 0), (1, 1, encoded.shape[2]))
+            for row, place in np.ndindex(frames.shape)
+        ]
+        return jnp.concatenate(vectors).reshape(*frames.shape, -1)
+
+    return jax.lax.platform_dependent(encoded, frames, cpu=slice_each, default=take)
+
+
 def _set_blank(scores: jax.Array, blank_id: int, value: jax.Array | float) -> jax.Array:
     """Sets the blank's entry of ``scores [..., vocabulary]`` to ``value [...]``."""
     symbols = jax.lax.broadcasted_iota(jnp.int32, scores.shape, scores.ndim - 1)
     return jnp.where(symbols == blank_id, jnp.expand_dims(value, -1), scores)
-
-
-def write_at(values: jax.Array, index: jax.Array, new: jax.Array) -> jax.Array:
-    """Writes ``new [...]`` into ``values [..., n]`` at ``index [...]``, if that is below n."""
-    if index.ndim:
-        return _sharding.per_example(write_at, values, index, new)
-    return values.at[index].set(new.astype(values.dtype), mode="drop")
 
 
 def _remove_candidates(scores: jax.Array, places: jax.Array, labels: jax.Array) -> jax.Array:
@@ -431,60 +475,40 @@ def _by_wait(of_durations: jax.Array, waits: np.ndarray) -> jax.Array:
     return jax.nn.logsumexp(of_durations[..., None] + waits[None, None].astype(np.float32), axis=2)
 
 
-def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
-    """The highest-scoring sequences of `complete` and `candidates`, in the slots of `complete`."""
-    places = complete.scores.shape[1]
-    scores = jnp.concatenate([complete.scores, candidates.scores], axis=1)
-    _, index = _sharding.top_k(scores, places)
-
-    def choose(old: jax.Array, new: jax.Array) -> jax.Array:
-        # Concatenating the two would copy the labels of the whole beam in every iteration.
-        is_new = jnp.expand_dims(index >= places, range(2, old.ndim))
-        from_old = take(old, jnp.minimum(index, places - 1))
-        from_new = take(new, jnp.maximum(index - places, 0))
-        return jnp.where(is_new, from_new, from_old)
-
-    return jax.tree.map(choose, complete, candidates)
+def _add_complete(complete: _Complete, scores: jax.Array, num_labels: jax.Array) -> _Complete:
+    """Keeps the best of `complete` and of the beam, whose final `scores` are -inf until the end."""
+    nbest = complete.scores.shape[1]
+    best_scores, index = _sharding.top_k(jnp.concatenate([complete.scores, scores], axis=1), nbest)
+    lengths = jnp.concatenate([complete.num_labels, num_labels], axis=1)
+    old_places = take(complete.places, jnp.minimum(index, nbest - 1))
+    places = jnp.where(index < nbest, old_places, index - nbest)
+    return _Complete(best_scores, take(lengths, index), places)
 
 
-def _merge(search: _Search, scores: jax.Array, blank_id: int) -> _Merge:
+def _next_beam(old: _Beam, source: jax.Array, token: jax.Array, is_longer: jax.Array) -> _Beam:
+    """Copies the hypotheses at `source`, and appends `token` to their labels where `is_longer`."""
+    copied = jax.tree.map(lambda leaf: take(leaf, source), old)
+    longer_hashes = _history.extend_hashes(copied.hashes, token)
+    return copied._replace(
+        num_labels=copied.num_labels + is_longer,
+        last_labels=jnp.where(is_longer, token, copied.last_labels),
+        hashes=jnp.where(is_longer[:, :, None], longer_hashes, copied.hashes),
+        parent_hashes=jnp.where(is_longer[:, :, None], copied.hashes, copied.parent_hashes),
+    )
+
+
+def _merge(sequences: _Beam, scores: jax.Array, blank_id: int) -> _Merge:
     """Sums the two paths to a hypothesis ``y v``: its own blank, and the label v after ``y``."""
-    sequences = search.beam
     num_labels, is_alive = sequences.num_labels, sequences.scores > -jnp.inf
-    is_parent = search.starts & (num_labels[:, :, None] == num_labels[:, None, :] + 1)
+    is_parent = jnp.all(sequences.parent_hashes[:, :, None] == sequences.hashes[:, None], axis=3)
+    is_parent &= num_labels[:, :, None] == num_labels[:, None, :] + 1
     is_parent &= is_alive[:, :, None] & is_alive[:, None, :]  # [batch, child, parent]
     has_parent = jnp.any(is_parent, axis=2)
     parents = jnp.argmax(is_parent, axis=2).astype(jnp.int32)
-    label = jnp.where(has_parent, take(scores, parents, _last(sequences)), -jnp.inf)
+    label = jnp.where(has_parent, take(scores, parents, sequences.last_labels), -jnp.inf)
     blank = scores[:, :, blank_id]
     parents = jnp.where(has_parent, parents, parents.shape[1])
     return _Merge(jnp.logaddexp(blank, label), parents, label, label > blank)
-
-
-def _last(sequences: _Sequences) -> jax.Array:
-    """The last label of each sequence, ``[batch, places]``; any if there is none."""
-    return _at(sequences.labels, sequences.num_labels - 1)
-
-
-def _at(values: jax.Array, index: jax.Array) -> jax.Array:
-    """``values [batch, places, n]`` at ``index [batch, places]``; the first if negative."""
-    return jnp.take_along_axis(values, jnp.maximum(index, 0)[:, :, None], axis=2)[:, :, 0]
-
-
-def _starts(
-    starts: jax.Array, new: _Sequences, source: jax.Array, token: jax.Array, is_longer: jax.Array
-) -> jax.Array:
-    """The prefix relation of the new sequences, updated from that of their sources.
-
-    ``y' = y v`` starts with ``z' = z w`` when y starts with z, w follows there, and z' is no longer
-    than y'.  That y' equals z without y starting with z cannot be: it was merged.
-    """
-    inherited = take(starts, source[:, :, None], source[:, None, :])
-    index = jnp.maximum(new.num_labels - 1, 0)
-    at_ends = _sharding.per_example(lambda labels, ends: labels[:, ends], new.labels, index)
-    follows = at_ends == token[:, None, :]
-    is_shorter = new.num_labels[:, None, :] <= new.num_labels[:, :, None]
-    return inherited & is_shorter & (follows | ~is_longer[:, None, :])
 
 
 def select_rows(condition: jax.Array, chosen: Any, otherwise: Any) -> Any:

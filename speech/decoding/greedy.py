@@ -32,9 +32,8 @@ from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..text import resolve_blank_id
 from ..transcriber import durations as timing
-from . import _symbol_limit
-from ._symbol_limit import NOTHING_BLOCKED, OnLimit
-from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits, write_at
+from ..transcriber.label_limits import LabelLimits
+from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits
 
 
 class Hypotheses(NamedTuple):
@@ -57,7 +56,6 @@ class _Search(NamedTuple):
     labels: jax.Array  # [batch, max_labels] int32
     frames: jax.Array  # [batch, max_labels] int32
     scores: jax.Array  # [batch] float32
-    blocked: jax.Array  # [batch] float32, the highest log probability of a label beyond the limit
 
 
 def greedy_decode(
@@ -68,11 +66,10 @@ def greedy_decode(
     joiner: Joiner,
     initial_state: Any,
     blank_id: int = 0,
-    max_symbols_per_frame: int = 4,
+    max_symbols_per_frame: int | None = None,
     max_labels: int | None = None,
     lookahead: int = 4,
     durations: Sequence[int] | None = None,
-    on_limit: OnLimit | None = None,
 ) -> Hypotheses:
     """Decodes a transducer by its likeliest symbol at every step; call it inside `jax.jit`.
 
@@ -85,16 +82,13 @@ def greedy_decode(
         initial_state: the predictor's state before the start symbol, a pytree with leaves
             ``[batch, ...]``.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
-        max_symbols_per_frame: labels after which a blank is forced. If that changes the result, the
-            search warns; under `jax.jit`, use `on_limit`.
-        max_labels: length of the hypotheses; an utterance that reaches it stops there.  None leaves
-            room for ``max_symbols_per_frame`` labels at every frame.
+        max_symbols_per_frame: labels after which a blank is forced. The default, 256, only ends
+            a repetition.
+        max_labels: length of the hypotheses; an utterance that reaches it stops there. The default
+            is `max_symbols_per_frame`, or else 4, times the number of frames.
         lookahead: frames K the joiner looks at in one iteration; it changes the speed only.
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
-        on_limit: a function that replaces the warning about `max_symbols_per_frame`, which a
-            compiled search cannot give. It is called once, while tracing, with the probability
-            ``[batch]`` of the likeliest label that the limit blocked, or 0 where it blocked none.
 
     Example:
         >>> from gossamer.speech import greedy_decode
@@ -107,7 +101,6 @@ def greedy_decode(
         ...     predictor_step=predictor_step,
         ...     joiner=lambda encoded, predicted: encoded - 10 * predicted,
         ...     initial_state=(),
-        ...     max_symbols_per_frame=1,
         ...     max_labels=4,
         ... )
         >>> hypotheses.labels.tolist(), hypotheses.frames.tolist()
@@ -123,55 +116,15 @@ def greedy_decode(
     inputs = encoded, encoded_paddings
     encoded, encoded_paddings, initial_state = shard_like((*inputs, initial_state), *inputs)
     blank_id = find_blank(blank_id, encoded, predictor_step, joiner, initial_state, durations)
-    start = shard_like(jnp.full(encoded.shape[0], blank_id, jnp.int32), encoded)
-    hypotheses, _ = greedy_decode_part(
-        encoded,
-        encoded_paddings,
-        predictor_step(start, initial_state),
-        predictor_step=predictor_step,
-        joiner=joiner,
-        blank_id=blank_id,
-        max_symbols_per_frame=max_symbols_per_frame,
-        max_labels=max_labels,
-        lookahead=lookahead,
-        durations=durations,
-        on_limit=on_limit,
-    )
-    return hypotheses
-
-
-def greedy_decode_part(
-    encoded: jax.Array,
-    encoded_paddings: jax.Array,
-    prefix: tuple[jax.Array, Any],
-    *,
-    predictor_step: PredictorStep,
-    joiner: Joiner,
-    blank_id: int = 0,
-    max_symbols_per_frame: int = 4,
-    max_labels: int | None = None,
-    lookahead: int = 4,
-    durations: Sequence[int] | None = None,
-    on_limit: OnLimit | None = None,
-) -> tuple[Hypotheses, tuple[jax.Array, Any]]:
-    """Runs `greedy_decode` on the next chunk of frames; chunking does not change the result.
-
-    The chunk may be empty.  `prefix` replaces the initial state: it is the predictor's vector
-    ``[batch, P]`` and state as the previous call returned them, or
-    ``predictor_step(blanks, initial_state)`` at first.  With `durations` alone chunks do matter:
-    no duration reaches into the next one.
-
-    Returns:
-        The labels of this part, their frames counted from its start, and the new prefix.
-    """
+    blanks = shard_like(jnp.full(encoded.shape[0], blank_id, jnp.int32), encoded)
+    predicted, state = predictor_step(blanks, initial_state)
     batch, num_frames, _ = encoded.shape
     steps = jnp.array(timing.check(durations), jnp.int32)
     lookahead = lookahead if durations is None else 1
-    room = num_frames * max_symbols_per_frame if max_labels is None else max_labels
+    limits = LabelLimits(max_symbols_per_frame, max_labels)
+    room = limits.total(num_frames)
     lengths = jnp.sum(encoded_paddings == 0, axis=1)
     encoded = jnp.pad(encoded, ((0, 0), (0, lookahead), (0, 0)))  # keeps the last window in bounds
-    predicted, state = prefix
-    blank_id = find_blank(blank_id, encoded, predictor_step, joiner, state, durations)
     offsets = jnp.arange(lookahead)[None]
 
     def is_active(search: _Search) -> jax.Array:
@@ -185,11 +138,10 @@ def greedy_decode_part(
         log_probs, of_durations = split_logits(_join(joiner, window, search.predicted), durations)
         resolve_blank_id(blank_id, log_probs.shape[2])  # raises if it is out of range
         best = jnp.argmax(log_probs, axis=2).astype(jnp.int32)
-        exhausted = (search.symbols == max_symbols_per_frame)[:, None] & (offsets == 0)
+        is_at_limit = limits.is_reached(search.num_labels, search.symbols, search.frame, lengths)
+        exhausted = is_at_limit[:, None] & (offsets == 0)  # the next frame has room again
         inside = (search.frame[:, None] + offsets < lengths[:, None]) & is_active(search)[:, None]
         is_label = inside & ~exhausted & (best != blank_id)
-        is_blocked = (inside & exhausted & (best != blank_id))[:, 0]
-        blocked = jnp.where(is_blocked, jnp.max(log_probs[:, 0], axis=1), NOTHING_BLOCKED)
 
         has_label = jnp.any(is_label, axis=1)
         first = jnp.where(has_label, jnp.argmax(is_label, axis=1), lookahead)
@@ -216,10 +168,9 @@ def greedy_decode_part(
             num_labels=search.num_labels + has_label,
             predicted=predicted,
             state=state,
-            labels=write_at(search.labels, slot, label),
-            frames=write_at(search.frames, slot, frame),
+            labels=_write_at(search.labels, slot, label),
+            frames=_write_at(search.frames, slot, frame),
             scores=scores,
-            blocked=jnp.fmax(search.blocked, blocked),
         )
 
     zeros = jnp.zeros(batch, jnp.int32)
@@ -232,16 +183,12 @@ def greedy_decode_part(
         labels=jnp.full((batch, room), blank_id, jnp.int32),
         frames=jnp.zeros((batch, room), jnp.int32),
         scores=jnp.zeros(batch),
-        blocked=jnp.full(batch, NOTHING_BLOCKED, jnp.float32),
     )
     search = varying.while_loop(
         lambda search: jnp.any(is_active(search)), step, shard_like(start, encoded)
     )
     padded = jnp.arange(room)[None] >= search.num_labels[:, None]
-    _symbol_limit.report(search.blocked, max_symbols_per_frame, on_limit)
-    paddings = padded.astype(jnp.float32)
-    hypotheses = Hypotheses(search.labels, paddings, search.frames, search.scores)
-    return hypotheses, (search.predicted, search.state)
+    return Hypotheses(search.labels, padded.astype(jnp.float32), search.frames, search.scores)
 
 
 def _join(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:
@@ -249,3 +196,12 @@ def _join(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:
     batch, lookahead, _ = window.shape
     logits = joiner(merge_rows(window), repeat_rows(predicted, lookahead))
     return split_rows(logits, batch)
+
+
+def _write_at(values: jax.Array, index: jax.Array, new: jax.Array) -> jax.Array:
+    """Writes `new` into each row of ``values [batch, n]`` at its `index`, if that is below n."""
+
+    def write(row: jax.Array, column: jax.Array, value: jax.Array) -> jax.Array:
+        return row.at[column].set(value.astype(row.dtype), mode="drop")
+
+    return _sharding.per_example(write, values, index, new)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 if TYPE_CHECKING:
     from ..text import Vocabulary
     from .fusion import FusedModels
-    from .recognizer import Recognizer
     from .word_search import AcousticModel, WordSearch
 
 
@@ -31,14 +30,11 @@ class SearchOptions:
     length_reward: float = 0.0
     """Score bonus per character, to offset the language model's preference for short
     transcripts."""
-    combine: tuple[str, ...] = ()
-    """Additional models to ensemble by averaging log probabilities: run folders, packed model files
-    or model names. All must use the same character set."""
 
     @property
     def is_transducer(self) -> bool:
         """Whether a transducer-only option is set."""
-        return self.beam > 1 or self.language_model is not None or bool(self.combine)
+        return self.beam > 1 or self.language_model is not None
 
     @property
     def weighted_paths(self) -> dict[str, tuple[Path, float]]:
@@ -77,18 +73,9 @@ class SearchOptions:
         models, params = zip(*(_load_model(path, vocabulary) for path in paths), strict=True)
         return self.weigh(FusedModels(models, params, weights=()))
 
-    def join_partners(self, model: "Recognizer") -> "Recognizer":
-        """The recognizer as an ensemble with those of `combine`.
-
-        Raises:
-            ValueError: if one is missing or incompatible.
-        """
-        if not self.combine:
-            return model
-        from . import recognizer, recognizer_folder
-
-        partners = map(recognizer_folder.find_recognizer, self.combine)
-        return recognizer.combine([model, *partners])
+    def join_partners(self, model: Any) -> Any:
+        """Returns `model`, for `gossamer evaluate`; there are no ensembles."""
+        return model
 
     def weigh(self, language_models: "FusedModels") -> "FusedModels":
         """Gives language models the weights and the length reward of these options."""
@@ -98,10 +85,8 @@ class SearchOptions:
         )
 
     def describe(self) -> str | None:
-        """The search in words; None for greedy search by one recognizer."""
+        """The search in words; None for greedy search."""
         words = [] if self.beam == 1 else [f"beam of {self.beam}"]
-        if self.combine:
-            words.append(f"together with {', '.join(self.combine)}")
         if self.language_model is not None:
             words.append(f"language model {self.language_weight:g}")
         if self.source_model is not None:

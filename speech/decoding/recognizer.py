@@ -35,13 +35,10 @@ from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
-from ..transcriber.beam import LIMIT_REACHED
-from ..transcriber.symbol_limit import LimitNotice, log_notice
+from ..transcriber.label_limits import LabelLimits
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
-from . import ensemble
-from .beam import NBest, beam_search
-from .ensemble import Network
+from .beam import NBest, search_within
 from .fusion import FusedModels
 from .greedy import greedy_decode
 
@@ -52,7 +49,6 @@ class Recognizer(NamedTuple):
     config: SpeechConfig
     vocabulary: Vocabulary
     params: Any  # the transducer's variables: float32, or codes and clips if quantized
-    partners: tuple["Recognizer", ...] = ()  # other ensemble members, see `combine`
 
     @property
     def model(self) -> Transducer:
@@ -61,46 +57,6 @@ class Recognizer(NamedTuple):
             self.config.model,
             vocabulary_size=len(self.vocabulary),
             policy=named_policy(self.config.quantize),
-        )
-
-
-def combine(recognizers: Sequence[Recognizer]) -> Recognizer:
-    """An ensemble of recognizers, by the mean of their log probabilities.
-
-    Args:
-        recognizers: at least one, with the same labels, sample rate and frame rate; sizes, policies
-            and features may differ.
-
-    Returns:
-        The first with the others as partners; it cannot be streamed, saved or exported.
-
-    Raises:
-        ValueError: if they are incompatible.
-    """
-    first, *others = recognizers
-    for other in others:
-        for what, expected, actual in (
-            ("letters", first.vocabulary.characters, other.vocabulary.characters),
-            ("sample rate", first.config.data.sample_rate, other.config.data.sample_rate),
-            ("`model.reduction`", first.config.model.reduction, other.config.model.reduction),
-        ):
-            if expected != actual:
-                raise ValueError(
-                    f"recognizers of an ensemble must have the same {what}, got {expected} and "
-                    f"{actual}."
-                )
-    members = [
-        member for recognizer in recognizers for member in (recognizer, *recognizer.partners)
-    ]
-    alone = [member._replace(partners=()) for member in members]
-    return alone[0]._replace(partners=tuple(alone[1:]))
-
-
-def check_alone(recognizer: Recognizer) -> None:
-    """Refuses ensembles where a single network is needed."""
-    if recognizer.partners:
-        raise ValueError(
-            "`recognizer` is an ensemble; save, export or stream its members one by one."
         )
 
 
@@ -180,8 +136,8 @@ def transcribe_nbest(
     ]
     starts = [start for cut in cuts for start in cut[:-1]]
     owners = [number for number, cut in enumerate(cuts) for _ in cut[:-1]]
-    for member in (recognizer, *recognizer.partners) if moments is None else ():
-        warn_without_sides(member.config.data)
+    if moments is None:
+        warn_without_sides(recognizer.config.data)
     transcripts: list[list[Transcript]] = [[] for _ in pieces]
     for members in waveform_batches.group(pieces, sample_rate):
         batch = [pieces[index] for index in members]
@@ -195,6 +151,7 @@ def transcribe_nbest(
     return [join_pieces(list(itertools.islice(parts, len(cut) - 1)), nbest) for cut in cuts]
 
 
+@partial(jax.jit, static_argnums=(0, 1, 2, 3))
 def decode(
     model: Transducer,
     data: DataConfig,
@@ -202,8 +159,7 @@ def decode(
     nbest: int,
     params: Any,
     language_models: FusedModels | None,
-    waveform: jax.Array,
-    paddings: jax.Array,
+    batch: dict[str, Any],
 ) -> NBest:
     """Decodes a batch in one compiled program: features, encoder, search.
 
@@ -214,73 +170,35 @@ def decode(
         nbest: sequences for each recording, no more than ``beam``.
         params: its variables.
         language_models: fused into the beam search; over the same labels.
-        waveform: ``[batch, samples]`` in [-1, 1].
-        paddings: ``[batch, samples]``, 1 at padded samples.
+        batch: the recordings, as `batch_inputs` accepts them.
 
     Returns:
-        The label sequences, the best first. Beam search emits at most as many labels as the
-        encoder has frames.
+        The label sequences, the best first.
     """
-    batch = {"waveform": waveform, "waveform_paddings": paddings}
-    parts = ((model, data),)
-    sequences, *_ = _decode_together(parts, beam, nbest, (params,), language_models, (batch,))
-    return sequences
-
-
-@partial(jax.jit, static_argnums=(0, 1, 2))
-def _decode_together(
-    parts: tuple[tuple[Transducer, DataConfig], ...],
-    beam: int,
-    nbest: int,
-    params: tuple[Any, ...],
-    language_models: FusedModels | None,
-    batches: tuple[dict[str, Any], ...],
-) -> tuple[NBest, jax.Array, jax.Array]:
-    """Searches with one transducer or an ensemble, each given the batch in its own input form.
-
-    Returns:
-        The sequences; and for each recording its number of encoder frames, and the probability of
-        the likeliest label that the limit of labels in one frame has blocked.
-    """
-    networks = [
-        _encode(model, data, variables, batch)
-        for (model, data), variables, batch in zip(parts, params, batches, strict=True)
-    ]
-    network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
-    num_frames = (network.encoded_paddings == 0).sum(axis=1)
-    blocked: list[jax.Array] = []  # A host callback would keep this program out of JAX's cache.
-    options: dict[str, Any] = {**network._asdict(), "on_limit": blocked.append}
-    if beam > 1:
-        fusion = None if language_models is None else language_models.fusion()
-        # With this limit, stored models keep their transcripts.
-        sequences = beam_search(
-            **options, beam=beam, nbest=nbest, fusion=fusion, limit_to_frames=True
-        )
-    else:
-        hypotheses = greedy_decode(**options)
-        sequences = NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
-    return sequences, num_frames, blocked[0]
-
-
-def _encode(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
-    """Runs the encoder on a batch, and binds the predictor and joiner for the search."""
-    apply: Callable[..., Any] = model.apply
-    inputs, input_paddings = batch_inputs(data, batch)
-    return Network(
-        *apply(params, inputs, input_paddings, method="encode"),
-        predictor_step=lambda tokens, state: apply(params, tokens, state, method="predict_step"),
-        joiner=lambda frames, prefixes: apply(params, frames, prefixes, method="join"),
-        initial_state=model.initial_state(len(inputs)),
+    apply: Callable[..., Any] = partial(model.apply, params)
+    encoded, paddings = apply(*batch_inputs(data, batch), method="encode")
+    networks: dict[str, Any] = {
+        "predictor_step": partial(apply, method="predict_step"),
+        "joiner": partial(apply, method="join"),
+        "initial_state": model.initial_state(len(encoded)),
+    }
+    if beam == 1:
+        hypotheses = greedy_decode(encoded, paddings, **networks)
+        return NBest(*(leaf[:, None] for leaf in hypotheses))
+    return search_within(
+        LabelLimits(),
+        encoded,
+        paddings,
+        **networks,
+        beam=beam,
+        nbest=nbest,
+        fusion=None if language_models is None else language_models.fusion(),
+        limit_untrained=True,
     )
 
 
 def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
-    """Packs a recognizer into one file, atomically; the folder must exist.
-
-    Raises:
-        ValueError: if it is an ensemble.
-    """
-    check_alone(recognizer)
+    """Packs a recognizer into one file, atomically; the folder must exist."""
     header = {
         "format": FORMAT,
         "config": json.dumps(cattrs.unstructure(recognizer.config)),
@@ -338,21 +256,11 @@ def _read(
     moments: np.ndarray | None,
 ) -> NBest:
     """The n best label sequences of a batch of recordings, as NumPy arrays."""
-    members = (recognizer, *recognizer.partners)
-    parts = tuple((member.model, member.config.data) for member in members)
-    params = tuple(member.params for member in members)
-    batches = tuple(_stack(member.config, waveforms, cached) for member in members)
-    for batch in batches:
-        if moments is not None and "waveform" in batch:  # repeated for the rows that only fill it
-            batch["moments"] = np.resize(moments, (len(batch["waveform"]), *moments.shape[1:]))
-    decoded = _decode_together(parts, beam, nbest, params, language_models, batches)
-    sequences, num_frames, blocked = jax.device_get(decoded)
-    LimitNotice().note_blocked(float(blocked[: len(waveforms)].max(initial=0)))
-    num_labels = (sequences.label_paddings[:, 0] == 0).sum(axis=1)
-    is_at_limit = (num_labels == num_frames) & (num_frames > 0)
-    if beam > 1 and is_at_limit[: len(waveforms)].any():  # further rows only fill the batch
-        log_notice(LIMIT_REACHED)
-    return sequences
+    batch = _stack(recognizer.config, waveforms, cached)
+    if moments is not None and "waveform" in batch:  # repeated for the rows that only fill it
+        batch["moments"] = np.resize(moments, (len(batch["waveform"]), *moments.shape[1:]))
+    static = recognizer.model, recognizer.config.data, beam, nbest
+    return jax.device_get(decode(*static, recognizer.params, language_models, batch))
 
 
 def _stack(config: SpeechConfig, waveforms: list[np.ndarray], cached: bool) -> dict[str, Any]:

@@ -1,1 +1,1 @@
-"""Exports for other machines: ONNX, StableHLO, and small folders of hybrids."""
+"""Exports for other machines: ONNX, and small folders of hybrids."""

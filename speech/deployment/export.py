@@ -14,7 +14,7 @@ from ... import __version__
 from ...core.files import whole_folder
 from ..config.packed_recognizer import check_whole
 from ..decoding.language_model import TrainedLanguageModel
-from ..decoding.recognizer import Recognizer, check_alone
+from ..decoding.recognizer import Recognizer
 from ..runtime import description
 from ..transcriber import folder as exported
 from ..transcriber.front_end import FrontEnd
@@ -27,16 +27,15 @@ CODE = (
     "core/__init__.py",
     "core/blas.py",
     "core/installation.py",
-    "core/moved_names.py",
     "core/interruption.py",
     "core/files/__init__.py",
     "core/files/folder_walk.py",
     "core/files/locks.py",
+    "core/files/own_files.py",
     "core/files/whole_file.py",
     "core/guards",
     "speech/__init__.py",
     "speech/audio",
-    "speech/corpora/__init__.py",  # for the old paths of modules
     "speech/pipeline",
     "speech/text.py",
     "speech/transcript.py",
@@ -96,9 +95,8 @@ def export(
 
     Raises:
         ValueError: if the folder exists, a language model has other labels, a weight is negative,
-            or the recognizer is an ensemble.
+            or the recognizer has a frozen encoder.
     """
-    check_alone(recognizer)
     check_whole(recognizer.config)
     path = Path(path)
     manifest = path / exported.MANIFEST

@@ -43,18 +43,16 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
         options.setdefault("beam", BiasOptions.BEAM)
     search = as_options(SearchOptions, options, model)
     search.check()
-    needs_jax = runtime == "jax" or bool(search.combine)
-    if bias and (search.beam == 1 or needs_jax):
+    if bias and (search.beam == 1 or runtime == "jax"):
         raise ValueError(
-            "hotwords need a beam search in NumPy; leave out `--beam 1`, `--runtime jax` and "
-            "`--combine`."
+            "hotwords need a beam search in NumPy; leave out `--beam 1` and `--runtime jax`."
         )
 
     if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
         return _host_engine(_open_export(path, search), Search(beam=search.beam), bias)
     if path.is_dir():
         path = packed_recognizer.run_file(path)
-    return _open_jax(path, search) if needs_jax else _open_packed(path, search, bias)
+    return _open_jax(path, search) if runtime == "jax" else _open_packed(path, search, bias)
 
 
 def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Engine:
@@ -82,8 +80,6 @@ def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Eng
 
 def _open_export(path: Path, options: SearchOptions) -> Transcriber:
     """Opens an exported transducer, in ONNX Runtime."""
-    if options.combine:
-        raise ValueError("`--combine` takes packed recognizers, not exported ones.")
     if options.language_model is not None:
         raise ValueError(
             "`--language-model` is for packed recognizers: language models are exported with their "
@@ -127,11 +123,11 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
 
 
 def _open_jax(path: Path, options: SearchOptions) -> Engine:
-    """Opens a packed transducer, or an ensemble of them, in JAX."""
-    from ..decoding import recognizer, streaming
+    """Opens a packed transducer in JAX."""
+    from ..decoding import recognizer
     from ..features.mel import HOP_SECONDS, STACK
 
-    model = options.join_partners(recognizer.load(path))
+    model = recognizer.load(path)
     language_models = options.load_models(model.vocabulary)
     # Of an encoder frame: features are stacked, and the encoder reduces them further.
     frame_seconds = HOP_SECONDS * STACK * model.config.model.reduction
@@ -153,7 +149,6 @@ def _open_jax(path: Path, options: SearchOptions) -> Engine:
         model.config.model.longest_seconds,
         one_by_one(transcribe),
         max_nbest=options.beam,
-        start_stream=lambda part_seconds: streaming.Stream(model, part_seconds=part_seconds),
         frame_seconds=frame_seconds,
         align=align,
     )

@@ -10,6 +10,7 @@ With `prune`, paths that far below the best hypothesis are dropped, which the se
 do; infinity gives its results.
 """
 
+import itertools
 import math
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
@@ -17,19 +18,16 @@ from typing import NamedTuple
 import numpy as np
 
 from . import durations as timing
+from . import label_limits
 from .durations import Emission
 from .greedy import Hypothesis
+from .label_limits import LabelLimits
 from .networks import Runnable, StepNetwork
 from .prefixes import Prefix, Recombination, Rows, Table
 from .scorers import Fused as Fused
 from .scorers import InternalRatio, TextBias, weigh
-from .symbol_limit import LimitNotice, log_notice
 
 ROWS = 8  # of the tables, for each hypothesis
-LIMIT_REACHED = (
-    "beam search reached this model's limit of one label per encoder frame, so the transcript may "
-    "be incomplete. Decode this recording with a beam of 1, which has no such limit."
-)
 
 
 class _Text(NamedTuple):
@@ -74,7 +72,7 @@ class BeamSearch:
         models: language models.
         length_reward: added for each label.
         prune: how far below the best hypothesis others are dropped, in nats.
-        max_symbols_per_frame: labels after which a blank is forced.
+        max_symbols_per_frame: labels after which a blank is forced; see `label_limits` for None.
         durations: if given, the joiner's second output has the log probabilities of moving on by
             each of these numbers of frames; see `durations`.
         all_durations: if False, each step takes only its likeliest duration. That saves most of
@@ -83,8 +81,7 @@ class BeamSearch:
             with this many equal last labels, only the best goes on; see `prefixes.Recombination`.
         ratio: a language model that replaces the transducer's own.
         bias: hotwords.
-        limit_to_frames: whether a sequence has at most as many labels as the recording has frames.
-            The search warns if its best sequence reaches this limit.
+        limit_untrained: whether a model that has learned nothing gets `label_limits.UNTRAINED`.
     """
 
     def __init__(
@@ -97,18 +94,18 @@ class BeamSearch:
         models: tuple[Fused, ...] = (),
         length_reward: float = 0.0,
         prune: float = math.inf,
-        max_symbols_per_frame: int = 4,
+        max_symbols_per_frame: int | None = None,
         durations: Sequence[int] | None = None,
         all_durations: bool = True,
         context: int | None = None,
         ratio: InternalRatio | None = None,
         bias: TextBias | None = None,
-        limit_to_frames: bool = False,
+        limit_untrained: bool = False,
     ):
-        self._limit_to_frames, self._limit_notice = limit_to_frames, LimitNotice()
+        self._limits, self._limit_untrained = LabelLimits(max_symbols_per_frame), limit_untrained
         self._joiner, self._beam, self._nbest = joiner, beam, nbest
         self._length_reward, self._prune = length_reward, prune
-        self._max_symbols, self._ratio, self._bias = max_symbols_per_frame, ratio, bias
+        self._ratio, self._bias = ratio, bias
         self._has_durations, self._durations = durations is not None, timing.check(durations)
         self._waits, self._all_durations = timing.find_waits(self._durations), all_durations
         self._recombination = Recombination(context) if context and nbest == 1 else None
@@ -148,10 +145,9 @@ class BeamSearch:
             needed = self._step - min(text.prefix.length for text in self._texts)
             if length is None and needed + 1 >= end:
                 break  # that frame may be the last, or is not there yet
+            if length is None and any(self._is_spent(text.prefix, end) for text in self._texts):
+                break  # the limit of labels depends on the length
             self._advance(length)
-        best_length = self._complete[0].text.prefix.length if self._complete else 0
-        if self._limit_to_frames and length and best_length == length:
-            log_notice(LIMIT_REACHED)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """Returns the best sequences; before the end, those that the beam holds."""
@@ -169,6 +165,10 @@ class BeamSearch:
         held = map(_Complete, self._scores.tolist(), self._texts)
         return sorted(self._complete or held, key=_loss)
 
+    def _is_spent(self, prefix: Prefix, num_frames: int) -> bool:
+        """Tells whether `num_frames` are too few to allow a hypothesis another label."""
+        return self._limits.is_spent(prefix.length, self._step - prefix.length, num_frames)
+
     def _advance(self, length: int | None) -> None:
         """Extends every hypothesis by one step: a label, a blank or a wait. Keeps the best.
 
@@ -181,7 +181,7 @@ class BeamSearch:
             self._waiting = np.roll(self._waiting, -1, axis=1)
             self._step += 1
             return
-        joined = self._join(_rows(prefixes), frames, length)
+        joined = self._join(_rows(prefixes), frames)
 
         # A hypothesis stays as it is if it waits, or takes a blank.
         staying = np.full_like(self._waiting, -math.inf)
@@ -209,13 +209,14 @@ class BeamSearch:
         self._remember()
         self._step += 1
 
-        can_gain = self._models or self._ratio or self._bias
-        if not can_gain and len(self._complete) == self._nbest and self._texts:
+        if len(self._complete) == self._nbest and self._texts:
+            can_gain = self._models or self._ratio or self._bias
+            recovery = label_limits.MAX_RECOVERY_NATS if can_gain else 0
             rest = np.logaddexp.reduce(self._scores)
-            if rest < self._complete[-1].score:  # what is left sums to less than any of the result
+            if rest + recovery < self._complete[-1].score:  # less than any of the results
                 self._texts = []
 
-    def _join(self, rows: np.ndarray, frames: np.ndarray, length: int | None) -> _Joined:
+    def _join(self, rows: np.ndarray, frames: np.ndarray) -> _Joined:
         """Runs the joiner for the hypotheses that are due, given the rows and frames of all."""
         due_scores = self._waiting[:, 0]
         is_likely = due_scores >= self._scores[0] - self._prune
@@ -241,6 +242,8 @@ class BeamSearch:
         of_durations = more[0][: len(rows)] if self._has_durations else np.zeros((len(rows), 1))
         if not self._all_durations:
             of_durations = timing.keep_likeliest(of_durations)
+        if self._limit_untrained and self._step == 0 and label_limits.is_untrained(log_probs[0]):
+            self._limits = label_limits.UNTRAINED
 
         scores = (due_scores[places, None] + self._length_reward) + log_probs[:, 1:]
         if self._ratio is not None:
@@ -248,20 +251,17 @@ class BeamSearch:
             scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
         for row, place in enumerate(places.tolist()):
             text = self._texts[place]
-            is_full = self._limit_to_frames and len(text.emissions) == length
-            is_closed = self._is_closed(text, frames[place])
-            if is_closed and place == 0:  # the best hypothesis
-                self._limit_notice.note_blocked(math.exp(log_probs[row, 1:].max()))
-            if is_full or is_closed:
+            if self._is_at_limit(text, int(frames[place])):
                 scores[row] = -math.inf
             elif self._bias is not None:
                 scores[row] += self._bias.gains(text.bias_state, log_probs[row])
         return _Joined(places, log_probs, of_durations, scores)
 
-    def _is_closed(self, text: _Text, frame: int) -> bool:
-        """Tells whether a hypothesis has emitted as many labels at a frame as it may."""
-        recent = text.emissions[-self._max_symbols :]
-        return len(recent) == self._max_symbols and recent[0].frame == frame
+    def _is_at_limit(self, text: _Text, frame: int) -> bool:
+        """Tells whether a hypothesis must take a blank at its `frame`."""
+        recent = itertools.takewhile(lambda last: last.frame == frame, reversed(text.emissions))
+        num_frames = self._first + len(self._encoded)
+        return self._limits.is_reached(text.prefix.length, len(list(recent)), frame, num_frames)
 
     def _finish(self, text: _Text, score: float) -> None:
         """Keeps a complete hypothesis, if it is among the best."""

@@ -199,7 +199,7 @@ class Transcriber:
             length_reward=_chosen(search.length_reward, self.manifest["length_reward"]),
             prune=search.prune,
             bias=self._bias,
-            limit_to_frames=True,  # so that stored models keep their transcripts
+            limit_untrained=True,
         )
 
     def stream(self, search: Search = Search(), *, part_seconds: float = 0.32) -> "Stream":

@@ -17,7 +17,6 @@ TABLE = "text,label\n" + "".join(f"text {n},{'ab'[n % 2]}\n" for n in range(40))
         ("map.csv", "fit-photocurrent map.csv --output ."),
         ("texts.csv", "suspects texts.csv --words-only --output texts.csv"),
         ("texts.csv", "train ngram --text texts.csv --output link"),
-        ("model", "export model --stablehlo model"),
     ],
 )
 def test_an_input_is_not_overwritten(name, command, tmp_path, monkeypatch, capsys):

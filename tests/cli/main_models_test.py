@@ -51,11 +51,6 @@ main({[*words, "8.wav"]})
     assert main([*words, "--stream", "8.wav"]) == 0  # by utterances, without partial results
     assert capsys.readouterr().err == ""
 
-    assert (
-        main(["export", "small.safetensors", "--stablehlo", "a.stablehlo", "--seconds", "1"]) == 0
-    )
-    assert (tmp_path / "a.stablehlo").stat().st_size > 0
-
 
 @pytest.mark.release
 def test_fusion_and_alternatives(manifest, tmp_path, capsys):
@@ -110,12 +105,9 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     assert main(["transcribe", "0.wav", *fused]) == 2
     assert "lm: a language model of other labels" in capsys.readouterr().err
 
-    assert main(["transcribe", "0.wav", "--combine", "tiny"]) == 2
-    assert "must have the same letters" in capsys.readouterr().err
-
     os.renames("tiny", "try [/old]")  # which looks like markup
     listing = ["alternatives", "try [/old]", "--output", "n.jsonl", "--corpus", str(manifest)]
-    listing += ["--beam", "3", "--number", "2", "--combine", "tiny4"]
+    listing += ["--beam", "3", "--number", "2"]
     assert main(listing) == 0
     lists = alternatives.read(tmp_path / "n.jsonl")
     assert len(lists) == 5

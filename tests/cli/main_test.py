@@ -174,15 +174,12 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     assert main([*reading, "8.wav", "--times", "--runtime", "jax"]) == 0
     assert json.loads(capsys.readouterr().out) == whole
     assert main([*reading, "8.wav", "--beam", "2"]) == 0
-    assert main([*reading, "8.wav", "--beam", "2", "--runtime", "jax"]) == 2
-    assert "set `--beam 1`" in capsys.readouterr().err
+    capsys.readouterr()
     with pytest.MonkeyPatch.context() as patch:
         recording = io.BytesIO((tmp_path / "8.wav").read_bytes())
         patch.setattr("sys.stdin", io.TextIOWrapper(recording))
         assert main(["transcribe", "--no-vad", "--run", "run", "-"]) == 0
     assert capsys.readouterr().out == whole["text"] + "\n"
-    assert main(["transcribe", "8.wav", "--stream", "--model", "prompts", "--runtime", "jax"]) == 2
-    assert "gossamer train transducer streaming" in capsys.readouterr().err
 
 
 @pytest.mark.release
@@ -227,7 +224,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "lm: ": ["evaluate", "prompts", "--language-model", "lm", "--beam", "2"],
         "`--source-model` needs": ["evaluate", "prompts", "--source-model", "lm", "--beam", "2"],
         "`--graph.beam` is for a hybrid": ["evaluate", "prompts", "--graph.beam", "9"],
-        "leave out `--overwrite`": ["export", "prompts", "--stablehlo", "r", "--overwrite"],
+        "leave out `--length-reward`": ["export", "hybrid", "--length-reward", "1"],
         "`learners.number`": ["train", "transducer", "demo", "--run", "r", "--learners", "0"],
         "`--tune` chooses": ["evaluate", "prompts", "--tune"],
         "`--cluster CLUSTER` stands before": ["--cluster", "slurm"],

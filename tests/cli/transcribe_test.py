@@ -121,12 +121,6 @@ def test_a_bundled_search_gives_way_to_options():
     assert parse("--beam", "4", "--model", "prompts").language_model is None
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["prompts", "english-transducer"])
-def test_an_ensemble_gets_the_bundled_model_of_its_kind(name):
-    assert transcribe._parse(["--combine", name, "--", "a.wav"]).model == name
-
-
 @pytest.mark.release
 def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)

@@ -60,8 +60,7 @@ def audit_search(source_policy):
         functools.partial(recognizer.decode, model, DataConfig(), 4, 2),
         variables,
         fused,
-        SOUND,
-        SOUND,
+        {"waveform": SOUND, "waveform_paddings": SOUND},
         policy=POLICY,
         params=variables["params"] | language_models[0]["params"],
     )

@@ -18,8 +18,8 @@ from .beam_cases import BATCH, SIZE, VOCABULARY, build, random_frames, random_mo
 def test_scores_no_less_than_greedy_decoding():
     # Greedy decoding follows one alignment, the beam sums many.  A pruned beam cannot promise it,
     # and without a bound on symbols per frame it fails on such models.
-    beam = build(beam=8, max_labels=44)
-    greedy = build(search=decoding.greedy_decode, max_labels=44)
+    beam = build(beam=8, max_symbols_per_frame=4)
+    greedy = build(search=decoding.greedy_decode, max_symbols_per_frame=4)
     for seed in range(30):
         model = random_model(seed, blank_bias=1.0 + seed % 3)
         encoded, paddings = random_frames(seed, (11, 6, 1, 0))
@@ -134,6 +134,40 @@ def test_padding_and_the_batch_change_nothing():
     np.testing.assert_array_equal(shuffled.labels, alone.labels[order])
     np.testing.assert_array_equal(shuffled.frames, alone.frames[order])
     np.testing.assert_allclose(shuffled.scores, alone.scores[order], rtol=1e-5, atol=1e-5)
+
+
+@pytest.mark.slow
+def test_fusion_does_not_keep_the_search_at_the_last_frame():
+    steps = []
+
+    def count_step(tokens, state):
+        jax.debug.callback(lambda: steps.append(None))
+        return jnp.zeros((len(tokens), VOCABULARY)), state
+
+    fusion = Fusion(lambda batch: (), count_step)
+    model = random_model(2, blank_bias=12.0)
+    search = build(search=functools.partial(beam_search, fusion=fusion), beam=2)
+    jax.block_until_ready(search(model, *random_frames(2, (50,))))
+    assert 0 < len(steps) < 50  # It has room for 200 labels.
+
+
+@pytest.mark.slow
+def test_a_step_copies_nothing_that_grows_with_the_frames():
+    def count_bytes(num_frames):
+        inputs = random_frames(0, (num_frames,))
+        program = build(beam=4).trace(random_model(0), *inputs).jaxpr
+        loop = next(equation for equation in program.eqns if equation.primitive.name == "while")
+        # Only the history is updated in place.
+        equations = loop.params["body_jaxpr"].eqns
+        results = [
+            x
+            for step in equations
+            if not step.params.get("name", step.primitive.name).startswith("dynamic_update")
+            for x in step.outvars
+        ]
+        return sum(x.aval.size * x.aval.dtype.itemsize for x in results)
+
+    assert count_bytes(1000) == count_bytes(10)
 
 
 def test_can_be_had_from_decoding():

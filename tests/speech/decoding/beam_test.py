@@ -117,7 +117,7 @@ def test_a_wide_beam_finds_what_enumeration_finds(fused):
 
 
 @pytest.mark.slow
-def test_by_default_only_the_labels_per_frame_are_bounded():
+def test_a_bound_for_each_frame_also_gives_the_width():
     model = random_model(3)
     encoded, paddings = random_frames(3, (2, 1, 1, 0))
     found = jax.device_get(build(beam=40, max_symbols_per_frame=3)(model, encoded, paddings))

@@ -72,10 +72,13 @@ def read_one(model, frames, max_symbols, max_labels, blank_id=0):
     hidden = np.tanh(model.embedding[blank_id].astype(np.float64))
     labels, times, score = [], [], 0.0
     for t, frame in enumerate(frames):
-        for symbol in range(max_symbols + 1):
+        # By default two labels are kept for each later frame, of four for every frame.
+        available = max_labels or 4 * len(frames) - 2 * (len(frames) - 1 - t)
+        in_frame = max_symbols or available - len(labels)
+        for symbol in range(in_frame + 1):
             logits = np.tanh(frame + hidden) @ model.output + model.bias
             log_probs = logits - np.log(np.sum(np.exp(logits)))
-            best = int(np.argmax(log_probs)) if symbol < max_symbols else blank_id
+            best = int(np.argmax(log_probs)) if symbol < in_frame else blank_id
             score += log_probs[best]
             if best == blank_id:
                 break
@@ -104,7 +107,7 @@ def check(hypotheses, model, encoded, lengths, max_symbols, max_labels, blank_id
 
 @pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("blank_bias", [-1.0, 2.0])
-@pytest.mark.parametrize("max_symbols", [1, 4])
+@pytest.mark.parametrize("max_symbols", [1, None])
 @pytest.mark.parametrize("lookahead", [1, 4])
 def test_agrees_with_the_textbook_loop(blank_bias, max_symbols, lookahead):
     model = random_model(0, blank_bias)
@@ -112,7 +115,7 @@ def test_agrees_with_the_textbook_loop(blank_bias, max_symbols, lookahead):
     hypotheses = decode(
         model, encoded, paddings, max_symbols_per_frame=max_symbols, lookahead=lookahead
     )
-    assert hypotheses.labels.shape == (BATCH, FRAMES * max_symbols)
+    assert hypotheses.labels.shape == (BATCH, FRAMES * (max_symbols or 4))
     check(hypotheses, model, encoded, LENGTHS, max_symbols, None)
 
 
@@ -170,7 +173,7 @@ def test_a_full_hypothesis_stops(max_labels):
     hypotheses = decode(model, encoded, paddings, max_labels=max_labels)
     assert hypotheses.labels.shape == (BATCH, max_labels)
     assert not hypotheses.label_paddings[0].any()
-    check(hypotheses, model, encoded, LENGTHS, 4, max_labels)
+    check(hypotheses, model, encoded, LENGTHS, None, max_labels)
 
 
 @pytest.mark.slow
@@ -179,7 +182,7 @@ def test_another_blank():
     model = model._replace(bias=np.roll(model.bias, 2))
     encoded, paddings = random_frames(4)
     hypotheses = decode(model, encoded, paddings, blank_id=2)
-    check(hypotheses, model, encoded, LENGTHS, 4, None, blank_id=2)
+    check(hypotheses, model, encoded, LENGTHS, None, None, blank_id=2)
 
 
 @pytest.mark.slow

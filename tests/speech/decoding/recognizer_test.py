@@ -13,16 +13,13 @@ from gossamer.core.quantization.sites import deploy_variables
 from gossamer.core.trees import named_leaves
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.decoding import recognizer, streaming
+from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
-from gossamer.speech.deployment import export, stablehlo
 from gossamer.speech.networks.calibration import first_clips
 from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.runtime import packed_transducer
 from gossamer.speech.text import Vocabulary
-from gossamer.speech.transcriber.beam import LIMIT_REACHED
-from gossamer.speech.transcriber.symbol_limit import FRAME_LIMIT_REACHED
 from gossamer.speech.transcriber.transcriber import Search
 
 CONFIG = SpeechConfig(
@@ -120,55 +117,6 @@ def test_hardly_any_sound_gives_no_text(model, samples):
     assert transcript == ("", [], 0.0)
     (found,) = recognizer.transcribe(model, [np.zeros(samples, np.float32)], beam=2)
     assert found == ("", [], 0.0)
-
-
-@pytest.fixture(scope="module")
-def partner(model):
-    """Another recognizer of the same letters, with a larger predictor."""
-    config = dataclasses.replace(
-        CONFIG, model=dataclasses.replace(CONFIG.model, predictor_size=12, joiner_size=10)
-    )
-    network = Transducer(config.model, vocabulary_size=len(model.vocabulary))
-    inputs = jnp.zeros((1, 8, 240)), jnp.zeros((1, 8)), jnp.zeros((1, 2), jnp.int32)
-    params = network.lazy_init(jax.random.key(1), *inputs)
-    params["params"]["output"]["kernel"] *= 8.0
-    return Recognizer(config, model.vocabulary, params)
-
-
-@pytest.mark.release
-@pytest.mark.parametrize("beam", [1, 4])
-def test_recognizers_read_together(model, partner, waveforms, beam):
-    alone, other, twice, both = (
-        recognizer.transcribe(each, waveforms[:2], beam=beam)
-        for each in (
-            model,
-            partner,
-            recognizer.combine([model, model]),
-            recognizer.combine([model, partner]),
-        )
-    )
-    assert [heard.text for heard in twice] == [heard.text for heard in alone]
-    for heard, expected in zip(twice, alone, strict=True):
-        assert heard.score == pytest.approx(expected.score, rel=1e-4)
-    assert both not in (alone, other)
-
-
-@pytest.mark.release
-def test_recognizers_that_do_not_fit_together_are_refused(model, partner, tmp_path):
-    letters = partner._replace(vocabulary=Vocabulary.of(["abcd"]))
-    with pytest.raises(ValueError, match="must have the same letters"):
-        recognizer.combine([model, letters])
-    both = recognizer.combine([model, partner])
-    assert recognizer.combine([model, both]).partners == (model, partner)
-    for refused in (
-        lambda: recognizer.save(tmp_path / "both.safetensors", both),
-        lambda: streaming.check(both),
-        lambda: export.export(both, tmp_path / "exported"),
-        lambda: stablehlo.export(both, tmp_path / "program"),
-    ):
-        with pytest.raises(ValueError, match="stream its members one by one"):
-            refused()
-    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.release
@@ -274,20 +222,16 @@ def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
 
 @pytest.mark.release
 @pytest.mark.parametrize("in_jax", [False, True])
-def test_a_transcript_at_the_limit_of_labels_is_logged(
-    make_recognizer, waveforms, tmp_path, in_jax, caplog
-):
+def test_a_beam_may_find_more_labels_than_frames(make_recognizer, waveforms, tmp_path, in_jax):
     def transcribe(blank_bias, beam):
         model = make_recognizer(blank_bias=blank_bias)
         if in_jax:
-            return recognizer.transcribe(model, waveforms[:1], beam=beam)[0].text
+            return recognizer.transcribe(model, waveforms[:1], beam=beam)[0].labels
         recognizer.save(tmp_path / "model.safetensors", model)
         on_host = packed_transducer.read(tmp_path / "model.safetensors")
-        return on_host.transcribe(waveforms[0], Search(beam))[0].text
+        return on_host.transcribe(waveforms[0], Search(beam))[0].labels
 
-    limited = transcribe(blank_bias=-30.0, beam=2)
-    assert len(transcribe(blank_bias=-30.0, beam=1)) > len(limited)  # the message's remedy
-    assert transcribe(blank_bias=30.0, beam=2) == ""
-    assert caplog.text.count(LIMIT_REACHED) == 1
-    # A model that never emits a blank also fills every frame, in both searches.
-    assert caplog.text.count(FRAME_LIMIT_REACHED) == 2
+    # With a model that never emits a blank, greedy search reaches the total of 4 labels a frame.
+    total = len(transcribe(blank_bias=-30.0, beam=1))
+    assert total / 4 < len(transcribe(blank_bias=-30.0, beam=2)) <= total
+    assert transcribe(blank_bias=30.0, beam=2) == []

@@ -184,7 +184,7 @@ def test_too_small_a_machine_is_told_before_the_download(
         ),
         ("--translate", "is for Whisper"),
         ("--graph.beam 3", "`--graph.beam` is for a hybrid"),
-        ("--beam 4 --combine prompts", "`--combine` is for a transducer"),
+        ("--beam 4 --source-model lm", "`--source-model` is for a transducer"),
         ("--bits 8 --activation-bits 4", "4 with weights of 4 bits"),
         ("--domain text --beam 1", "need a beam search"),
         ("--domain text --beam 4 --language-model words.arpa", "not both"),

@@ -15,7 +15,6 @@ from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import PolicyName
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
-from gossamer.speech.decoding.streaming import Stream
 from gossamer.speech.jobs import language_model
 from gossamer.speech.networks.calibration import draw_variables
 from gossamer.speech.networks.policies import named_policy
@@ -145,12 +144,11 @@ def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
         normalization="running", bidirectional=False, lookahead=lookahead, blank_bias=4.0
     )
     transcriber, waveform = packed_transducer.read(path), noise(seconds)
-    stream, expected = transcriber.stream(part_seconds=0.12), Stream(made, part_seconds=0.2)
+    stream = transcriber.stream(part_seconds=0.12)
     for start in range(0, len(waveform), 777):
         stream.feed(waveform[start : start + 777])
-    expected.feed(waveform)
     found = stream.finish()
-    check(found, expected.finish())
+    check(found, recognizer.transcribe(made, [waveform])[0])
     check(found, transcriber.transcribe(waveform)[0])
 
 

@@ -13,8 +13,7 @@ from gossamer.speech.config.run import SequenceNoiseConfig
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
 from gossamer.speech.decoding import hybrid, recognizer
 from gossamer.speech.decoding.fusion import FusedModels, WordModel
-from gossamer.speech.decoding.streaming import Stream
-from gossamer.speech.deployment import export, stablehlo
+from gossamer.speech.deployment import export
 from gossamer.speech.graphs import arpa, ngram, spelling
 from gossamer.speech.runtime import packed_transducer, trunk
 from gossamer.speech.text import Vocabulary
@@ -126,9 +125,8 @@ def test_what_does_not_suit_a_trunk_is_refused(made, tmp_path):
     }.items():
         with pytest.raises(ValueError, match=message):
             training_data.trunk_encoder(replace(PRESET, **change))
-    for use in (export.export, stablehlo.export, lambda made, _: Stream(made)):
-        with pytest.raises(ValueError, match="neither exported nor streamed in JAX"):
-            use(made, tmp_path / "out")
+    with pytest.raises(ValueError, match="frozen encoder of english, which runs in NumPy"):
+        export.export(made, tmp_path / "out")
 
 
 @pytest.mark.slow

@@ -1,11 +1,11 @@
 """Which warnings go to a client, and which to the log."""
 
+import logging
 import warnings
 
 import pytest
 
 from gossamer.speech.server import notices
-from gossamer.speech.transcriber import beam
 
 
 def warn_from(filename, message):
@@ -23,10 +23,11 @@ def test_only_a_warning_about_speech_within_a_request_leaves_the_log():
     assert len(logged) == 2
 
 
-def test_a_logged_limit_of_beam_search_reaches_the_client(caplog):
+def test_a_logged_message_reaches_the_client(caplog):
+    logger = logging.getLogger("gossamer.speech")
     with notices.route_warnings():
         with notices.collect() as told:
-            beam.log_notice(beam.LIMIT_REACHED)
+            logger.warning("gossamer: a notice")
         assert not caplog.messages
-        beam.log_notice(beam.LIMIT_REACHED)
+        logger.warning("gossamer: a notice")
     assert caplog.messages == [f"gossamer: {message}" for message in told] != []

@@ -141,7 +141,7 @@ def test_so_it_is_with_language_models(seed, weights):
 
 @pytest.mark.slow
 def test_a_language_model_is_asked_where_it_matters():
-    case = Case(1, num_frames=30, blank_bias=4.0)
+    case = Case(2, num_frames=30, blank_bias=4.0)
     search = case.search(beam=4, nbest=4, models=case.fused((0.6,)))
     search.feed(case.encoded, is_last=True)
     assert 0 < case.models[0].rows < case.predictor.rows
@@ -216,12 +216,21 @@ def test_greedy_search_is_that_of_jax(seed, blank_bias):
     )
     search = GreedySearch(case.predictor, case.joiner)
     for part in np.split(case.encoded, [3, 3, 20]):
-        search.feed(part)
+        search.feed(part, is_last=len(part) == 20)
     length = int(np.sum(found.label_paddings == 0))
     (best,) = search.best()
     assert best.labels == found.labels[0, :length].tolist()
     assert best.frames == found.frames[0, :length].tolist()
     np.testing.assert_allclose(best.score, found.scores[0], rtol=1e-5, atol=1e-4)
+
+
+@pytest.mark.parametrize(("scale", "num_labels"), [(0.01, 9), (1.0, 36)])
+def test_only_an_untrained_model_is_held_to_one_label_a_frame(scale, num_labels):
+    case = Case(0, blank_bias=-30 * scale)
+    case.output *= scale
+    search = case.search(beam=2, limit_untrained=True)
+    search.feed(case.encoded, is_last=True)
+    assert len(search.best()[0].labels) == num_labels
 
 
 def test_there_may_be_more_labels_than_frames():

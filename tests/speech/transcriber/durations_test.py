@@ -85,18 +85,20 @@ def test_a_wide_beam_sums_all_paths(seed):
 @pytest.mark.parametrize("seed", range(3))
 def test_a_narrow_beam_is_that_of_jax_also_in_parts(seed):
     case = Case(seed, num_frames=14)
-    expected = read(case.in_jax(beam_search, beam=5, nbest=3, max_labels=60))
+    expected = read(case.in_jax(beam_search, beam=5, nbest=3))
     for parts in 1, 5:
         check(case.on_host(parts=parts, beam=5, nbest=3), expected)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_greedy_search_is_that_of_jax_also_in_parts(seed):
+@pytest.mark.parametrize("limit", [2, None])
+def test_greedy_search_is_that_of_jax_also_in_parts(seed, limit):
     case = Case(seed, num_frames=30)
-    expected = read([leaf[:, None] for leaf in case.in_jax(greedy_decode, max_symbols_per_frame=2)])
+    found = case.in_jax(greedy_decode, max_symbols_per_frame=limit)
+    expected = read([leaf[:, None] for leaf in found])
     for parts in 1, 11:
-        check(case.on_host(GreedySearch, parts, max_symbols_per_frame=2), expected)
+        check(case.on_host(GreedySearch, parts, max_symbols_per_frame=limit), expected)
 
 
 @pytest.mark.slow

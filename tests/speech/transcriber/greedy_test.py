@@ -57,7 +57,7 @@ def test_greedy_search_is_that_of_jax(seed, blank_bias):
     )
     search = GreedySearch(predictor, joiner)
     for part in np.split(encoded, [3, 3, 20]):
-        search.feed(part)
+        search.feed(part, is_last=len(part) == 20)
     length = int(np.sum(expected.label_paddings == 0))
     (best,) = search.best()
     assert length > 3

@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 from gossamer.speech.decoding import recognizer
-from gossamer.speech.decoding.streaming import Stream
 from gossamer.speech.deployment.export import export
 from gossamer.speech.transcriber.transcriber import Search, Transcriber
 
@@ -76,9 +75,7 @@ def test_a_stream_gives_the_whole(read, noise, lookahead, seconds):
         stream.feed(waveform[start : start + 777])
     found = stream.finish()
     check(found, transcriber.transcribe(waveform)[0])
-    jax_stream = Stream(model, part_seconds=0.2)
-    jax_stream.feed(waveform)
-    check(found, jax_stream.finish())
+    check(found, recognizer.transcribe(model, [waveform])[0])
 
 
 @pytest.mark.slow

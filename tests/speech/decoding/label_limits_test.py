@@ -1,4 +1,4 @@
-"""The searches say when `max_symbols_per_frame` loses text."""
+"""The searches lose no text to their limits, and run without the host."""
 
 import functools
 import os
@@ -10,7 +10,6 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-import gossamer
 from gossamer import speech
 
 LETTERS, TEXT = "_ elnosuvx", "eleven one"
@@ -31,7 +30,7 @@ def decode(search, encoded, confidence=12.0, **options):
 
     networks = {"predictor_step": lambda _, count: (count, count + 1), "joiner": joiner}
     start, paddings = jnp.zeros_like(encoded[:, 0]), jnp.zeros_like(encoded[..., 0])
-    found = search(encoded, paddings, **networks, initial_state=start, max_labels=20, **options)
+    found = search(encoded, paddings, **networks, initial_state=start, **options)
     return found.labels.reshape(len(encoded), -1)[:, :20]
 
 
@@ -39,49 +38,45 @@ def read(labels):
     return "".join(LETTERS[label] for label in np.asarray(labels).ravel()[:20] if label)
 
 
-def test_default_limit_warns_when_it_loses_text(search):
-    with pytest.warns(gossamer.GossamerUserWarning, match="max_symbols_per_frame=4"):
-        assert read(decode(search, FRAMES)) != TEXT
+@pytest.mark.slow
+@pytest.mark.parametrize("confidence", [12.0, 4.0])
+def test_a_frame_may_have_a_whole_word(search, confidence):
+    assert read(jax.jit(functools.partial(decode, search, confidence=confidence))(FRAMES)) == TEXT
 
 
 @pytest.mark.slow
-def test_limit_that_is_just_enough_is_silent(search, caplog):
-    assert read(decode(search, FRAMES, max_symbols_per_frame=6)) == TEXT
-    assert not caplog.records
+def test_a_given_limit_for_each_frame_holds(search):
+    limited = functools.partial(decode, search, max_symbols_per_frame=4)
+    assert read(jax.jit(limited)(FRAMES)) != TEXT
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{"max_symbols_per_frame": 5}, {"confidence": 2.0}])
-def test_own_limit_or_unsure_model_only_logs(search, options, caplog, recwarn):
-    decode(search, FRAMES, **options)
-    assert "max_symbols_per_frame" in caplog.text
-    assert not recwarn.list
+@pytest.mark.parametrize(
+    ("durations", "num_frames", "num_repeated"),
+    # Of 4 x 8 labels, 2 are reserved for each of the 6 later frames.
+    [(None, 8, 20), ((0, 1), 8, 20), (None, 1000, 256)],
+)
+def test_the_text_after_an_endless_repetition_is_kept(search, durations, num_frames, num_repeated):
+    def joiner(frame, last):
+        """Repeats the label 1 in frame 1; frame 3 has the labels 2 and 3."""
+        in_frame_3 = jnp.select([last == 1, last == 2], [2, 3], 0)
+        symbol = jnp.select([frame == 1, frame == 3], [jnp.ones_like(last), in_frame_3], 0)
+        logits = 30 * jax.nn.one_hot(symbol[:, 0], 4)
+        stays = jnp.tile(jnp.array([[30.0, 0.0]]), (len(logits), 1))
+        return logits if durations is None else jnp.concatenate([logits, stays], axis=1)
 
-
-@pytest.mark.slow
-@pytest.mark.filterwarnings("error")
-def test_warning_that_would_be_an_error_is_logged(search, caplog):
-    assert read(decode(search, FRAMES)) != TEXT
-    assert "max_symbols_per_frame=4" in caplog.text
-
-
-@pytest.mark.slow
-def test_on_limit_gets_each_utterances_probability_and_no_callback(search):
-    @jax.jit
-    def find_blocked(encoded):
-        blocked = []
-        return decode(search, encoded, on_limit=blocked.append), blocked[0]
-
-    encoded = FRAMES + np.float32([0, 20])[:, None, None]  # The second utterance is silent.
-    expected = [1 / (1 + 9 * np.exp(-12)), 0]
-    np.testing.assert_allclose(find_blocked(encoded)[1], expected, rtol=1e-6)
-    assert "callback" not in find_blocked.lower(encoded).as_text()
+    networks = {"predictor_step": lambda tokens, _: (tokens[:, None], ()), "joiner": joiner}
+    options = {"beam": 1} if search is speech.beam_search else {}
+    run = functools.partial(search, **networks, initial_state=(), durations=durations, **options)
+    frames = np.arange(num_frames, dtype=np.float32)[None, :, None]
+    found = jax.device_get(jax.jit(run)(frames, np.zeros((1, num_frames))))
+    assert found.labels[found.label_paddings == 0].tolist() == [1] * num_repeated + [2, 3]
 
 
 @pytest.mark.slow
 def test_search_can_be_exported(search):
     exported = jax.export.export(jax.jit(functools.partial(decode, search)))(FRAMES)
-    expected = decode(search, FRAMES, on_limit=lambda _: None)
+    expected = decode(search, FRAMES)
     np.testing.assert_array_equal(
         jax.export.deserialize(exported.serialize()).call(FRAMES), expected
     )
