@@ -35,7 +35,6 @@ from . import (
     copies,
     figures,
     fine_tuning,
-    framing,
     loader,
     pretrained,
     recipe,
@@ -147,13 +146,7 @@ def _open_images(
     data = data.with_split_of(config.data).with_rules(config.data.image_rules)
     if names_folder(config.data):
         run_data.tell(run_data.describe_classes(data))
-        _tell_cut([*data.train.paths, *data.test.paths], config)
     return config, data
-
-
-def _tell_cut(files: Sequence[Path], config: VisionConfig) -> None:
-    if cut := framing.describe_cut(files, config):
-        run_data.tell(cut)
 
 
 def as_recorded(config: VisionConfig, folder: str | Path) -> VisionConfig:
@@ -337,7 +330,6 @@ def score_model(path: Path, folder: Path | None = None) -> Score:
         logits = classifier.compute_test_logits(model, images)
         name, score = str(folder), classifier.score(logits, images.labels)
         group_sizes, caveats = run_data.inspect_other(options, in_run, images, model.class_names)
-        _tell_cut(images.paths, model.config)
     caveats += _word_groups(group_sizes)
     _say_score(name, score, group_sizes, classifier.find_file(path), caveats)
     return score

@@ -1,7 +1,7 @@
 """Fine-tuning of a pretrained ResNet on few images.
 
-    1. Each training image and its mirror image pass the network once. The feature maps after the
-       frozen stages are kept in a temporary file, and the last features in memory.
+    1. Each training image passes the network once, and with `flip` also mirrored. The feature maps
+       after the frozen stages are kept in a temporary file, and the last features in memory.
     2. The last layer is fitted to those features, see `linear_probe`.
     3. The learners train the other stages and the last layer on the kept feature maps.
 

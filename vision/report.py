@@ -12,7 +12,7 @@ from scipy import special
 
 from ..core.files import page, whole_file
 from ..core.guards.texts import one_line
-from . import framing, run_data
+from . import run_data
 from .classifier import Classifier
 from .data import ImageData
 
@@ -38,8 +38,7 @@ def write(
             _show_mistakes(names, data, logits),
             _show_classes(data, logits.argmax(-1)),
         ]
-    cut = framing.describe_cut([*data.train.paths, *data.test.paths], model.config)
-    if caveats := [*result.get("warnings", ()), *filter(None, [cut])]:
+    if caveats := result.get("warnings"):
         listed = page.bullets(map(page.with_code, caveats))
         sections.insert(0, page.section("How far the accuracy holds", listed))
     percents = (100 * result[key] for key in ("accuracy", "accuracy_low", "accuracy_high"))

@@ -234,7 +234,7 @@ def test_a_model_names_nothing_private_and_a_copy_scores_its_own(
 
 
 @pytest.mark.release
-def test_the_ends_of_wide_images_are_told_of_or_seen(tmp_path, capsys):
+def test_the_ends_of_wide_images_are_seen_by_default(tmp_path):
     generator = np.random.default_rng(0)
     for label in ("good", "faulty"):
         (tmp_path / "strips" / label).mkdir(parents=True)
@@ -244,11 +244,8 @@ def test_the_ends_of_wide_images_are_told_of_or_seen(tmp_path, capsys):
                 pixels[:, :12] = (255, 0, 0)
             Image.fromarray(pixels).save(tmp_path / "strips" / label / f"{number}.png")
     command = f"{TRAIN} --data {tmp_path}/strips --network.frozen-stages 4 --run {tmp_path}/"
-    assert main(f"{command}middle".split()) == 0
-    for text in (capsys.readouterr().err, (tmp_path / "middle/report.html").read_text()):
-        assert "80 of 80 images have 67% of their area cut off" in text
-    assert main(f"{command}whole --data.whole-images".split()) == 0
-    assert "cut off" not in capsys.readouterr().err
+    assert main(f"{command}middle --data.no-whole-images".split()) == 0
+    assert main(f"{command}whole".split()) == 0
     middle, whole = (experiment.score_model(tmp_path / run) for run in ("middle", "whole"))
     assert whole.loss < 0.2 < 0.6 < middle.loss  # Guessing has a loss of log 2.
 

@@ -1,8 +1,7 @@
-"""What is said to be cut off is what the network does not see."""
+"""The network sees all of an image, or the square in its middle."""
 
 import numpy as np
 import pytest
-from PIL import Image
 
 from gossamer.vision import framing, loader
 from gossamer.vision.config import Changes, DataConfig, NetworkConfig, VisionConfig
@@ -12,7 +11,12 @@ from gossamer.vision.data import ImageData, Images, Scale
 @pytest.mark.parametrize("pretrained", [None, "timm/resnet18.a1_in1k"])
 @pytest.mark.parametrize("is_whole", [False, True])
 @pytest.mark.parametrize(("width", "height"), [(240, 80), (120, 160), (200, 200), (40, 60)])
-def test_the_cut_is_the_area_that_is_not_seen(width, height, is_whole, pretrained):
+def test_the_share_of_an_image_that_is_seen(width, height, is_whole, pretrained):
+    square = min(width, height) ** 2 / (width * height)
+    if is_whole or (not pretrained and max(width, height) <= 64):
+        expected = 1.0
+    else:  # From scratch, the center crop is ImageNet's: 224 of 256 pixels.
+        expected = square if pretrained else square * (224 / 256) ** 2
     data = DataConfig(size=64, whole_images=is_whole)
     config = VisionConfig(data, NetworkConfig(pretrained=pretrained))
     # Red and green tell where a pixel comes from, and blue that it is not of the frame.
@@ -22,8 +26,7 @@ def test_the_cut_is_the_area_that_is_not_seen(width, height, is_whole, pretraine
     assert seen.shape == (64, 64, 3)
     extents = np.ptp(seen[seen[..., 2] > 0][:, :2], axis=0) + 1.0
     # The outermost of 64 pixels are means, so that each extent comes out short by up to a pixel.
-    unseen = pytest.approx(1 - extents.prod() / (width * height), abs=2 / 64)
-    assert framing.measure_cut(width, height, config) == unseen
+    assert extents.prod() / (width * height) == pytest.approx(expected, abs=2 / 64)
 
 
 def test_a_training_from_scratch_sees_both_ends_of_whole_images():
@@ -34,12 +37,3 @@ def test_a_training_from_scratch_sees_both_ends_of_whole_images():
     options = {"batch_size": 8, "size": 16, "changes": Changes(padding=0), "num_threads": 0}
     batch = next(loader.batches(data, whole_images=True, **options))
     np.testing.assert_allclose(batch["images"][:, :, [0, -1]], 1, rtol=1e-6)
-
-
-def test_the_advice_to_use_whole_images_mentions_their_size(tmp_path):
-    Image.new("L", (300, 100)).save(tmp_path / "strip.png")
-    advice = framing.describe_cut(
-        [tmp_path / "strip.png"], VisionConfig(DataConfig(size=64, whole_images=False))
-    )
-    assert "`--data.whole-images`" in advice
-    assert "raise `--data.size` above 64" in advice
