@@ -9,6 +9,7 @@ has saved, so they start inside `shield_children`, and call `exit_with_parent`.
 """
 
 import contextlib
+import contextvars
 import errno
 import multiprocessing
 import os
@@ -23,6 +24,7 @@ _SIGPIPE = 13  # `signal` lacks it on Windows
 _STOP_SIGNALS = signal.SIGINT, signal.SIGTERM
 
 _active: list["Interruption"] = []  # the contexts that the main thread is in, outermost first
+_is_inside = contextvars.ContextVar("is_inside", default=False)  # a context, in this thread
 
 
 class Interruption:
@@ -33,14 +35,18 @@ class Interruption:
 
     Attributes:
         received: the first signal that came, or None.
+        is_nested: whether this thread was in another such context already.
     """
 
     def __init__(self, signals: tuple[signal.Signals, ...] = _STOP_SIGNALS):
         self._signals = signals
         self.received: signal.Signals | None = None
+        self.is_nested = False
         self._previous = {}
 
     def __enter__(self) -> "Interruption":
+        self.is_nested = _is_inside.get()
+        _is_inside.set(True)
         if threading.current_thread() is threading.main_thread():
             for number in self._signals:
                 self._previous[number] = signal.signal(number, self._note)
@@ -48,6 +54,7 @@ class Interruption:
         return self
 
     def __exit__(self, *exception) -> None:
+        _is_inside.set(self.is_nested)
         self._restore()
         if self in _active:
             _active.remove(self)

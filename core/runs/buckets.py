@@ -1,6 +1,7 @@
-"""What the paths of orbax cannot do in a bucket: fresh listings, checksums, conditional writes."""
+"""What orbax's paths lack in a bucket: fresh listings, checksums, copies, conditional writes."""
 
 import base64
+import concurrent.futures
 import os
 from typing import Any, NamedTuple
 
@@ -38,6 +39,21 @@ def describe_files(folder: Any) -> dict[str, Description]:
         crc32c = int.from_bytes(base64.b64decode(encoded)) if encoded else None
         files[path.removeprefix(f"{root}/")] = Description(int(details["size"]), crc32c)
     return files
+
+
+def copy_folder(source: Any, target: Any) -> None:
+    """Copies all files below a folder, within the bucket and so without downloading them."""
+
+    def list_files(folder: Any) -> list[Any]:
+        entries = folder.iterdir()
+        return [file for x in entries for file in (list_files(x) if x.is_dir() else [x])]
+
+    def copy(file: Any) -> None:
+        file.copy(target / file.relative_to(source), overwrite=True)
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        list(threads.map(copy, list_files(source)))
+    forget_listings(target.parent)
 
 
 class SharedFile:

@@ -40,6 +40,7 @@ def save(
     *,
     keep: int = 2,
     continued_step: int | None = None,
+    keeps_later: bool = True,
 ) -> None:
     """Writes a checkpoint atomically.
 
@@ -56,6 +57,8 @@ def save(
         keep: number of newest checkpoints that stay, >= 1.
         continued_step: the step that the run has resumed from or saved last, by default `step`.
             All checkpoints after it are renamed, and so never removed.
+        keeps_later: if False, checkpoints after `step` are removed instead, as in a folder that
+            holds only the best state.
 
     Raises:
         OSError: if it cannot be written, or not read back.
@@ -74,7 +77,9 @@ def save(
         if processes.is_first():
             entries = {name: x | {"crc32": _checksum(leaves[name])} for name, x in entries.items()}
             content = {"metadata": metadata, "leaves": entries}
-            store = Store(folder, _LAYOUT, keep=keep, continued_step=continued_step)
+            store = Store(
+                folder, _LAYOUT, keep=keep, continued_step=continued_step, keeps_later=keeps_later
+            )
             _write(store, step, leaves, content)
     except Exception:
         processes.largest(True)  # The others are waiting below.

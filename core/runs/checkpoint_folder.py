@@ -2,6 +2,8 @@
 
     <step>/                     a finished checkpoint
     <step>-skipped-<n>/         a checkpoint that a run has gone back from; it is never removed
+    <step>-being-replaced/      the stand-in: the old version of a step that is saved again. It is
+                                that step's checkpoint for as long as <step> is not finished
     .<step>.<token>.unfinished  a draft, which one rename turns into <step>
     .<step>.unfinished          a file that marks <step> as incomplete while it is being removed, or
                                 while it is being written in a bucket, where nothing can be renamed
@@ -31,6 +33,7 @@ _LITTER = ".DS_Store"  # which macOS leaves in any folder that it has shown
 # Our drafts, and those of orbax, which nobody can read or finish once their writer has ended.
 _ORBAX_SUFFIX = r"\.orbax-checkpoint-tmp[-\d]*"
 _DRAFT = re.compile(rf"\.\d+\.\d+\.unfinished({_ORBAX_SUFFIX})?|\d+{_ORBAX_SUFFIX}")
+_STAND_IN_SUFFIX = "-being-replaced"
 _MARK = re.compile(r"\.(\d+)\.unfinished")
 
 Location = Any  # a `pathlib.Path`, or an `etils.epath.Path` that leads into a bucket
@@ -41,6 +44,13 @@ class Owner(enum.Enum):
 
     GOSSAMER = enum.auto()
     UNKNOWN = enum.auto()  # It can be resumed, but is never removed.
+
+
+class Checkpoint(NamedTuple):
+    """A finished checkpoint."""
+
+    path: Location
+    owner: Owner
 
 
 class Layout(NamedTuple):
@@ -70,23 +80,18 @@ class CheckpointFolder:
     def __init__(self, folder: str | os.PathLike[str], layout: Layout):
         self.path, self._layout = locate(folder), layout
         self._can_rename = not is_in_bucket(folder)
-        self._replaced: Location | None = None  # an earlier version of the step being saved
 
-    def list_checkpoints(self) -> dict[int, Owner]:
-        """Returns the owners of the finished checkpoints, by rising step."""
+    def list_checkpoints(self) -> dict[int, Checkpoint]:
+        """Returns the finished checkpoints, by rising step."""
         buckets.forget_listings(self.path)
-        names, owners = _list_names(self.path), {}
-        for name in names:
-            is_step = name.isdecimal() and name == str(int(name))
-            is_finished = is_step and self._mark(name).name not in names
-            if is_finished and (owner := self._find_owner(self.path / name)):
-                owners[int(name)] = owner
-        return dict(sorted(owners.items()))
-
-    def list_skipped(self) -> list[int]:
-        """Lists the steps of the checkpoints that runs have gone back from."""
-        matches = (re.fullmatch(r"(\d+)-skipped-\d+", name) for name in _list_names(self.path))
-        return [int(found[1]) for found in matches if found]
+        names, checkpoints = _list_names(self.path), {}
+        for name in sorted(names):  # A step comes before its stand-in.
+            step = _parse_step(name)
+            if step is None or step in checkpoints or self._mark(name).name in names:
+                continue
+            if owner := self._find_owner(self.path / name):
+                checkpoints[step] = Checkpoint(self.path / name, owner)
+        return dict(sorted(checkpoints.items()))
 
     def find_write_error(self) -> str | None:
         """Writes and removes a file; says why that has failed, if it has."""
@@ -116,32 +121,48 @@ class CheckpointFolder:
         is_occupied = target.exists() and (not target.is_dir() or _list_names(target))
         if is_occupied and not self._find_owner(target):
             raise FileExistsError(f"{target}: is there, and is no checkpoint; move it elsewhere.")
-        self._replaced = None
-        if not self._can_rename:
-            if is_occupied:
-                self._vacate(step, continued_step)
+        if self._can_rename:
+            return
+        if is_occupied and step == continued_step:
+            # A bucket moves a folder file by file, which would leave neither half complete.
+            self._discard(self._stand_in(step))
+            buckets.copy_folder(target, self._stand_in(step))
             self._mark(step).write_text("")
+            _remove_tree(target)
+            return
+        if is_occupied:
+            self._set_aside(target)
+        self._mark(step).write_text("")
 
-    def publish(self, step: int, draft: Location, continued_step: int) -> None:
+    def publish(self, step: int, draft: Location, continued_step: int, keeps_later: bool) -> None:
         """Makes a complete draft the checkpoint of its step, atomically, and the newest one.
 
         Args:
             step: the number of finished steps.
             draft: the result of `name_draft`.
-            continued_step: the step that the run has resumed from or saved last, or -1. Later
-                checkpoints are not part of this run's history, and are set aside.
+            continued_step: the step that the run has resumed from or saved last, or -1; at most
+                `step`. Later checkpoints are not part of this run's history.
+            keeps_later: whether the later checkpoints are set aside. Otherwise ours are removed,
+                once the draft is published.
         """
-        for other in reversed(self.list_checkpoints()):
-            if other > continued_step or other == step:
-                self._vacate(other, continued_step)
+        target, superseded = self.path / str(step), []
+        for other, (path, _) in reversed(self.list_checkpoints().items()):
+            if other > step and not keeps_later and self._is_all_ours(path):
+                superseded.append(other)
+            elif other > continued_step:
+                self._set_aside(path)
+            elif path == target:  # The run saves its own step once more.
+                self._discard(self._stand_in(step))
+                os.rename(target, self._stand_in(step))
         if self._can_rename:
-            os.rename(draft, self.path / str(step))
+            os.rename(draft, target)
             sync(self.path)  # Old checkpoints are removed next.
         else:
             self._mark(step).unlink()
-        if self._replaced is not None:
-            with housekeeping(f"remove {self._replaced}"):
-                _remove_tree(self._replaced)
+        with housekeeping(f"remove the checkpoints that {target} replaces"):
+            self._discard(self._stand_in(step))
+            for other in superseded:
+                self.remove(other)
 
     def discard_drafts(self, draft: Location) -> None:
         """Frees the space of a write that has failed, as far as that works."""
@@ -154,19 +175,26 @@ class CheckpointFolder:
 
     def remove(self, step: int) -> None:
         """Removes one of our checkpoints; files that the user has added to it stay."""
+        self._discard(self._stand_in(step))
+        self._remove_under_mark(step)
+
+    def _remove_under_mark(self, step: int) -> None:
         self._mark(step).touch()
-        self._remove_own_parts(step)
+        self._remove_own_parts(self.path / str(step))
         self._mark(step).unlink()
 
-    def _remove_own_parts(self, step: int) -> None:
-        checkpoint = self.path / str(step)
-        for name in filter(self._is_own_part, _list_names(checkpoint)):
+    def _remove_own_parts(self, checkpoint: Location) -> None:
+        # Our own files go last, so that what a kill leaves does not look like another program's.
+        for name in sorted(filter(self._is_own_part, _list_names(checkpoint)), key=is_own_file):
             _remove_tree(checkpoint / name)
         with contextlib.suppress(OSError, ValueError):  # It is not empty, on disk or in a bucket.
             checkpoint.rmdir()
 
     def _mark(self, step: int | str) -> Location:
         return self.path / f".{step}.unfinished"
+
+    def _stand_in(self, step: int) -> Location:
+        return self.path / f"{step}{_STAND_IN_SUFFIX}"
 
     def _is_own_part(self, name: str) -> bool:
         return name in {*self._layout.items, *ORBAX_MARKS, _LITTER} or is_own_file(name)
@@ -176,11 +204,16 @@ class CheckpointFolder:
         # A link leads to a checkpoint of another run.
         return Owner.UNKNOWN if owner and os.path.islink(checkpoint) else owner
 
+    def _is_all_ours(self, checkpoint: Location) -> bool:
+        """Returns whether a checkpoint, or what is left of one, has nothing of the user's."""
+        is_foreign = os.path.islink(checkpoint) or self._find_owner(checkpoint) is Owner.UNKNOWN
+        return not is_foreign and all(map(self._is_own_part, _list_names(checkpoint)))
+
     def _remove_unfinished(self, next_step: int) -> None:
         for name in _list_names(self.path):
             marked = _MARK.fullmatch(name)
             if marked and int(marked[1]) == next_step:
-                self.remove(next_step)  # This one is in the way, so a failure fails the save.
+                self._remove_under_mark(next_step)  # It is in the way, so a failure fails the save.
                 continue
             with housekeeping(f"remove {self.path / (marked[1] if marked else name)}"):
                 if _DRAFT.fullmatch(name):
@@ -188,26 +221,33 @@ class CheckpointFolder:
                 elif marked and int(marked[1]) > next_step and not self._can_rename:
                     # The mark stays until the run has passed that step. Its writer may be frozen,
                     # and what it writes on waking must not look like the newest checkpoint.
-                    self._remove_own_parts(int(marked[1]))
+                    self._remove_own_parts(self.path / marked[1])
                 elif marked:
-                    self.remove(int(marked[1]))
+                    self._remove_under_mark(int(marked[1]))
+                elif name.endswith(_STAND_IN_SUFFIX) and _parse_step(name) is not None:
+                    in_use = [path.name for path, _ in self.list_checkpoints().values()]
+                    if name not in in_use:
+                        self._discard(self.path / name)
 
-    def _vacate(self, step: int, continued_step: int) -> None:
+    def _discard(self, stand_in: Location) -> None:
+        """Removes a stand-in, if there is one; if it is not all ours, sets it aside instead."""
+        if not stand_in.exists():
+            return
+        if self._is_all_ours(stand_in):
+            self._remove_own_parts(stand_in)
+        else:
+            self._set_aside(stand_in)
+
+    def _set_aside(self, checkpoint: Location) -> None:
         """Gives a checkpoint a name under which it is neither resumed nor pruned."""
-        checkpoint = self.path / str(step)
-        is_all_ours = self._find_owner(checkpoint) is Owner.GOSSAMER and all(
-            map(self._is_own_part, _list_names(checkpoint))
-        )
+        step = _parse_step(checkpoint.name)
         names = (self.path / f"{step}-skipped-{number}" for number in itertools.count(1))
         new_name = next(name for name in names if not name.exists())
         checkpoint.rename(new_name)
-        if step == continued_step and is_all_ours:  # The run saves its own step once more.
-            self._replaced = new_name
-        else:
-            user_warnings.log(
-                f"checkpoint {checkpoint} is not part of the resumed run, and has moved to "
-                f"{new_name}; remove it if you do not need it."
-            )
+        user_warnings.log(
+            f"checkpoint {self.path / str(step)} is not part of the resumed run, and has moved to "
+            f"{new_name}; remove it if you do not need it."
+        )
 
 
 @contextlib.contextmanager
@@ -236,6 +276,12 @@ def sync(path: Location) -> None:
 def is_own_file(name: str) -> bool:
     """Returns whether an entry of a checkpoint is one that we add to those of orbax."""
     return name.startswith(OWN_PREFIX)
+
+
+def _parse_step(name: str) -> int | None:
+    """Returns the step of a checkpoint or a stand-in; None for any other name."""
+    digits = name.removesuffix(_STAND_IN_SUFFIX)
+    return int(digits) if digits.isdecimal() and digits == str(int(digits)) else None
 
 
 def _list_names(folder: Location) -> set[str]:

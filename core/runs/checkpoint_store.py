@@ -44,10 +44,7 @@ class Store:
         continued_step: the step that the run has resumed from or saved last, or -1 for a new run.
             `restore` and each save update it. Saving sets later checkpoints aside. By default,
             it is the step of the first save.
-
-    Attributes:
-        resumed_rejection: the `rejection` of the checkpoint that `restore` has read, until a
-            regular checkpoint follows.
+        keeps_later: whether later checkpoints are set aside; otherwise a save removes them.
     """
 
     def __init__(
@@ -59,8 +56,9 @@ class Store:
         is_collective: bool = False,
         write_seconds: float = 600.0,
         continued_step: int | None = None,
+        keeps_later: bool = True,
     ):
-        self._continued_step = continued_step
+        self._continued_step, self._keeps_later = continued_step, keeps_later
         self._folder = CheckpointFolder(folder, layout)
         self._keep, self._is_collective, self._write_seconds = keep, is_collective, write_seconds
         token = secrets.randbits(31)
@@ -68,7 +66,6 @@ class Store:
         self._writing: concurrent.futures.Future[None] | None = None
         self._attempts = itertools.count()  # A step may be saved more than once.
         self._reported_step: int | None = None
-        self.resumed_rejection: str | None = None
 
     def list_steps(self) -> list[int]:
         """Lists the steps of the finished checkpoints, in rising order."""
@@ -105,12 +102,13 @@ class Store:
         Raises:
             ValueError: if all checkpoints are damaged, or the chosen one is damaged or missing.
         """
-        steps = self.list_steps()
+        names = [(step, x.path.name) for step, x in self._folder.list_checkpoints().items()]
         if self._is_collective:  # A network file system may show new entries late to other hosts.
-            steps = processes.collect(steps)[0]
+            names = processes.collect(names)[0]
+        paths = {step: self._folder.path / name for step, name in names}
         if chosen_step is not None:
-            return self._restore_chosen(read, chosen_step, steps)
-        manifests = {step: self._read_manifest(step) or _UNKNOWN for step in steps}
+            return self._restore_chosen(read, chosen_step, paths)
+        manifests = {step: _read_manifest(path) or _UNKNOWN for step, path in paths.items()}
         steps = self._without_passed_over(manifests, remedy)
         diverged = {
             step: divergence.judge(
@@ -121,10 +119,10 @@ class Store:
         # If all have diverged, starting over would lose them; the user must decide that.
         for step in sorted(steps, key=lambda step: (bool(diverged[step]), -step)):
             try:
-                result = self._read(read, step)
+                result = self._read(read, step, paths[step])
             except manifest.DamagedError as error:
                 user_warnings.warn(
-                    f"checkpoint {self._locate(step)} is damaged ({error}); trying the one before."
+                    f"checkpoint {paths[step]} is damaged ({error}); trying the one before."
                 )
                 continue
             self._report_divergence(step, diverged, remedy)
@@ -133,18 +131,17 @@ class Store:
             )
             if suspects and not diverged[step]:
                 user_warnings.log(
-                    f"`{suspects[0]}` is mostly NaN or infinite in {self._locate(step)}. The other "
+                    f"`{suspects[0]}` is mostly NaN or infinite in {paths[step]}. The other "
                     "arrays are intact, so the run resumes from there. The last checkpoint in "
                     "which it was finite is kept."
                 )
-            self.resumed_rejection = manifests[step].rejection
             return step, result
         if steps:
             raise ValueError(
                 f"`folder` holds only damaged checkpoints, of steps {steps} in "
                 f"{self._folder.path}; restore it from a backup, or remove it to start again."
             )
-        self._continued_step, self.resumed_rejection = -1, None
+        self._continued_step = -1
         return None
 
     def start_saving(
@@ -154,7 +151,7 @@ class Store:
         scan: Callable[[], divergence.Findings],
         complete: Callable[[Location, Exchange], object],
         *,
-        rejection: str | None = None,
+        exception: str | None = None,
         are_devices_busy: bool = False,
     ) -> None:
         """Writes a checkpoint in the background; the arrays may be donated once this returns.
@@ -164,8 +161,8 @@ class Store:
             items: orbax's arguments for each subfolder of the checkpoint.
             scan: the result of `divergence.start_scan` for the arrays.
             complete: adds files to the draft that orbax has written, or checks it.
-            rejection: the exception that may have rejected this state. With one, the checkpoint is
-                provisional, see `retention`.
+            exception: the name of the exception that has ended the run. With one, the checkpoint
+                is provisional, see `retention`.
             are_devices_busy: whether another thread may run collectives meanwhile.
 
         Raises:
@@ -216,13 +213,11 @@ class Store:
                     complete(draft, exchange)
                     reports = exchange((checksums.sum_own_files(draft), findings))
                     if self._leads:
-                        self._publish(step, draft, reports, continued_step, rejection)
+                        self._publish(step, draft, reports, continued_step, exception)
             except Exception:
                 give_up()
                 raise
             self._continued_step = step
-            if rejection is None:
-                self.resumed_rejection = None
             if self._leads:
                 with housekeeping(f"list the old checkpoints in {self._folder.path}"):
                     self._prune()
@@ -242,23 +237,6 @@ class Store:
         if writing is not None and concurrent.futures.wait([writing], seconds).done:
             self._writing = None
             writing.result()
-
-    def pass_over_provisional(self, *, only_once: bool) -> None:
-        """Makes the next `restore` go back to the last regular checkpoint.
-
-        With `only_once`, nothing happens if a run has already gone back from a later step.
-        """
-        if not self._leads:
-            return
-        with housekeeping(f"mark the provisional checkpoints in {self._folder.path}"):
-            self._check_lock()
-            manifests = {step: self._read_manifest(step) for step in self.list_steps()}
-            provisional = retention.list_provisional(manifests)
-            last_regular = max(manifests.keys() - provisional, default=-1)
-            if only_once and any(step > last_regular for step in self._folder.list_skipped()):
-                return
-            for step in provisional:
-                manifest.pass_over(self._locate(step))
 
     def exchange(self, topic: str, value: Any, seconds: float) -> list[Any] | None:
         """Calls `processes.exchange` under a topic that no other store uses."""
@@ -295,15 +273,15 @@ class Store:
         draft: Location,
         reports: list[Any],
         continued_step: int,
-        rejection: str | None,
+        exception: str | None,
     ) -> None:
         """Completes a draft with the checksums and the findings that each process reports."""
         sums = {name: x for of_process, _ in reports for name, x in of_process.items()}
         findings = divergence.merge(of_process for _, of_process in reports)
         self._check_lock()  # In a bucket, a new writer's checkpoint may have the draft's name.
-        manifest.write(draft, manifest.Manifest(sums, findings, rejection))
+        manifest.write(draft, manifest.Manifest(sums, findings, exception))
         self._check_lock()
-        self._folder.publish(step, draft, continued_step)
+        self._folder.publish(step, draft, continued_step, self._keeps_later)
 
     @contextlib.contextmanager
     def _failing_together(self, topic: str, step: int) -> Iterator[None]:
@@ -334,38 +312,32 @@ class Store:
                 self._folder.discard_drafts(draft)
             raise
 
-    def _read_manifest(self, step: int) -> manifest.Manifest | None:
-        """Returns a checkpoint's manifest, an empty one if it has none, and None for damage."""
-        try:
-            return manifest.read(self._locate(step)) or _UNKNOWN
-        except manifest.DamagedError:
-            return None
-
-    def _read(self, read: Callable[[Location], Result], step: int) -> Result:
-        manifest.verify(self._locate(step), is_collective=self._is_collective)
-        result = read(self._locate(step))
-        self._continued_step, self.resumed_rejection = step, None
+    def _read(self, read: Callable[[Location], Result], step: int, path: Location) -> Result:
+        manifest.verify(path, is_collective=self._is_collective)
+        result = read(path)
+        self._continued_step = step
         return result
 
     def _restore_chosen(
-        self, read: Callable[[Location], Result], step: int, steps: list[int]
+        self, read: Callable[[Location], Result], step: int, paths: Mapping[int, Location]
     ) -> tuple[int, Result]:
-        if step not in steps:
+        if step not in paths:
             raise ValueError(
-                f"`step` must be one of the steps {steps} saved in {self._folder.path}, got "
+                f"`step` must be one of the steps {list(paths)} saved in {self._folder.path}, got "
                 f"{step}; raise `keep` to have more of them."
             )
         try:
-            return step, self._read(read, step)
+            return step, self._read(read, step, paths[step])
         except manifest.DamagedError as error:
             raise ValueError(
-                f"checkpoint {self._locate(step)} is damaged ({error}); choose another `step` of "
-                f"{steps}."
+                f"checkpoint {paths[step]} is damaged ({error}); choose another `step` of "
+                f"{list(paths)}."
             ) from None
 
     def _without_passed_over(
         self, manifests: Mapping[int, manifest.Manifest], remedy: str
     ) -> list[int]:
+        """Lists the steps that release 0.10.0 has not marked as passed over."""
         passed_over = [step for step, found in manifests.items() if found.is_passed_over]
         if self._is_collective:
             passed_over = processes.collect(passed_over)[0]
@@ -373,8 +345,8 @@ class Store:
         if passed_over and self._leads:
             outcome = "goes back" if steps else "starts from the beginning"
             user_warnings.log(
-                f"passing over the steps {passed_over} in {self._folder.path}: they were saved "
-                "after an exception, and the run that resumed there has failed again. This run "
+                f"passing over the steps {passed_over} in {self._folder.path}, which gossamer "
+                "0.10.0 has marked after a run had failed twice. This run "
                 f"{outcome}. To resume there anyway, {remedy.format(step=passed_over[-1])}."
             )
         return steps
@@ -400,10 +372,10 @@ class Store:
 
     def _prune(self) -> None:
         """Removes our old checkpoints, see `retention`."""
-        owners = self._folder.list_checkpoints()
-        manifests = {step: self._read_manifest(step) for step in owners}
+        checkpoints = self._folder.list_checkpoints()
+        manifests = {step: _read_manifest(x.path) for step, x in checkpoints.items()}
         for step, finite_array in retention.find_old(manifests, self._keep):
-            if owners[step] is not Owner.GOSSAMER:
+            if checkpoints[step].owner is not Owner.GOSSAMER:
                 continue
             if finite_array is None:
                 with housekeeping(f"remove {self._locate(step)}"):
@@ -415,6 +387,14 @@ class Store:
                     f"keeping checkpoint {self._locate(step)}, because `{finite_array}` has NaN "
                     "or infinite values in the later ones."
                 )
+
+
+def _read_manifest(checkpoint: Location) -> manifest.Manifest | None:
+    """Returns a checkpoint's manifest, an empty one if it has none, and None for damage."""
+    try:
+        return manifest.read(checkpoint) or _UNKNOWN
+    except manifest.DamagedError:
+        return None
 
 
 def _run_into(future: concurrent.futures.Future[None], function: Callable[[], None]) -> None:

@@ -15,7 +15,7 @@ from .divergence import Finding, Findings
 NAME = f"{OWN_PREFIX}manifest.json"
 FORMAT = "gossamer-checkpoint-2"
 _READABLE_FORMATS = "gossamer-checkpoint-1", FORMAT
-_PASSED_OVER = f"{OWN_PREFIX}passed_over"  # an empty file, which is added later
+_PASSED_OVER = f"{OWN_PREFIX}passed_over"  # an empty file, which only release 0.10.0 added
 
 
 class DamagedError(ValueError):
@@ -27,8 +27,8 @@ class Manifest(NamedTuple):
 
     checksums: dict[str, Checksum]  # by the files' relative paths
     findings: Findings
-    rejection: str | None = None  # the exception that makes it provisional, see `training.endings`
-    is_passed_over: bool = False  # It is provisional, and a run has failed again after it.
+    exception: str | None = None  # that preceded the save and makes it provisional; see `retention`
+    is_passed_over: bool = False  # Release 0.10.0 went back from it; it is resumed only on request.
 
 
 def write(checkpoint: Location, manifest: Manifest) -> None:
@@ -37,17 +37,12 @@ def write(checkpoint: Location, manifest: Manifest) -> None:
         "format": FORMAT,
         "checksums": manifest.checksums,
         "findings": manifest.findings,
-        "rejection": manifest.rejection,
+        "rejection": manifest.exception,
     }
     record = {"content": content, "crc32": sum_json(content)}
     (checkpoint / NAME).write_text(json.dumps(record))
     sync(checkpoint / NAME)
     sync(checkpoint)
-
-
-def pass_over(checkpoint: Location) -> None:
-    """Marks a checkpoint as one from which a run resumes only on request."""
-    (checkpoint / _PASSED_OVER).write_text("")
 
 
 def read(checkpoint: Location) -> Manifest | None:

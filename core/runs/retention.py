@@ -20,7 +20,7 @@ def find_old(
         manifests: those of all checkpoints by step; None for a damaged one.
         keep: the number of newest checkpoints to keep.
     """
-    provisional = list_provisional(manifests)
+    provisional = _list_provisional(manifests)
     lasting: _Problems | None = None  # the problems of every newer checkpoint
     for position, step in enumerate(sorted(manifests, reverse=True)):
         found = manifests[step]
@@ -32,12 +32,12 @@ def find_old(
         lasting = problems if lasting is None else lasting - avoided
 
 
-def list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:
+def _list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:
     """Lists the steps of the provisional checkpoints after the last regular one."""
     steps = []
     for step in sorted(manifests, reverse=True):
         found = manifests[step]
-        if found is None or found.rejection is None:
+        if found is None or found.exception is None:
             break
         steps.append(step)
     return steps

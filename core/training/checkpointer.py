@@ -23,7 +23,7 @@ from ..runs import checkpoint_folder, folder_lock, shared_folder
 from ..runs.checkpoint_store import Store
 from ..runs.failed_saves import FailedSaves
 from ..runs.watchdog import Watchdog
-from . import endings, preemption
+from . import preemption
 from .histories import Histories
 from .save_schedule import SaveSchedule
 from .snapshot import Snapshot
@@ -37,10 +37,11 @@ class Checkpointer:
 
     Inside the ``with`` block, every process calls `restore` once, and `step` after each training
     step. The last finished step is saved when the block ends. That includes an exception, unless
-    the state has been donated since, or another process is still training. If the run that resumes
-    after an exception fails in the same place, the next one goes back to the last regular
-    checkpoint. On SIGTERM or Ctrl-C to any process, all processes save the same step and exit with
-    status 143 or 130. A periodic save that fails is logged, and training continues.
+    the state has been donated since, or another process is still training. The next run resumes
+    there, so check weights that you may reject before you pass them to `step`. On SIGTERM or Ctrl-C
+    to any process, all processes save the same step and exit with status 143 or 130: in the next
+    `step` or `save`, or at the end of the block. A periodic save that fails is logged, and training
+    continues.
 
     The state may hold arrays, Linen, NNX and Equinox models, random keys, NumPy generators,
     numbers, strings, bytes, and lists and dicts that grow. Each process gets its own values back.
@@ -49,9 +50,9 @@ class Checkpointer:
         folder: a folder or bucket that all hosts share; entering the block checks that, and that
             no other run is using it.
         every_seconds: the training time between two checkpoints, which a failure can lose.
-        timeout: the seconds without a finished step after which the process exits with status 1.
-            It must cover any evaluation inside the block, and writing the last checkpoint. In a
-            notebook, a long wait is only reported.
+        timeout: the seconds without a `step` or `save` after which the process exits with status 1,
+            once `restore` has been called. It must cover any evaluation inside the block, and
+            writing the last checkpoint. In a notebook, a long wait is only reported.
         start_timeout: the timeout for restoring, compiling and the first step; by default
             `timeout`.
         keep: the number of newest checkpoints to keep. After divergence, the last finite one stays
@@ -97,7 +98,7 @@ class Checkpointer:
         self._stride = sync_every if shared_only else 1
         self._store: Any = None  # inside the block
         self._schedule: SaveSchedule | None = None  # after `restore`, until the last save
-        self._step = self._resumed_step = 0
+        self._step = 0
         self._latest: Snapshot | None = None  # of that step, unless it was restored
 
     def __enter__(self) -> "Checkpointer":
@@ -132,15 +133,16 @@ class Checkpointer:
                 preemption.SaveWhenSignaled(self._signals.has_come, self._save_on_signal)
             )
             self._contexts = stack.pop_all()
+        self._watchdog.pause()  # A block for the best model may wait for hours until it saves.
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
             self._watchdog.reset()
             self._signal_thread.stop()
-            if self._schedule is not None and error is None:
+            if error is None:
                 self._finish()
-            elif self._schedule is not None and error is not None:
+            elif self._schedule is not None:
                 self._finish_after(error)
         finally:
             self._store = self._schedule = self._latest = None
@@ -168,6 +170,8 @@ class Checkpointer:
             OSError: if the folder cannot be listed, or has no checkpoint and cannot be written.
         """
         self._require_block("restore")
+        if self._schedule is None:
+            self._watchdog.reset(self._start_timeout)
         step = None if step is None else operator.index(step)
         state_parts.check(template, "template")
         if self._shared_only:
@@ -181,7 +185,6 @@ class Checkpointer:
             if self._write_error and not found:
                 raise self._write_error
             self._step, (state, self._saved_replica_sizes) = found or (0, (template, []))
-            self._resumed_step = self._step
             self._plain_nodes = state_parts.find_plain_nodes(template)
             self._latest, self._started, self._may_repeat_step = None, None, False
         self._schedule = SaveSchedule(self._every_seconds, self._stride, self._step)
@@ -236,6 +239,8 @@ class Checkpointer:
             state: the state after those steps.
 
         Raises:
+            SystemExit: after saving, if any process has received SIGTERM or Ctrl-C. Inside another
+                `Checkpointer` or `fit`, a block without `restore` leaves that to the outer one.
             OSError: if the write has failed; the checkpointer stays usable.
         """
         self._require_block("save")
@@ -252,8 +257,18 @@ class Checkpointer:
         self._may_repeat_step |= steps_done > self._step
         self._latest, self._step = snapshot, steps_done
         self._watchdog.reset()
-        self._save_and_wait(snapshot)
-        self._watchdog.reset()
+        try:
+            self._save_and_wait(snapshot)
+            # The outer loop must first hand over its own state, which may be newer than its last.
+            is_auxiliary = self._signals.is_nested and self._schedule is None
+            if not is_auxiliary and (received := self._signals.agree()):
+                self._schedule = None  # so that leaving the block does not try again
+                self._exit_on(received)
+        finally:
+            if self._schedule is None:
+                self._watchdog.pause()
+            else:
+                self._watchdog.reset()
 
     def _require_block(self, method: str) -> None:
         if self._store is None:
@@ -309,27 +324,25 @@ class Checkpointer:
 
     def _finish(self) -> None:
         """Saves the last step when the block ends without an exception."""
-        obstacle = self._agree_on_last_step(was_interrupted=False)[0]
-        if obstacle is not None:
-            raise RuntimeError(self._describe_loss(obstacle))
-        self._save_and_wait(self._latest)
+        if self._schedule is not None:
+            if obstacle := self._agree_on_last_step(was_interrupted=False):
+                raise RuntimeError(self._describe_loss(obstacle))
+            self._save_and_wait(self._latest)
+        # An outer block has recorded the signal too, and stops after its own save.
+        if not self._signals.is_nested and (received := self._signals.find()):
+            self._exit_on(received)
 
     def _finish_after(self, error: BaseException) -> None:
         """Saves the last step if that is safe. The user's exception must not be hidden."""
-        rejection = None if self._signals.has_come() else endings.describe_rejection(error)
         try:
-            obstacle, rejection = self._agree_on_last_step(True, rejection)
+            obstacle = self._agree_on_last_step(was_interrupted=True)
             if obstacle is None:
                 # A step that the user has saved on purpose stays a regular checkpoint.
                 is_new = self._started is None or self._started[1] != self._step
-                self._save_and_wait(self._latest, rejection=rejection if is_new else None)
+                exception = type(error).__name__ if is_new else None
+                self._save_and_wait(self._latest, exception=exception)
         except Exception as failure:
             obstacle = f"saving failed ({failure})"
-        if rejection is not None and rejection == self._store.resumed_rejection:
-            # A loop that checks every step rejects ruined weights again in its first one.
-            has_trained = self._step > self._resumed_step + 1
-            if not (has_trained and endings.is_requeue(error)):
-                self._store.pass_over_provisional(only_once=has_trained)
         if obstacle is not None:
             show(f"gossamer: {self._describe_loss(obstacle)}", file=sys.stderr)
             return
@@ -340,23 +353,20 @@ class Checkpointer:
         if self._step and processes.is_first():
             show(f"gossamer: step {self._step} is saved in {self._folder}.", file=sys.stderr)
 
-    def _agree_on_last_step(
-        self, was_interrupted: bool, rejection: str | None = None
-    ) -> tuple[str | None, str | None]:
-        """Says why the last step cannot be saved, and which exception may have rejected it."""
+    def _agree_on_last_step(self, was_interrupted: bool) -> str | None:
+        """Says why the last step cannot be saved, if any process knows a reason."""
         snapshot = self._latest
         obstacle = snapshot.find_obstacle(was_interrupted) if snapshot else None
         # After an exception, the others may never come: they may be in the next step, or dead.
         seconds = processes.FAILURE_SECONDS if was_interrupted else math.inf
-        reports = self._store.exchange("exit", [self._step, obstacle, rejection], seconds)
-        if reports is None or any(step != self._step for step, *_ in reports):
+        reports = self._store.exchange("exit", [self._step, obstacle], seconds)
+        if reports is None or any(step != self._step for step, _ in reports):
             self._collect_write(processes.FAILURE_SECONDS)  # An earlier step may be nearly written.
-            return "the processes did not all stop after that step", rejection
-        _, obstacles, rejections = zip(*reports, strict=True)
+            return "the processes did not all stop after that step"
         self._collect_write()
-        is_saved = snapshot is None or self._is_started(snapshot)
-        obstacle = None if is_saved else next(filter(None, obstacles), None)
-        return obstacle, next(filter(None, rejections), None)
+        if snapshot is None or self._is_started(snapshot):
+            return None
+        return next((obstacle for _, obstacle in reports if obstacle), None)
 
     def _describe_loss(self, obstacle: str) -> str:
         try:
@@ -400,7 +410,7 @@ class Checkpointer:
             show(f"gossamer: step {snapshot.step} is saved in {self._folder}.", file=sys.stderr)
 
     def _exit_on(self, received: signal.Signals) -> NoReturn:
-        if processes.is_first():
+        if self._latest is not None and processes.is_first():
             show(
                 f"Received {received.name}: saved step {self._step} in {self._folder}; the next "
                 "start continues from there.",

@@ -218,7 +218,11 @@ def fit(
         display.report_validation(number, measured)
         if best_metric is None or not _improves(memory, measured, best_metric, best_mode):
             return
-        if try_saving(lambda: checkpoint.save(folder / "best", number, state, measured, keep=1)):
+        # Before a crash, the run may have stored a later step, which it has yet to reach again.
+        best = folder / "best"
+        if try_saving(
+            lambda: checkpoint.save(best, number, state, measured, keep=1, keeps_later=False)
+        ):
             memory.best = measured[best_metric]
 
     def store_finished_steps(is_read: bool = False) -> None:

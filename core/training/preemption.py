@@ -62,6 +62,15 @@ class Signals(interruption.Interruption):
             return self.received or signal.SIGTERM
         return None
 
+    def find(self) -> signal.Signals | None:
+        """Returns the signal that any process has received, which others may notice later."""
+        return (self.received or signal.SIGTERM) if self.has_come() else None
+
+    def agree(self) -> signal.Signals | None:
+        """Returns the signal to stop for, in all processes; unlike `poll`, it waits for them."""
+        number = processes.largest(self.poll() or self.find() or 0)
+        return (self.received or signal.Signals(number)) if number else None
+
     def has_come(self) -> bool:
         """Returns whether any process has received a signal; any thread may ask at any time."""
         self._announce()

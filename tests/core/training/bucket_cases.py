@@ -142,6 +142,30 @@ def test_rolling_back_and_saving_a_step_again(bucket):
         assert gossamer.from_checkpoint(f"{FOLDER}/{name}", TEMPLATE)["weights"][0] == value
 
 
+def test_a_kill_at_any_request_of_saving_a_step_again_keeps_that_step(bucket):
+    moments = []
+
+    def remember(method, name):
+        objects = {x: y for x, y in bucket.objects.copy().items() if locks.WRITER_LOCK not in x}
+        if objects not in moments:
+            moments.append(objects)
+
+    with Checkpointer(FOLDER, keep=1) as checkpointer:
+        checkpointer.save(3, make_state(3))
+        bucket.intercept = remember
+        checkpointer.save(3, make_state(3))
+        bucket.intercept = allow
+    assert bucket.list_entries("run") == ["3"]
+    assert len(moments) > 20
+    for number, objects in enumerate(moments):
+        bucket.objects.clear()
+        bucket.objects.update(objects)
+        buckets.forget_listings(checkpoint_folder.locate(FOLDER))
+        goes_on = number % 5 == 0  # A save takes several times as long as restoring.
+        assert train(4 if goes_on else None, keep=1) == 3, sorted(objects)
+        assert not goes_on or bucket.list_entries("run") == ["4"], sorted(objects)
+
+
 def test_a_checkpoint_of_plain_orbax_resumes_and_stays(bucket):
     with ocp.CheckpointManager(FOLDER) as manager:
         manager.save(1, args=ocp.args.StandardSave(make_state(1)))

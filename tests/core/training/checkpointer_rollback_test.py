@@ -17,10 +17,6 @@ class LossSpikeError(Exception):
     pass
 
 
-class TimeIsUpError(Exception):
-    pass
-
-
 def list_names(folder):
     return sorted(entry.name for entry in folder.iterdir())
 
@@ -42,62 +38,41 @@ def advance(folder, num_steps, error=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_checkpoint", [True, False])
-def test_a_loop_that_raises_at_a_loss_spike_recovers(tmp_path, has_checkpoint):
-    skipped = set()
+@pytest.mark.parametrize("checks_before_step", [True, False])
+def test_a_loop_that_raises_at_a_loss_spike_recovers(tmp_path, checks_before_step):
+    """It either keeps the ruined weights from `step`, or goes back to the regular checkpoint."""
 
-    def train(last_step):
+    def train(last_step, bad_batch=None, restored_step=None):
         with Checkpointer(tmp_path, keep=1) as checkpointer:
-            first_step, state = checkpointer.restore({"weight": np.float32(0)})
+            first_step, state = checkpointer.restore({"weight": np.float32(0)}, step=restored_step)
             for step in range(first_step, last_step):
-                gradient = state["weight"] - (1e9 if step == 34 else 1)
-                if step not in skipped:
-                    state = {"weight": np.float32(state["weight"] - gradient / 4)}
-                checkpointer.step(step + 1, state)
-                if abs(gradient) > 100 and step not in skipped:
-                    skipped.add(step)
+                gradient = state["weight"] - (1e9 if step == bad_batch else 1)
+                state = {"weight": np.float32(state["weight"] - gradient / 4)}
+                is_spike = abs(gradient) > 100
+                if not (is_spike and checks_before_step):
+                    checkpointer.step(step + 1, state)
+                if is_spike:
                     raise LossSpikeError
-        return state["weight"]
+        return first_step, state["weight"]
 
-    if has_checkpoint:
-        train(30)
-    for _ in range(2):
-        with pytest.raises(LossSpikeError):
-            train(60)
-    assert train(60) == pytest.approx(1)
-    assert list_names(tmp_path) == ["36-skipped-1", "60"]
+    train(30)
+    with pytest.raises(LossSpikeError):
+        train(60, bad_batch=34)
+    first_step, weight = train(60, restored_step=None if checks_before_step else 30)
+    assert (first_step, weight) == (34 if checks_before_step else 30, pytest.approx(1))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("error", [LossSpikeError(), SystemExit(1)])
-def test_a_second_failure_before_any_step_also_goes_back(tmp_path, error):
-    advance(tmp_path, 10)
-    assert [advance(tmp_path, steps, error) for steps in (5, 0, 0)] == [10, 15, 10]
-    with Checkpointer(tmp_path) as checkpointer:
-        assert checkpointer.restore(TEMPLATE, step=15)[0] == 15
+@pytest.mark.parametrize("error", [ValueError(), SystemExit(1), SystemExit(75)], ids=repr)
+def test_a_run_resumes_from_its_last_step_however_often_it_has_failed(tmp_path, error):
+    assert [advance(tmp_path, steps, error) for steps in (5, 0, 1, 5, 0)] == [0, 5, 5, 6, 11]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "error", [NameError(), SystemExit(0), KeyboardInterrupt(), RuntimeError("RESOURCE_EXHAUSTED")]
-)
-def test_a_repeated_error_in_the_evaluation_loses_no_step(tmp_path, error):
-    assert [advance(tmp_path, 10, error) for _ in range(3)] == [0, 10, 20]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("error", "first_steps"),
-    [(SystemExit(99), [0, 5, 10, 15, 20]), (TimeIsUpError(), [0, 5, 0, 5, 10])],
-)
-def test_a_job_that_ends_each_time_slice_with_an_exception_advances(tmp_path, error, first_steps):
-    assert [advance(tmp_path, 5, error) for _ in first_steps] == first_steps
-
-
-@pytest.mark.slow
-def test_another_failure_after_an_early_stop_loses_no_step(tmp_path):
-    advance(tmp_path, 8, TimeIsUpError())
-    assert [advance(tmp_path, 0, AssertionError()) for _ in range(2)] == [8, 8]
+def test_checkpoints_after_exceptions_displace_no_regular_one(tmp_path):
+    for error in None, None, ValueError(), NameError(), SystemExit(75):
+        advance(tmp_path, 1, error)
+    assert list_names(tmp_path) == ["1", "2", "4", "5"]
 
 
 @pytest.mark.slow

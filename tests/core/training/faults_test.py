@@ -78,13 +78,14 @@ def check_all_faults(root, launch, trainer, num_processes):
         file.write_text("the user's")
 
     together = [name for name, fault in faults.items() if not fault.needs_own_launch]
-    signals = "Ctrl-C", "SIGTERM ends the loader", "SIGTERM twice"
+    signals = "Ctrl-C", "SIGTERM between saves", "SIGTERM ends the loader", "SIGTERM twice"
     if num_processes == 1:  # It does not use JAX's preemption notice.
         assert_succeed(launch("suffer", *together, *signals))
     else:
         for names in together, *zip(signals):
             assert_succeed(launch("suffer", *names))
-    killing = {"killed while writing", "killed while pruning", "SIGTERM in a long evaluation"}
+    killing = {name for name in faults if name.startswith("killed")}
+    killing.add("SIGTERM in a long evaluation")
     for name in sorted(killing & faults.keys()):
         first, *others = launch("suffer", name)
         assert first.wait(DEADLINE_SECONDS) == -signal.SIGKILL
@@ -120,7 +121,7 @@ def check_all_faults(root, launch, trainer, num_processes):
         assert bool(set_aside) == faults[name].sets_aside, (name, entries)
         steps = entries - set_aside - {file.partition("/")[0] for file in USERS_FILES}
         assert len(steps) == 2, (name, steps)
-        assert max(map(int, steps)) == NUM_STEPS
+        assert max(int(x.removesuffix("-being-replaced")) for x in steps) == NUM_STEPS
 
     if num_processes > 1:
         with pytest.raises(ProcessCountError, match=r"by 2 processes .* Resume with 2 processes"):

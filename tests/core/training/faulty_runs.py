@@ -53,8 +53,13 @@ class Batches:
         self._position = state["position"]
 
 
-def train(trainer, folder, num_steps, on_batch=bool, on_evaluation=bool, always_save=False):
-    """Returns the number of steps that were on disk, and the last state."""
+def train(
+    trainer, folder, num_steps, on_batch=bool, on_evaluation=bool, always_save=False, by_save=False
+):
+    """Returns the number of steps that were on disk, and the last state.
+
+    With `by_save`, `Checkpointer` gets `save` instead of `step`, also for the restored step.
+    """
     sharding = jax.NamedSharding(
         jax.sharding.Mesh(np.array(jax.devices()), ("data",)), jax.P("data")
     )
@@ -85,9 +90,14 @@ def train(trainer, folder, num_steps, on_batch=bool, on_evaluation=bool, always_
         with training.Checkpointer(folder / "checkpoints", every_seconds=seconds) as checkpointer:
             first_step, (state, position) = checkpointer.restore((state, batches.get_state()))
             batches.set_state(position)
+            record = checkpointer.save if by_save else checkpointer.step
+            if by_save:
+                record(first_step, (state, batches.get_state()))
+            if first_step == num_steps:  # as `fit` repeats a validation that has failed
+                evaluate(state)
             for number in range(first_step + 1, num_steps + 1):
                 state, _ = step(state, next(batches))
-                checkpointer.step(number, (state, batches.get_state()))
+                record(number, (state, batches.get_state()))
                 evaluate(state)
     return num_steps - len(steps_taken), state
 
@@ -157,6 +167,19 @@ def fail_in_evaluation(error):
     return suffer
 
 
+def fail_twice_after_training(run, folder):
+    for _ in range(2):
+        with pytest.raises(ValueError, match="wrong shape"):
+            run(6, on_evaluation=at(6, raising(ValueError("wrong shape"))))
+
+
+def requeue(run, folder):
+    """The second time slice fits only one step."""
+    for last_step in 6, 7:
+        with pytest.raises(SystemExit, match="75"):
+            run(8, on_evaluation=at(last_step, raising(SystemExit(75))))
+
+
 def fail_in_last_evaluation_of_first_process(run, folder):
     fail = raising(NameError()) if processes.is_first() else bool
     with contextlib.suppress(NameError if processes.is_first() else RuntimeError):
@@ -168,7 +191,7 @@ def wait_for_notice(step):
     time.sleep(0.02 * step)
 
 
-def signal_last_process(number):
+def signal_last_process(number, **options):
     def send(step):
         wait_for_notice(step)
         if step == 5 and jax.process_index() == jax.process_count() - 1:
@@ -176,7 +199,7 @@ def signal_last_process(number):
 
     def suffer(run, folder):
         with pytest.raises(SystemExit, match=r"130|143"):
-            run(NUM_STEPS, on_evaluation=send)
+            run(NUM_STEPS, on_evaluation=send, **options)
 
     return suffer
 
@@ -246,15 +269,28 @@ def fill_disk(run, folder):
         run(8)
 
 
-def kill_in(module, function):
-    def kill(*_):
-        os.kill(os.getpid(), signal.SIGKILL)
+def kill(*_):
+    os.kill(os.getpid(), signal.SIGKILL)
 
+
+def kill_in(module, function):
     def suffer(run, folder):
         with mock.patch.object(module, function, kill):
             run(8)
 
     return suffer
+
+
+def kill_while_saving_again(run, folder):
+    """Step 6 is saved again, and the kill comes when its name leads to no finished checkpoint."""
+    fail_in_evaluation(ValueError())(run, folder)
+    if checkpoint_folder.is_in_bucket(folder):
+        moment = mock.patch.object(manifest, "write", kill)
+    else:
+        rename, target = os.rename, str(folder / "checkpoints/6")
+        moment = mock.patch("os.rename", lambda x, y: (kill if str(y) == target else rename)(x, y))
+    with moment:
+        run(8, by_save=True)
 
 
 def start_second_writer(run, folder):
@@ -294,16 +330,22 @@ FAULTS = {
     "busy old checkpoint": Fault(keep_old_checkpoint_busy, [8]),
     "error in evaluation": Fault(fail_in_evaluation(NameError()), [6]),
     "sys.exit": Fault(fail_in_evaluation(SystemExit(0)), [6]),
+    "requeued": Fault(requeue, [7]),
+    "two errors after training": Fault(fail_twice_after_training, [6]),
     "error in one process": Fault(fail_in_last_evaluation_of_first_process, [8]),
     "full disk": Fault(fill_disk, [4]),
     "second writer": Fault(start_second_writer, [8]),
     "SIGTERM": Fault(signal_last_process(signal.SIGTERM), range(5, NUM_STEPS)),
     "Ctrl-C": Fault(signal_last_process(signal.SIGINT), range(5, NUM_STEPS), "", True),
+    "SIGTERM between saves": Fault(
+        signal_last_process(signal.SIGTERM, by_save=True), range(5, NUM_STEPS), "", True
+    ),
     "SIGTERM ends the loader": Fault(end_loader_too, [6], "", True),
     "SIGTERM twice": Fault(signal_twice, range(5, NUM_STEPS), "", True),
     "SIGTERM in a long evaluation": Fault(signal_in_long_evaluation, [6], "", True),
     "killed while writing": Fault(kill_in(manifest, "write"), [4], "", True),
     "killed while pruning": Fault(kill_in(checkpoint_folder, "_remove_tree"), [8], "", True),
+    "killed while saving again": Fault(kill_while_saving_again, [6], "", True),
     "frozen": Fault(freeze, [4], "", True),
 }
 
