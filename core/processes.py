@@ -7,6 +7,7 @@ is here costs nothing.
 
 import importlib.metadata
 import importlib.util
+import ipaddress
 import json
 import math
 import os
@@ -50,7 +51,8 @@ def join(
     """Initializes ``jax.distributed``; call it before anything else touches JAX.
 
     CPU collectives use the network interface that reaches the first process, whatever address the
-    host's own name has in /etc/hosts.
+    host's own name has in /etc/hosts. If the first process's address is "localhost" or a loopback
+    address, the coordinator and the collectives listen only on loopback.
 
     On CPUs it disables JAX's compilation cache, which only the first process would write, and whose
     programs hang in jax 0.12. `learners.parallelize` keeps each process's programs instead.
@@ -139,6 +141,7 @@ def _meet(cluster: str, **options: Any) -> None:
         package = PACKAGES.get(cluster)
         if package and importlib.util.find_spec(package) is None:
             raise ValueError(f"`cluster` {cluster} needs {package}: pip install {package}")
+        options |= _confine_to_loopback(os.environ.get("JAX_COORDINATOR_ADDRESS", ""))
         try:
             if cluster == "k8s":
                 _find_kubernetes()
@@ -176,9 +179,27 @@ def _meet(cluster: str, **options: Any) -> None:
             f"host name cannot be resolved: {error.strerror}."
         ) from error
     show(f"process {index} of {number} waits for the others at {address}", file=sys.stderr)
+    options |= _confine_to_loopback(address)
     jax.distributed.initialize(
         address, number, index, cluster_detection_method="deactivate", **options
     )
+
+
+def _confine_to_loopback(address: str) -> dict[str, str]:
+    """Keeps a run at a loopback HOST:PORT from listening elsewhere; returns JAX's option for that.
+
+    The coordinator and NCCL have no authentication, and by default listen on the network.
+    """
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        is_loopback = ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        # No name is resolved: Debian maps the host's own name, which others use too, to loopback.
+        is_loopback = host.lower() == "localhost"
+    if not is_loopback or "JAX_COORDINATOR_BIND_ADDRESS" in os.environ:
+        return {}
+    os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
+    return {"coordinator_bind_address": address}
 
 
 def _find_kubernetes() -> None:
@@ -282,6 +303,18 @@ def gather(leaf: Any) -> np.ndarray:
     if isinstance(leaf, jax.Array) and not leaf.is_fully_addressable:
         return np.asarray(multihost_utils.process_allgather(leaf, tiled=True))
     return np.asarray(leaf)
+
+
+def gather_missing(tree: Any) -> Any:
+    """Gathers each array of which this process lacks a shard; if there is any, all must call it."""
+    return jax.tree.map(lambda leaf: gather(leaf) if _lacks_shards(leaf) else leaf, tree)
+
+
+def _lacks_shards(leaf: Any) -> bool:
+    if not isinstance(leaf, jax.Array) or leaf.is_fully_addressable:
+        return False
+    own = [shard.index for shard in leaf.addressable_shards]
+    return any(index not in own for index in leaf.sharding.devices_indices_map(leaf.shape).values())
 
 
 def local(leaf: Any) -> Any:

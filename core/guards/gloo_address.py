@@ -2,7 +2,8 @@
 
 JAX lets gloo listen at whatever the host's name resolves to, and has no option to change that.
 Debian and Ubuntu resolve it to 127.0.1.1. The interface that reaches the coordinator is known to
-work, so the CPU backend is created with that address instead.
+work, so the CPU backend is created with that address instead. If all processes share one host, they
+listen on loopback, where no other machine can reach them.
 """
 
 import contextlib
@@ -16,6 +17,7 @@ import jax.extend.backend
 _KEY = "gossamer/address/{}"  # in the coordinator's key-value store, by process index
 _WAIT_MILLISECONDS = 300_000  # as long as JAX waits for the other processes' CPU devices
 _ANY_PORT = 9  # a route does not depend on the port
+_LOOPBACK = "127.0.0.1"
 
 
 def use_coordinator_route() -> None:
@@ -36,7 +38,7 @@ def _make_backend() -> Any:
 
 
 def _choose_address(state: Any) -> str | None:
-    """Returns this host's address; None, for JAX's default, if all processes share one host."""
+    """Returns this host's address; None, for JAX's default, if it has no route to the others."""
     coordinator = state.coordinator_address.rpartition(":")[0].strip("[]")
     address = _find_source_address(coordinator)
     state.client.key_value_set(_KEY.format(state.process_id), address or "", allow_overwrite=True)
@@ -46,7 +48,7 @@ def _choose_address(state: Any) -> str | None:
     for index in range(state.num_processes):
         if remote := state.client.blocking_key_value_get(_KEY.format(index), _WAIT_MILLISECONDS):
             return _find_source_address(remote)
-    return None
+    return _LOOPBACK
 
 
 def _find_source_address(host: str) -> str | None:

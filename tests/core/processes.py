@@ -75,7 +75,11 @@ def main(address, num_processes, process_id, result):
     jax.config.update("jax_num_cpu_devices", NUM_LEARNERS // int(num_processes))
     jax.config.update("jax_cpu_collectives_implementation", "gloo")
     jax.distributed.initialize(
-        address, int(num_processes), int(process_id), initialization_timeout=60
+        address,
+        int(num_processes),
+        int(process_id),
+        initialization_timeout=60,
+        coordinator_bind_address=address,
     )
     placement = learners.learner_sharding(NUM_LEARNERS)
     data = {

@@ -12,6 +12,7 @@ from unittest import mock
 import jax
 import numpy as np
 import pytest
+from jax._src import distributed
 
 from gossamer.core import processes
 from gossamer.core.files import locks
@@ -19,6 +20,7 @@ from gossamer.core.runs import checkpoint, metrics
 
 SCRIPT = str(pathlib.Path(__file__).with_name("killed_run.py"))
 STEPS = 12
+SLURM = {"SLURM_JOB_ID": "1", "SLURM_NTASKS": "2", "SLURM_PROCID": "0", "SLURM_LOCALID": "0"}
 
 
 def start(folder, address):
@@ -226,3 +228,31 @@ def test_join_passes_on_the_partition_and_the_devices(monkeypatch):
 def test_join_refuses_bad_placements(option):
     with pytest.raises(ValueError, match=f"`{next(iter(option))}` must"):
         processes.join("localhost:1,2,0", **option)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "variables", "expected"),
+    [
+        ("localhost:1,2,0", {}, "localhost:1"),
+        ("127.0.0.2:1,2,0", {}, "127.0.0.2:1"),
+        ("[::1]:1,2,0", {}, "[::1]:1"),
+        ("first:1,2,0", {}, "[::]:1"),
+        ("localhost:1,2,0", {"JAX_COORDINATOR_BIND_ADDRESS": "chosen:1"}, "chosen:1"),
+        ("slurm", SLURM | {"JAX_COORDINATOR_ADDRESS": "localhost:1"}, "localhost:1"),
+    ],
+)
+def test_a_coordinator_at_a_loopback_address_listens_only_there(
+    monkeypatch, cluster, variables, expected
+):
+    service = mock.Mock(side_effect=SystemExit)  # before any socket is opened
+    monkeypatch.setattr(distributed._jax, "get_distributed_runtime_service", service)
+    monkeypatch.setattr(distributed, "global_state", distributed.State())
+    monkeypatch.setattr(distributed.xla_bridge, "backends_are_initialized", lambda: False)
+    # Debian resolves the host's own name to loopback, although other hosts reach it by that name.
+    monkeypatch.setattr("socket.getaddrinfo", lambda *_: [(2, 1, 6, "", ("127.0.1.1", 0))])
+    monkeypatch.setattr(os, "environ", dict(variables))
+    with mock.patch.object(distributed, "config"), pytest.raises(SystemExit):
+        processes.join(cluster)
+    assert service.call_args.args[0] == expected
+    is_confined = expected not in ("[::]:1", "chosen:1")
+    assert os.environ.get("NCCL_SOCKET_IFNAME") == ("lo" if is_confined else None)
