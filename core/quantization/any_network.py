@@ -36,7 +36,7 @@ from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
-from .modules import frameworks, named_policies, numbered_paths
+from .modules import frameworks, named_policies
 from .policy import Policy, low_bits
 
 _serialization.register()
@@ -229,7 +229,6 @@ def quantize(
             "adapters; it merges the adapters that the model already has."
         )
     edition = find_edition(release)
-    policy = numbered_paths.translate_policy(policy, function)
     plan = Plan(policy, sites, edition=edition)
     plan.lora = None if lora is False else LoraPlan(policy, merges=bool(lora))
     if (module := frameworks.quantize_module(function, plan)) is not None:

@@ -97,23 +97,6 @@ def restore_names(module: Any, paths: Collection[str]) -> dict[str, str]:
     return {path: "/".join(parts) for path, parts in restored.items()}
 
 
-def list_numbered_paths(module: Any) -> dict[str, str]:
-    """Returns the path that release 0.8.0 gave each array, by today's path; see `restore_names`."""
-    arrays, numbered = take_arrays(module), {}
-    for place in _walk(_Place(module)):
-        if place.path not in arrays:
-            continue
-        parts = place.path.split("/")
-        children = (*place.owners[1:], place.node)
-        for depth, (owner, child) in enumerate(zip(place.owners, children, strict=True)):
-            if isinstance(owner, nnx.Module) and objects.is_made_at_run_time(type(owner)):
-                siblings = jax.tree.leaves(owner, lambda node, owner=owner: node is not owner)
-                numbers = (str(i) for i, sibling in enumerate(siblings) if sibling is child)
-                parts[depth] = next(numbers, parts[depth])
-        numbered[place.path] = "/".join(parts)
-    return numbered
-
-
 def find_weights(module: Any) -> dict[str, Any]:
     """See `Library.find_weights`."""
     described = {place.path: _describe(place) for place in _list_variables(module)}

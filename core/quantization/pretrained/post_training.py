@@ -33,7 +33,6 @@ from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
-from ..modules import numbered_paths
 from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _journal, _own_format, _passes, _rounding
@@ -143,7 +142,6 @@ def quantize_pretrained(
         jax.eval_shape(compared, params, *calibration[0]), logits=logits
     )
     if policy is None:
-        keep = numbered_paths.translate_keep(keep, apply)
         found = find_candidates(apply, params, calibration[0])
         found = _leave_out_kept({n: x for n, x in found.items() if n not in buffers}, leaves, keep)
         widths = _own_format.Widths(
@@ -151,7 +149,6 @@ def quantize_pretrained(
         )
         target = _own_format.OwnFormat(found, leaves, widths, logits=logits)
     else:
-        policy = numbered_paths.translate_policy(policy, apply)
         target = _format_choice.choose(apply, params, calibration[0], policy, lora, buffers)
     candidates = target.candidates
     _check_finite(leaves, [*candidates, *list_factors(target.adapters)])

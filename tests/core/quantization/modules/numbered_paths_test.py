@@ -1,4 +1,4 @@
-"""Programs and files of release 0.8.0, which numbered the attributes of some NNX classes."""
+"""Files of release 0.8.0, which numbered the attributes of some NNX classes."""
 
 import numpy as np
 import pytest
@@ -32,33 +32,6 @@ class Classifier(nnx.Module):
 
     def __call__(self, x):
         return self.head(nnx.relu(self.norm(self.layer(x))))
-
-
-def list_quantized(network):
-    return [name for name, bits in network.report.bits.items() if bits < 32]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("keep", "quantized"),
-    [("1/kernel", "layer/kernel"), ("2/.*", "head/kernel"), ("head/kernel|2/2", "layer/kernel")],
-)
-def test_keep_accepts_numbered_paths_unless_it_matches_a_name(keep, quantized):
-    model = gossamer.quantize(Classifier(), gossamer.q4_0(keep=keep))
-    model(X)
-    assert list_quantized(gossamer.pack_model(model)) == [quantized]
-
-
-def test_a_number_that_never_existed_is_refused():
-    with pytest.raises(ValueError, match="'7/kernel' that matches no parameter"):
-        gossamer.quantize(Classifier(), keep="7/kernel")
-
-
-@pytest.mark.release
-@pytest.mark.parametrize("options", [{"keep": "2/2"}, {"policy": gossamer.q4_0(keep="2/2")}])
-def test_calibration_accepts_numbered_paths(options):
-    network = gossamer.quantize_pretrained(Classifier(), None, list(draw(10, 32, 64)), **options)
-    assert list_quantized(network) == ["head/kernel"]
 
 
 @pytest.mark.slow
