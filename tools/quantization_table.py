@@ -28,6 +28,7 @@ COMMITS = {
     "0.7.0": "2acf0b2",
     "0.8.0": "7dff9d4",
     "0.9.0": "766ff5f",
+    "0.10.0": "9465031",
 }
 TABLE = RELEASED / "quantization_table.jsonl"
 PERTURBATION = 2e-6  # relative; about 30 times the rounding error of float32
