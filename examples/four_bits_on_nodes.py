@@ -98,7 +98,7 @@ def main():
     mesh = gossamer.make_mesh(shape, ("data", "device"))
 
     images = gossamer.vision.open_data("fashion")
-    model = gossamer.quantize(Net(), activation_bits=8)
+    model = gossamer.quantize(Net())
     checkpoints = options.run.absolute() / "checkpoints"
     params = train(model, read(images.train), mesh, options.steps, checkpoints)
 

@@ -38,7 +38,7 @@ def loss(network, points, labels):
 def with_linen(points):
     """The logits of the deployed perceptron of flax linen."""
     module = nn.Sequential([nn.Dense(WIDTH), nn.tanh, nn.Dense(WIDTH), nn.tanh, nn.Dense(1)])
-    model = gossamer.quantize(module, activation_bits=8)
+    model = gossamer.quantize(module)
 
     @jax.jit
     def step(variables, state, batch):
@@ -70,7 +70,7 @@ def with_nnx(points):
     def step(model, optimizer, batch):
         optimizer.update(model, nnx.grad(loss)(model, *batch))
 
-    model = gossamer.quantize(make(), activation_bits=8)
+    model = gossamer.quantize(make())
     optimizer = nnx.Optimizer(model, OPTIMIZER, wrt=nnx.Param)
     for seed in range(STEPS):
         step(model, optimizer, draw(seed))
@@ -82,7 +82,7 @@ def with_nnx(points):
 def with_equinox(points):
     """The logits of the deployed perceptron of equinox, which takes one point at a time."""
     module = equinox.nn.MLP(2, 1, WIDTH, 2, jax.nn.tanh, key=jax.random.key(0))
-    model = gossamer.quantize(module, activation_bits=8)
+    model = gossamer.quantize(module)
 
     @equinox.filter_jit
     def step(model, state, batch):

@@ -86,7 +86,7 @@ def build_step(model_name: str, method: str, settings: Sequence[str] = ()) -> It
 
         def make_model(*arguments: Any, **options: Any) -> Any:
             model = from_config(*arguments, **options)
-            return gossamer.quantize(model, activation_bits=8) if method == "diloco_w4a8" else model
+            return gossamer.quantize(model) if method == "diloco_w4a8" else model
 
         of_maxtext = script.optimizers.get_optimizer
         from_config = script.model_creation_utils.from_config

@@ -51,7 +51,7 @@ def compile_method(method: str, size: Size, mesh: jax.sharding.Mesh) -> Any:
         model = qwix.quantize_model(model, qwix.QtProvider([rule]))
     elif method != "float":
         policy = gossamer.q4_0() if method == "q4_0" else gossamer.low_bits(4, 8)
-        model = gossamer.quantize(model, policy, lora=bool(size.lora_rank), release="0.8.0")
+        model = gossamer.quantize(model, policy, lora=bool(size.lora_rank))
     return compile_step(model, mesh, BATCH_SHAPE)
 
 

@@ -37,7 +37,7 @@ def by_qwix(model: Any, dtype: str, tile_size: int | None) -> Any:
 
 # "w4a8" has weights of 4 bits and activations of 8.
 CONTENDERS: dict[str, Callable[[Any], Any]] = {
-    "w4a4": gossamer.quantize,
+    "w4a4": lambda model: gossamer.quantize(model, gossamer.low_bits(4, 4)),
     "w4a8": lambda model: gossamer.quantize(model, gossamer.low_bits(4, 8)),
     "qwix-w8a8": lambda model: by_qwix(model, "int8", None),
     "qwix-w4a4": lambda model: by_qwix(model, "int4", 32),

@@ -69,7 +69,7 @@ def multiply_packed(rows: int, devices: Devices) -> Trial:
     size = _SIZE_WITHOUT_ACCELERATOR if jax.default_backend() == "cpu" else _SIZE
     weight, x = draw_normal(size, size), draw_normal(rows, size, seed=1)
     with jax.default_device(jax.devices("cpu")[0]):  # every device gets the same codes
-        network = quantize(_multiply_by_each, activation_bits=8)
+        network = quantize(_multiply_by_each)
         jax.eval_shape(network.apply, [weight], {}, x)
         (packed,) = pack_model(network, [weight]).params
 

@@ -16,7 +16,7 @@ References:
 
 import abc
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 import jax
 import jax.numpy as jnp
@@ -132,8 +132,10 @@ class Mxfp4(GpuFormat):
 class Nvfp4(GpuFormat):
     """4-bit floats with 8-bit scales, and a float32 scale for each matrix."""
 
-    max_weight: float | None = None
-    """The magnitude that sets the global scale; None uses each matrix's largest."""
+    max_weight: float | Literal["auto"] | None = None
+    """The magnitude that sets the global scale. None uses each matrix's largest, and "auto" the
+    power of two above that. Any larger power of two gives the same quantized weights, since only
+    the exponents of the scales change. So an export can give several matrices one global scale."""
 
     kind = "nvfp4"
     value_dtype = jnp.float4_e2m1fn
@@ -141,12 +143,17 @@ class Nvfp4(GpuFormat):
     _largest_codes = 8.0, 9.0, 10.0, 11.0, 12.0, 13.2  # 8 and 12 are exact; E4M3's steps are 9%.
 
     @property
+    def has_fixed_scale(self) -> bool:
+        """Whether `max_weight` is a number, so that the global scale does not depend on weights."""
+        return self.max_weight not in (None, "auto")
+
+    @property
     def global_scale(self) -> jax.Array:
-        """The global scale of all matrices, in float32; it requires `max_weight`."""
+        """The global scale of all matrices, in float32; it requires a fixed scale."""
         return _find_global_scale(jnp.asarray(self.max_weight, jnp.float32))
 
     def nearest_scales(self, scales: jax.Array) -> jax.Array:
-        """See `RuntimeFormat.nearest_scales`; it requires `max_weight`."""
+        """See `RuntimeFormat.nearest_scales`; it requires a fixed scale."""
         stored = _round_to(2 * scales * self.global_scale, _E4M3)
         stored = jnp.maximum(stored, float(_E4M3.smallest_subnormal))
         return _divide(stored, self.global_scale) / 2
@@ -154,13 +161,15 @@ class Nvfp4(GpuFormat):
     @property
     def independent_parts(self) -> Kind:
         """See `Quantizer.independent_parts`."""
-        return "matrix" if self.max_weight is None else "group"
+        return "group" if self.has_fixed_scale else "matrix"
 
     def encode(self, grouped: jax.Array) -> Encoded:
         """See `GpuFormat.encode`."""
         largest = _find_largest(grouped)
         max_weight = largest.max((-3, -1), keepdims=True)
-        if self.max_weight is not None:
+        if self.max_weight == "auto":
+            max_weight = _power_of_two(_find_exponent(max_weight) + 1)
+        elif self.max_weight is not None:
             max_weight = jnp.full_like(max_weight, self.max_weight)
         global_scale = _find_global_scale(max_weight)
         scale = _round_to(global_scale * _divide(largest, float(_E2M1.max)), _E4M3)

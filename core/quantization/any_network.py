@@ -29,7 +29,6 @@ from ._tracing import activations, candidates, eager
 from ._tracing.arguments import is_array
 from ._tracing.call import run_call
 from ._tracing.editions import Edition, find_edition
-from ._tracing.lora_plan import LoraPlan
 from ._tracing.plan import Parameter, Plan, needs_clips
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
@@ -56,7 +55,7 @@ class QuantizedNetwork(Sequence[Callable[..., Any]]):
     registry, so that an equal module can be packed without being called.
 
     Example:
-        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"], activation_bits=8)
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
         >>> jax.jit(network)(params, x).shape
         (2, 32)
@@ -171,13 +170,14 @@ def quantize(
             `speech.LanguageModel` also accept the name of one of the papers' policies, such as
             "int4_bac"; their `named_policies` lists all names.
         weight_bits: the bit width of weights: 2, 3, 4 (the default) or 8.
-        activation_bits: the bit width of activations: 2, 3, 4 (the default), 8, or 32 to leave them
+        activation_bits: the bit width of activations: 2, 3, 4, 8 (the default), or 32 to leave them
             in float. Layers with 8-bit weights use at least 8-bit activations.
-        keep: a regular expression for the full paths of parameters that stay in float.
+        keep: a regular expression for the full paths of parameters that stay in float. Routers of
+            experts stay in float anyway.
         lora: whether to merge each LoRA adapter into its base weight and quantize the sum, both in
-            training and when saving. False treats adapters like any other weights, for a model that
-            is deployed without merging them. The default behaves like False, but logs a message if
-            the model has adapters.
+            training and when saving. By default, all adapters that can be merged are, and a log
+            message names the others; with True, these are errors or warnings. False treats adapters
+            like any other weights, for a model that is deployed without merging them.
         sites: a function that maps a weight's path to its activation site, the name by which
             `policy` refers to the layer's input. By default, the last path component is replaced
             with "input". Weights that would then share a site, as with PyTorch's dotted names, get
@@ -200,7 +200,7 @@ def quantize(
 
     Example:
         >>> import flax.linen as nn
-        >>> model, x = gossamer.quantize(nn.Dense(32), activation_bits=8), jnp.ones((2, 64))
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
         >>> variables = model.init(jax.random.key(0), x)
         >>> model.apply(variables, x).shape
         (2, 32)
@@ -223,14 +223,9 @@ def quantize(
     if (module := named_policies.quantize(function, policy)) is not None:
         return module
     assert isinstance(policy, Policy)
-    if lora is not None and not isinstance(lora, bool):
-        raise TypeError(
-            f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
-            "adapters; it merges the adapters that the model already has."
-        )
     edition = find_edition(release)
     plan = Plan(policy, sites, edition=edition)
-    plan.lora = None if lora is False else LoraPlan(policy, merges=bool(lora))
+    plan.choose_lora(lora)
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
     if isinstance(function, QuantizedNetwork):
@@ -352,12 +347,9 @@ class QuantizedFunction:
         is_first_call = bool(traced.decisions) and not plan.has_decisions
         if is_first_call:
             traced.warn_of_closure()
-            plan.warn_of_adapters(traced.survey, {})
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
         if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
-            plan.warn_of_fused_scales(traced.survey, {})
             plan.log_hidden_uses(traced.survey, {name: name for name in traced.types})
-            plan.log_routers(traced.find_routers())
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)

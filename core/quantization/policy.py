@@ -22,7 +22,7 @@ import dataclasses
 import math
 import re
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -83,6 +83,15 @@ class Policy:
         """The quantizer of a parameter; None leaves it in float."""
         return _first(self.weights, path)
 
+    def names(self, path: str) -> bool:
+        """Whether a parameter has a rule of its own, and not only the catch-all pattern ``".*"``.
+
+        Under the catch-all rule of `low_bits` and the runtimes' formats, routers of experts stay in
+        float, and `low_bits` rescales inputs with tiny weights. A rule of its own turns both off.
+        """
+        matching = (pattern for pattern, _ in self.weights if matches_path(pattern, path))
+        return next(matching, ".*") != ".*"
+
     def activation(self, site: str) -> Quantizer | None:
         """The quantizer of an activation; None leaves it in float."""
         return _first(self.activations, site)
@@ -92,12 +101,13 @@ class _Required(str):
     """A pattern that must match some parameter, although its rule leaves it in float."""
 
 
-def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None = None) -> Policy:
+def low_bits(weight_bits: int = 4, activation_bits: int = 8, *, keep: str | None = None) -> Policy:
     """Builds the default policy of `quantize`, with the same format as `quantize_pretrained`.
 
-    The policy quantizes matrices, convolution kernels and embeddings with at least 1,024 elements.
-    Weights and their input activations are rotated before quantization. At 2 to 4 bits, each group
-    of 32 values has a separate step size. There are no clipping thresholds to calibrate.
+    The policy quantizes matrices, convolution kernels and embeddings with at least 1,024 elements,
+    except for routers of experts. Weights and their input activations are rotated before
+    quantization, after rescaling any input whose weights are tiny. At 2 to 4 bits, each group of 32
+    values has a separate step size. There are no clipping thresholds to calibrate.
 
     Args:
         weight_bits: the bit width of weights: 2, 3, 4 or 8.
@@ -107,7 +117,7 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
             matches no parameter, applying the policy raises a ValueError.
 
     Example:
-        >>> policy = gossamer.low_bits(3, 8, keep=".*/head/kernel")
+        >>> policy = gossamer.low_bits(3, keep=".*/head/kernel")
     """
     if weight_bits not in (2, 3, 4, 8):
         raise ValueError(
@@ -179,7 +189,9 @@ def mxfp4(*, keep: str | None = None) -> Policy:
     return Policy((*_keep_in_float(keep), (".*", Mxfp4(4, groups(32)))))
 
 
-def nvfp4(*, max_weight: float | None = None, keep: str | None = None) -> Policy:
+def nvfp4(
+    *, max_weight: float | Literal["auto"] | None = "auto", keep: str | None = None
+) -> Policy:
     """Builds the policy for NVFP4 weights (the NVFP4A16 scheme of compressed-tensors).
 
     Quantized values are 4-bit floats, with one 8-bit scale per group of 16 input features and one
@@ -187,20 +199,21 @@ def nvfp4(*, max_weight: float | None = None, keep: str | None = None) -> Policy
     multiple of 16 stay in float. Use `quantized_weights` to export the trained values and scales.
 
     Args:
-        max_weight: the largest weight magnitude to represent. Setting it gives all matrices the
-            same global scale; by default, each matrix uses its own largest magnitude. vLLM requires
-            equal global scales for the matrices that it fuses: the query, key and value
-            projections, and the gate and up projections. If these are separate parameters, pass
-            about twice your model's largest weight.
+        max_weight: the weight magnitude that sets the global scale. With "auto", the matrices that
+            vLLM may fuse, such as the query, key and value projections, are exported with a common
+            scale, as vLLM requires. A number gives all matrices that range. None trains each matrix
+            with its own largest magnitude, for a runtime that fuses none.
         keep: a regular expression for the full paths of parameters that stay in float, usually the
             embedding and the output layer.
 
     Example:
         >>> import flax.linen as nn
-        >>> model = gossamer.quantize(nn.Dense(32), gossamer.nvfp4(max_weight=4.0))
+        >>> model = gossamer.quantize(nn.Dense(32), gossamer.nvfp4())
     """
-    if max_weight is not None and not 0 < (max_weight := float(max_weight)) < math.inf:
-        raise ValueError(f"`max_weight` must be positive and finite, or None, got {max_weight}.")
+    if max_weight not in (None, "auto") and not 0 < (max_weight := float(max_weight)) < math.inf:
+        raise ValueError(
+            f'`max_weight` must be positive and finite, "auto" or None, got {max_weight}.'
+        )
     return Policy((*_keep_in_float(keep), (".*", Nvfp4(4, groups(16), max_weight))))
 
 

@@ -29,6 +29,7 @@ from ..guards import user_warnings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ..replicas import chain_order, outer_loop
+from ._tracing.lora import merge as merge_adapters
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
 from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
@@ -49,7 +50,7 @@ class StraightThroughState(NamedTuple):
     """State of `straight_through`."""
 
     step: jax.Array  # [] int32: the number of updates so far
-    float_params: Any  # all parameters, unquantized; the quantized weights in float32 or wider
+    float_params: Any  # all parameters, unquantized, in float32 or wider
     inner_state: optax.OptState  # the wrapped optimizer's state
 
 
@@ -58,11 +59,12 @@ def straight_through(
     function: Callable[..., Any],
     *inputs: Any,
     policy: Policy | None = None,
+    lora: bool | None = None,
     release: str | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Wraps an optimizer for weight-only quantization-aware training (QAT).
 
-    The optimizer state holds a float copy of the weights. Each update trains that copy, and sets
+    The optimizer state holds a float32 copy of all parameters. Each update trains it, and sets
     the model's weights to its quantized values, stored as floats. Make this the outermost
     transform, around any gradient compression or gossip. After training,
     ``pack_model(tx, opt_state)`` packs the model for deployment, and
@@ -84,6 +86,8 @@ def straight_through(
         *inputs: example values for the remaining arguments of `function`.
         policy: a weight-only policy without learned clipping thresholds, such as `q4_0`. Defaults
             to ``low_bits(activation_bits=32)``.
+        lora: whether to merge LoRA adapters, as in `quantize`. A base weight W then holds
+            ``Q(W + A B) - A B``, so that the model multiplies the quantized sum.
         release: only for an optimizer state of an earlier release; see `quantize`.
 
     Returns:
@@ -133,7 +137,7 @@ def straight_through(
     if isinstance(optimizer, optax.MultiSteps):  # optax's conversion would drop extra arguments.
         functions: Any = optimizer.init, optimizer.update
         optimizer = optax.GradientTransformationExtraArgs(*functions)
-    rounding = Rounding(function, inputs, policy, release)
+    rounding = Rounding(function, inputs, policy, lora, release)
     transform = _Transform(optax.with_extra_args_support(optimizer), rounding)
     return optax.GradientTransformationExtraArgs(transform.init, transform.update)
 
@@ -150,11 +154,12 @@ class Rounding:
         function: Callable[..., Any],
         inputs: Sequence[Any],
         policy: Policy,
+        lora: bool | None,
         release: str | None,
     ):
         self.function, self._inputs = function, inputs
         # Without the lambda, `quantize` would treat a callable module as a model to copy.
-        network = quantize(lambda *arguments: function(*arguments), policy, release=release)
+        network = quantize(lambda *inputs: function(*inputs), policy, lora=lora, release=release)
         self._quantized = find_function(network)
         self._like: Any = None  # a pytree of the parameters' shapes and dtypes
         self._recipes: list[Recipe | Grid | None] = []  # for each array; None keeps it in float
@@ -170,6 +175,25 @@ class Rounding:
             array if recipe is None else Trainable(array, {}, {}, recipe)
             for array, recipe in zip(arrays, self._recipes, strict=True)
         )
+
+    def round(self, floats: optax.Params) -> Any:
+        """Returns the values that the model's parameters get for some float parameters."""
+        weights, structure = jax.tree.flatten(self.attach(floats), is_trainable)
+        by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
+        values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
+        adapters = self._quantized.plan.find_adapters()
+        merged = merge_adapters(adapters, values)
+
+        def round_one(name: str, weight: Any) -> jax.Array:
+            if not is_trainable(weight):
+                return weight
+            if name not in adapters:
+                return as_floats(weight)
+            # The model adds the adapter's term again.
+            term = merged[name] - weight.weight
+            return as_floats(dataclasses.replace(weight, weight=merged[name])) - term
+
+        return structure.unflatten(round_one(name, weight) for name, weight in by_name.items())
 
     def read_state(self, opt_state: optax.OptState) -> Any:
         """Applies `attach` to the float weights in an optimizer state, or to plain parameters."""
@@ -191,7 +215,7 @@ class Rounding:
                     "the optimizer state has a leading axis of replicas; average them with "
                     "`gossamer.average(opt_state)`."
                 )
-            return self.attach(floats)
+            self.attach(floats)
         arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
         ranks = [like.ndim for like in jax.tree.leaves(self._like)]
         if [array.ndim for array in arrays] != ranks:
@@ -295,9 +319,10 @@ class _Transform(NamedTuple):
     def init(self, params: optax.Params) -> StraightThroughState:
         if trees.is_placeholder(params):
             return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
-        weights = self.rounding.attach(jax.tree.map(jnp.asarray, trees.materialize(params)))
+        params = jax.tree.map(jnp.asarray, trees.materialize(params))
+        self.rounding.attach(params)
         # Copy the weights, because a training step may donate both the parameters and the state.
-        floats = jax.tree.map(_copy_as_floats, weights, is_leaf=is_trainable)
+        floats = jax.tree.map(lambda x: _widen(jnp.copy(x)), params)
         return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
 
     def update(
@@ -313,15 +338,24 @@ class _Transform(NamedTuple):
         self.rounding.attach(params)  # traces the model, if this process has not called `init`
         map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
 
+        state = self._widen_state(state)
         weights = self.rounding.attach(state.float_params)
         floats = map_weights(functools.partial(_choose_floats, state.step == 0), weights, params)
         gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
         changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
         floats = optax.apply_updates(floats, changes)
 
-        updates = map_weights(_find_update, self.rounding.attach(floats), changes, params)
+        targets = self.rounding.round(floats)
+        updates = map_weights(_find_update, self.rounding.attach(floats), targets, changes, params)
         step = jnp.asarray(optax.safe_increment(state.step))
         return updates, StraightThroughState(step, floats, inner_state)
+
+    def _widen_state(self, state: StraightThroughState) -> StraightThroughState:
+        """Converts a stored state of release 0.10.0 or earlier, which widened only the weights."""
+        if not any(map(_is_narrow, jax.tree.leaves(state.float_params))):
+            return state
+        like = jax.eval_shape(self.init, state.float_params)
+        return jax.tree.map(lambda x, new: jnp.asarray(x, new.dtype), state, like)
 
 
 def find_rounding(model: Any) -> Rounding | None:
@@ -346,17 +380,19 @@ def _take_trained(params: optax.Params, gradients: optax.Updates) -> optax.Param
     return jax.tree.map(take, gradients, params, is_leaf=lambda x: x is None)
 
 
-def _copy_as_floats(leaf: Any) -> jax.Array:
-    if not is_trainable(leaf):
-        return jnp.copy(leaf)
-    # Small updates would be lost in bfloat16's 8 bits of precision.
-    return jnp.copy(leaf.weight).astype(jnp.promote_types(leaf.weight.dtype, jnp.float32))
+def _is_narrow(array: jax.Array) -> bool:
+    """Tells whether an array would lose small updates, as with bfloat16's 8 bits of precision."""
+    return jnp.issubdtype(array.dtype, jnp.floating) and array.dtype.itemsize < 4
+
+
+def _widen(array: jax.Array) -> jax.Array:
+    return array.astype(jnp.float32) if _is_narrow(array) else array
 
 
 def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) -> jax.Array:
     """Returns the state's float weight, unless the user has replaced it before the first step."""
     if not is_trainable(kept):
-        return parameter
+        return _choose_unquantized(kept, parameter)
     given = parameter.astype(kept.weight.dtype)
 
     def choose_first() -> jax.Array:
@@ -369,10 +405,18 @@ def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) ->
     return jax.lax.cond(is_first_step, choose_first, lambda: jnp.where(True, kept.weight, given))
 
 
+def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
+    """Returns the parameter, with the state's further digits unless the user has changed it."""
+    if not _is_narrow(parameter):
+        return parameter
+    given, last_place = _widen(parameter), float(jnp.finfo(parameter.dtype).eps) * jnp.abs(kept)
+    return jnp.where(jnp.abs(given - kept) <= last_place, kept, given)
+
+
 def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
     """Converts the quantized weight's gradient to the float weight's: zero where it is clipped."""
     if not is_trainable(weight):
-        return gradient
+        return _widen(gradient)
     gradient = gradient.astype(weight.weight.dtype)
     if not weight.rounding.quantizer.masks_gradients:
         return gradient
@@ -385,11 +429,13 @@ def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
     return gradient * slopes
 
 
-def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Array:
-    """Returns Q(w) - params for a quantized weight, and the plain update for any other array."""
-    if not is_trainable(weight):
+def _find_update(
+    weight: Any, target: jax.Array, change: jax.Array, parameter: jax.Array
+) -> jax.Array:
+    """Returns the update that takes a parameter to its target, such as Q(w) - params."""
+    if not is_trainable(weight) and not _is_narrow(parameter):
         return change
-    return as_floats(weight).astype(parameter.dtype) - parameter
+    return target.astype(parameter.dtype) - parameter
 
 
 def _check_is_last() -> None:

@@ -1,7 +1,10 @@
 """A trained weight as the values and scales that another runtime stores."""
 
+import collections
+import dataclasses
 import functools
-from typing import NamedTuple
+import math
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -11,8 +14,12 @@ from ._q4_0 import Q4Zero
 from ._tracing import sharding
 from ._tracing.layouts import Layout
 from ._tracing.stored import StoredInFormat
-from ._tracing.traced import as_stored
+from ._tracing.traced import as_stored, is_weight
 from ._tracing.trainable import Grid, Recipe, Trainable
+
+# Matrices whose largest weights differ more are not parts of one layer. Under one global scale, the
+# smaller one would use up over half of the range of NVFP4's 8-bit scales, a factor of 28,672.
+_MAX_FUSED_RATIO = 256
 
 
 class ScaledWeight(NamedTuple):
@@ -36,6 +43,32 @@ class ScaledWeight(NamedTuple):
     MXFP4 and float8_e4m3fn for NVFP4."""
     global_scale: jax.Array | None
     """``[..., 1, 1]`` in float32 for NVFP4; otherwise None."""
+
+
+def share_global_scales(params: Any) -> Any:
+    """Gives one global scale to the matrices of `nvfp4()` that vLLM may fuse.
+
+    Fused matrices have the same number of inputs, so all such matrices get the largest of their
+    ranges. That keeps their quantized values; see `Nvfp4.max_weight`.
+    """
+    leaves, structure = jax.tree.flatten(params, is_weight)
+    by_inputs = collections.defaultdict(list)
+    for place, leaf in enumerate(leaves):
+        recipe = leaf.rounding if isinstance(leaf, Trainable) else None
+        if isinstance(recipe, Recipe) and getattr(recipe.quantizer, "max_weight", None) == "auto":
+            largest = float(jnp.abs(leaf.weight).max())
+            by_inputs[recipe.layout.matrices[-2]].append((largest, place))
+    for group in by_inputs.values():
+        max_weight = previous = math.inf
+        for largest, place in sorted(group, reverse=True):
+            # A matrix of zeros fits any scale.
+            if max_weight == math.inf or 0 < largest < previous / _MAX_FUSED_RATIO:
+                max_weight = 2.0 ** math.frexp(largest)[1]
+            previous, recipe = largest, leaves[place].rounding
+            quantizer = dataclasses.replace(recipe.quantizer, max_weight=max_weight)
+            rounding = dataclasses.replace(recipe, quantizer=quantizer)
+            leaves[place] = dataclasses.replace(leaves[place], rounding=rounding)
+    return structure.unflatten(leaves)
 
 
 def as_scaled(weight: object, name: str) -> ScaledWeight:

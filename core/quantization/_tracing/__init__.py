@@ -11,13 +11,14 @@ A call is
                 needs values, after its tracing has failed;
     restarted   with its side effects undone: if an eager call meets a custom derivative under a
                 transform, if its later operations call for another rounding than its earlier ones,
-                or if a method changes weights.
+                if it shows a LoRA adapter, or if a method changes weights.
 
 Calls:
 
     traced              one call of a function: `init`, `apply`, `deploy` and `deployed`
     call                one call of a module's method, or an eager one of a function
     eager               hands single operations on weights to that call
+    recording           writes down an eager call, for the search for routers and adapters
     compiled            keeps a jitted function compiled within an eager call
     arguments           parts arrays from flags and names
     effects, objects    carry a call's side effects over to the caller's objects

@@ -4,6 +4,7 @@ Under `jax.jit` the code is traced whole, which lets the reader find attention. 
 operation by operation (`eager`). Either way it runs once, and keeps its side effects (`effects`).
 """
 
+import contextlib
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence
@@ -14,6 +15,7 @@ import jax.numpy as jnp
 
 from . import candidates, compiled, eager, objects, routers, sharding
 from .arguments import is_array
+from .cpu_rewrites.inlining import FlatProgram
 from .effects import Effects
 from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors
@@ -57,7 +59,6 @@ class Call:
         self._float_weights: dict[str, FloatWeight] = {}
         self._survey = Survey(editions={key: x.plan.edition for key, x in self._undecided.items()})
         self._first_choices: dict[str, Decision] = {}  # by which undecided weights have run
-        self._routers: list[str] = []  # Only a call that is traced whole shows them.
         self._surveyed: dict[Any, Any] = {}  # jitted functions, by id and weights
         self._stored: dict[str, Stored] = {}
         self._views = {key: self._view(key) for key in self._weights}
@@ -66,10 +67,7 @@ class Call:
     def run(self, function: Callable[[dict[str, Any]], Any], *, is_eager: bool) -> None:
         """Calls a function with a stand-in for each weight that may be rounded."""
         if is_eager:
-            with eager.tracking(self) as trace:
-                arrays = {key: eager.WeightTracer(trace, x) for key, x in self._views.items()}
-                tracers = self.effects.capture(lambda: function(arrays))
-            self._values = {id(tracer): tracer.weight for tracer in tracers}
+            self._run_eagerly(function)
             return
 
         def capture(*arrays: Any) -> list[Any]:
@@ -80,9 +78,9 @@ class Call:
         views = [*self._views.values()]
         with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
             closed = jax.make_jaxpr(capture)(*(view.like for view in views))
+        if self._undecided:
+            self._search(*self._with_other_matrices(closed))
         self._observe_with_adapters(closed, views)
-        if self._parameters:
-            self._routers = routers.find_routers(closed, [*self._views])
         plain = {key for key in self._views if key in self._in_float or self.leaves_in_float(key)}
         plain -= {*list_factors(self._adapters)}
         operands = [x.floats if x.name in plain else self._round(x) for x in views]
@@ -102,21 +100,13 @@ class Call:
         plans = {id(x.plan): x.plan for x in map(self._undecided.__getitem__, choices)}
         for plan in plans.values():
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
-            plan.warn_of_adapters(self._survey, {key: x.name for key, x in own.items()})
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
-            plan.warn_of_fused_scales(self._survey, {key: x.name for key, x in own.items()})
             plan.log_hidden_uses(self._survey, {key: x.name for key, x in own.items()})
             plan.examine({x.name: x.value for x in own.values()})
         return all(
             first == choices[key] or (isinstance(first, str) and isinstance(choices[key], str))
             for key, first in self._first_choices.items()
         )
-
-    def log_routers(self) -> None:
-        """Names the routers of experts that this call has quantized; call it after `decide`."""
-        found = [self._parameters[key] for key in self._routers if key in self._parameters]
-        for plan in {id(x.plan): x.plan for x in found}.values():
-            plan.log_routers(x.name for x in found if x.plan is plan)
 
     def finish(self) -> Any:
         """Returns the outputs, and completes the side effects."""
@@ -166,6 +156,19 @@ class Call:
         weight = self._weights.get(self._find_origin(value) or "")
         return weight.value if isinstance(weight, Parameter) else self.as_array(value)
 
+    def _run_eagerly(self, function: Callable[[dict[str, Any]], Any]) -> None:
+        with eager.tracking(self) as trace:
+            arrays = {key: eager.WeightTracer(trace, x) for key, x in self._views.items()}
+            matrices = arrays | self._list_other_matrices()
+            # A single matrix is no router, and has no adapter.
+            searches = bool(self._undecided) and len(matrices) > 1
+            recorder = trace.record([*matrices.values()]) if searches else contextlib.nullcontext()
+            with recorder as recording:
+                tracers = self.effects.capture(lambda: function(arrays))
+        self._values = {id(tracer): tracer.weight for tracer in tracers}
+        if recording is not None and self._first_choices:
+            self._search(recording.as_program(), [*matrices])
+
     def _find_origin(self, value: Any) -> str | None:
         if not isinstance(value, WeightView):
             return None
@@ -206,11 +209,36 @@ class Call:
             update = adapter.make_update(down.value, up.value)
         return FloatWeight(self._parameters[key].value, update, recipe)
 
+    def _list_other_matrices(self) -> dict[str, Any]:
+        """Returns the matrices that stay in float, and reach the function as they are."""
+        others = {key: x.value for key, x in self._parameters.items() if key not in self._views}
+        return {key: x for key, x in others.items() if isinstance(x, jax.Array)}
+
+    def _with_other_matrices(self, closed: Any) -> tuple[FlatProgram, list[str]]:
+        """Returns a call as a program of all its matrices, also those that it has closed over."""
+        keys = {id(x): key for key, x in self._list_other_matrices().items()}
+        constants = dict(zip(closed.jaxpr.constvars, closed.consts, strict=True))
+        matrices = {variable: keys[id(x)] for variable, x in constants.items() if id(x) in keys}
+        constants = {variable: x for variable, x in constants.items() if variable not in matrices}
+        inputs = [*closed.jaxpr.invars, *matrices]
+        program = FlatProgram([*constants], [*constants.values()], inputs, closed.jaxpr.eqns, [])
+        return program, [*self._views, *matrices.values()]
+
+    def _search(self, program: FlatProgram, keys: Sequence[str]) -> None:
+        """Looks for routers and LoRA adapters; `keys` are those of the program's arguments."""
+        self._survey.routers.update(routers.find_routers(program, keys))
+        matrices = {place: key for place, key in enumerate(keys) if key in self._parameters}
+        plans = {id(x.plan.lora): x.plan.lora for x in self._undecided.values()}.values()
+        has_begun_to_merge = [lora.notice(program, matrices) for lora in plans if lora is not None]
+        # The call has not followed the adapters' matrices, so it begins again.
+        if any(has_begun_to_merge) and not self.effects.has_iterators:
+            raise eager.NeedsTracing
+
     def _observe_with_adapters(self, closed: Any, views: Sequence[WeightView]) -> None:
         """Surveys a whole call, and finds the LoRA adapters that it must merge."""
         tracked = {key: x for key, x in self._parameters.items() if x.plan.merges_lora}
         lora = next((x.plan.lora for x in tracked.values()), None)
-        if lora is None:
+        if lora is None or not tracked.keys() <= self._views.keys():  # see `_search`
             self._observe(closed, views)
             return
         survey = Survey(editions={key: x.plan.edition for key, x in tracked.items()})
@@ -302,8 +330,6 @@ def run_call(
             call.run(functools.partial(run, call), is_eager=is_eager)
             review(call)
             is_consistent = bool(errors) or call.decide(has_inputs=has_inputs)
-            if is_consistent and not errors:
-                call.log_routers()
         except eager.NeedsTracing:
             call.effects.undo()
             is_eager = False

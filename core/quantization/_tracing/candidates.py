@@ -8,7 +8,7 @@ from typing import Any
 import jax.numpy as jnp
 
 from ...trees import named_leaves
-from . import constants, convolutions, weights
+from . import constants, convolutions, routers, weights
 from .layouts import Layout
 from .products import Use
 from .program import Program
@@ -87,10 +87,14 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
     """Returns the matrices and tables of a function, by name, in the order of their first use."""
     leaves = dict(named_leaves(params))
     large = [name for name, x in leaves.items() if is_large(x)]
-    survey = Program.of(apply, params, batch).survey([*leaves.values()], batch, large)
+    program = Program.of(apply, params, batch)
+    survey = program.survey([*leaves.values()], batch, large)
+    in_float = routers.find_routers(program.jaxpr, program.names)
     kinds = find_constants(leaves)
     judged = {
-        name: judge(name, leaves[name].shape, survey, kinds.get(name)) for name in survey.uses
+        name: judge(name, leaves[name].shape, survey, kinds.get(name))
+        for name in survey.uses
+        if name not in in_float
     }
     return {
         name: candidate

@@ -13,10 +13,18 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.core import Trace, Tracer, eval_context
-from jax.extend.core import set_current_trace, take_current_trace
+from jax.extend.core import Primitive, set_current_trace, take_current_trace
+from jax.extend.core.primitives import closed_call_p
 
 from .cpu_rewrites.inlining import FlatProgram
 from .operands import is_tracked
+from .recording import Recording
+
+# In a recording, it stands for a function with a custom derivative, whose body is not seen.
+_OPAQUE = Primitive("opaque")
+# A jitted function that has run before, as most of `jax.numpy` has, bypasses our trace unless it
+# gets a weight. Under a context of our own it has never run by itself, so a recording sees it.
+_IS_RECORDED = jax.make_user_context(False)
 
 
 class Evaluator(Protocol):
@@ -83,8 +91,16 @@ class WeightTrace(Trace):
     def __init__(self, parent: Any, evaluator: Evaluator):
         super().__init__()
         self.parent, self.evaluator = parent, evaluator
+        self._recording: Recording | None = None
         # flax tells traces apart by this, and would refuse to change a global `nnx.Rngs` in ours.
         self._weakref = parent._weakref
+
+    @contextlib.contextmanager
+    def record(self, weights: Sequence[jax.Array]) -> Iterator[Recording]:
+        """Records all operations, as a program of some weights."""
+        self._recording = Recording(weights)
+        with _IS_RECORDED(True):
+            yield self._recording
 
     def stage_value(self, val: Any) -> Any:
         """Makes an array of a constant."""
@@ -92,9 +108,12 @@ class WeightTrace(Trace):
 
     def process_primitive(self, primitive: Any, tracers: Any, params: Any, /) -> Any:
         """Runs one operation."""
-        with set_current_trace(self.parent):
+        with set_current_trace(self.parent), _IS_RECORDED(False):
             if not self.evaluator.needs(tracers) and not any(map(self._owns, tracers)):
-                return primitive.bind(*tracers, **params)
+                results = primitive.bind(*tracers, **params)
+                listed = results if primitive.multiple_results else [results]
+                self._record(primitive, params, tracers, listed)
+                return results
             # Numbers stay literals, which some primitives need.
             places = [n for n, x in enumerate(tracers) if isinstance(x, jax.Array)]
 
@@ -114,7 +133,7 @@ class WeightTrace(Trace):
                 returned.append(getattr(staging, rule)(*arguments, **options))
             return [*returned[0]]
 
-        with set_current_trace(self.parent):
+        with set_current_trace(self.parent), _IS_RECORDED(False):
             results = self._evaluate(stage)
         # Some rules return a list that also knows the tree of its arrays.
         return returned[0].update(results) if hasattr(returned[0], "update") else results
@@ -126,7 +145,10 @@ class WeightTrace(Trace):
         # Within this call, JAX lets either the function or its derivative run, but not both.
         if any(map(self._owns, arguments[-1])):
             raise NeedsTracing
-        return getattr(self.parent, rule)(*arguments, **options)
+        with _IS_RECORDED(False):
+            results = getattr(self.parent, rule)(*arguments, **options)
+        self._record(_OPAQUE, {}, arguments[-1], results)
+        return results
 
     process_call: Any = functools.partialmethod(_process_function, "process_call")
     process_shard_map: Any = functools.partialmethod(_process_function, "process_shard_map")
@@ -139,11 +161,18 @@ class WeightTrace(Trace):
 
     def _evaluate(self, function: Callable[..., Any], *operands: Any) -> list[Any]:
         closed = jax.make_jaxpr(function)(*operands)
-        given = [x.weight if self._owns(x) else x for x in (*closed.consts, *operands)]
+        arrays = *closed.consts, *operands
+        given = [x.weight if self._owns(x) else x for x in arrays]
         # What the function closed over becomes its first inputs.
         jaxpr = closed.jaxpr
         program = FlatProgram([], [], [*jaxpr.constvars, *jaxpr.invars], jaxpr.eqns, jaxpr.outvars)
-        return [*map(self._wrap, self.evaluator.evaluate(program, given))]
+        results = [*map(self._wrap, self.evaluator.evaluate(program, given))]
+        self._record(closed_call_p, {"call_jaxpr": program}, arrays, results)
+        return results
+
+    def _record(self, primitive: Any, params: Any, operands: Any, results: Any) -> None:
+        if self._recording is not None:
+            self._recording.add(primitive, params, operands, results)
 
     def _wrap(self, value: Any) -> Any:
         if is_tracked(value) and value.like.size > 1:

@@ -89,7 +89,7 @@ def merge(adapters: Adapters, params: Mapping[str, Any]) -> dict[str, jax.Array]
                     f"cannot merge the LoRA adapter of {name}: {path} is missing or does not have "
                     "the shape it had in training. Pass the base weights together with their "
                     "adapters. If they were sharded with `shard_map`, shard them under `jax.jit` "
-                    "instead."
+                    "instead. To save the adapters unmerged, pass `lora=False` to `quantize`."
                 )
         update = adapter.make_update(params[adapter.down], params[adapter.up])
         changed[name] = update.add_to(params[name])

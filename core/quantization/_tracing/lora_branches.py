@@ -42,6 +42,7 @@ class Branch(NamedTuple):
     down: str
     up: str
     is_certain: bool
+    is_gated: bool  # an array scales or masks a term, as for one of several experts
 
 
 class _Product:
@@ -161,7 +162,7 @@ class _Finder:
                 if len(names) == len({*names}) == 3 and _have_same_inputs(base, update):
                     is_gated = base.is_gated or update.is_gated
                     is_certain = base.inputs is update.inputs and not is_gated
-                    self.branches.add(Branch(names[0], names[1], names[2], is_certain))
+                    self.branches.add(Branch(names[0], names[1], names[2], is_certain, is_gated))
 
 
 def _of_weight(name: str) -> _Flow:

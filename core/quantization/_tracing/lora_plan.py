@@ -1,8 +1,9 @@
-"""What a model does about its LoRA adapters: it merges them, or logs that it does not.
+"""What a model does about its LoRA adapters: it merges them, and names those that it cannot merge.
 
-These messages are no warnings: adapters are recognized by their form or their names, they may be
-deployed unmerged, and one call of a model need not use any. The exception is a certain adapter of
-a quantized layer that stays unmerged in spite of `lora=True`.
+Merging needs every call to be traced whole, so by default it begins with the first call that shows
+an adapter. Adapters are recognized by their form or their names, and may be deployed unmerged. So
+by default an adapter that cannot be merged stays separate, with a log message. With `lora=True`,
+it is an error or a warning.
 """
 
 import re
@@ -12,7 +13,7 @@ from typing import Any
 from ...guards import user_warnings
 from ..policy import Policy
 from .lora import Adapter, Adapters, list_factors
-from .lora_branches import find_branches
+from .lora_branches import Branch, find_branches
 from .recipes import abridge
 from .survey import Survey
 from .trainable import Recipe
@@ -20,6 +21,7 @@ from .trainable import Recipe
 # The names of flax, qwix, PEFT and diffusers. They reveal the adapters that the search misses.
 _FACTOR_NAME = re.compile(r"lora[_./]?(a|b|down|up)(?![a-z])", re.IGNORECASE)
 _FORMS = "`x @ W + s * (x @ A @ B)` or `x @ (W + s * (A @ B))`"
+_QUANTIZED_INPUTS = "it is added to the weight before the matmul, whose inputs are to be quantized"
 
 
 class LoraPlan:
@@ -27,23 +29,23 @@ class LoraPlan:
 
     _missed: frozenset[str] = frozenset()  # the base weights that `warn_if_missed` has named
 
-    def __init__(self, policy: Policy, *, merges: bool):
-        self.policy, self.merges = policy, merges
+    def __init__(self, policy: Policy, *, is_required: bool):
+        """With `is_required`, the user has asked for merging, by `lora=True`."""
+        self.policy, self.is_required = policy, is_required
+        self.merges = is_required
         self.seen: dict[str, set[Adapter]] = {}  # by base weight
+        self._separate: set[str] = set()  # base weights that some call could not merge
         self._has_warned = False
 
-    def warn_if_separate(self, survey: Survey, paths: Mapping[str, str]) -> None:
-        """Logs the adapters that are not merged; `paths` are by the keys of the survey."""
-        if self.merges:
-            return
-        found = [paths[key] for key in survey.adapter_search.list_adapted() if key in paths]
-        if names := found or [*filter(_FACTOR_NAME.search, paths.values())]:
-            self._warn(
-                f"The model has LoRA adapters ({abridge(names)}), but training does not quantize "
-                "the merged weights. Merging and quantizing them later can lose all that "
-                "quantization-aware training gained. Use `quantize(..., lora=True)`, or pass "
-                "`lora=False` if you deploy the adapters without merging them."
-            )
+    def notice(self, jaxpr: Any, matrices: Mapping[int, str]) -> bool:
+        """Begins to merge if a program has an adapter, and tells whether it has begun just now.
+
+        `matrices` are the paths of the program's matrices, by their positions among its arguments.
+        """
+        if self.merges or len(matrices) < 3:  # a base weight and two factors
+            return False
+        self.merges = any(map(_is_likely, find_branches(jaxpr, matrices)))
+        return self.merges
 
     def find(
         self, survey: Survey, shapes: Mapping[str, tuple[int, ...]], paths: Mapping[str, str]
@@ -52,13 +54,16 @@ class LoraPlan:
         adapters = {}
         for key in survey.adapter_search.list_adapted():
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
+            name = paths[key]
+            is_quantized = self.policy.weight(name) is not None
+            if isinstance(found, Adapter) and is_quantized and self._loses_quantized_inputs(found):
+                found = _QUANTIZED_INPUTS
             if isinstance(found, Adapter):
-                adapters[key] = found
-            elif self.policy.weight(paths[key]) is not None:
-                raise ValueError(
-                    f"`lora=True` cannot merge the adapter of {paths[key]}, because {found}. Write "
-                    f"the layer as {_FORMS}, or add the weight to `keep` to leave it in float."
-                )
+                adapters |= {} if name in self._separate else {key: found}
+            elif is_quantized:
+                self._give_up(name, found)
+        if not self.is_required:
+            return adapters
         others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
         missed = [x for x in others if _FACTOR_NAME.search(x) and self.policy.weight(x)]
         if missed or (others and not adapters and not self.seen):
@@ -86,16 +91,18 @@ class LoraPlan:
             if not is_merged and self.policy.weight(base) and base not in self._missed:
                 missed[base] = f"{base} ({down} and {up})"
                 is_certain |= branch.is_certain or bool(_FACTOR_NAME.search(down))
+                if not self.is_required and branch.base not in found:
+                    self._keep_separate(base)
         if not missed:
             return
         self._missed |= {*missed}
-        tell = user_warnings.warn if is_certain else user_warnings.log
+        tell = user_warnings.warn if is_certain and self.is_required else user_warnings.log
         tell(
-            f"`lora=True` does not merge the adapter of {abridge([*missed.values()])}, so the "
-            "saved base weight lacks what the adapter has learned. It merges only dense layers of "
-            f"the form {_FORMS}, with no checkpoint, branch or loop around only a part of the "
-            "layer. Write the layer that way, or add its three weights to `keep` to leave them in "
-            f"float.{'' if is_certain else ' If this is no LoRA adapter, ignore this message.'}"
+            f"Cannot merge the adapter of {abridge([*missed.values()])}, so the saved base weight "
+            "lacks what the adapter has learned. gossamer merges only dense layers of the form "
+            f"{_FORMS}, with no checkpoint, branch or loop around only a part of the layer. Write "
+            "the layer that way, or add its three weights to `keep` to leave them in float."
+            f"{'' if is_certain else ' If this is no LoRA adapter, ignore this message.'}"
         )
 
     def record(
@@ -105,24 +112,46 @@ class LoraPlan:
         merged = {}
         for key, adapter in adapters.items():
             variants = self.seen.setdefault(paths[key], set())
-            if not isinstance(recipe := recipes.get(key), Recipe):
+            if not isinstance(recipes.get(key), Recipe):
                 continue
-            # A packed weight would be dequantized for the sum, and so multiply float inputs.
-            if adapter.is_added_to_weight and recipe.activation is not None:
-                raise ValueError(
-                    f"{paths[key]} is added to its LoRA adapter before the matmul, so the layer's "
-                    "input activations cannot be quantized. Write the layer as "
-                    "`x @ W + x @ A @ B`, or pass `activation_bits=32`."
-                )
             merged[key] = adapter
             if adapter.scale:  # a reference model switches its adapters off by a scale of zero
                 variants.add(adapter._replace(down=paths[adapter.down], up=paths[adapter.up]))
         return merged
 
+    def _loses_quantized_inputs(self, adapter: Adapter) -> bool:
+        """Tells whether merging would lose the quantization of inputs that the policy asks for."""
+        # A packed weight would be dequantized for the sum, and so multiply float inputs.
+        return adapter.is_added_to_weight and any(x for _, x in self.policy.activations)
+
+    def _give_up(self, name: str, reason: str) -> None:
+        """Raises for an adapter that cannot be merged; by default, leaves it separate."""
+        problem = f"cannot merge the adapter of {name}, because {reason}."
+        remedy = f"Write the layer as {_FORMS}, or add the weight to `keep` to leave it in float."
+        if reason == _QUANTIZED_INPUTS:
+            remedy = "Write the layer as `x @ W + x @ A @ B`, or pass `activation_bits=32`."
+        if self.is_required:
+            raise ValueError(f"`lora=True` {problem} {remedy}")
+        self._keep_separate(name)
+        self._missed |= {name}
+        self._warn(
+            f"gossamer {problem} The saved base weight lacks what the adapter has learned. {remedy}"
+        )
+
+    def _keep_separate(self, name: str) -> None:
+        """Stops merging into a weight, since all calls and the saved model must agree."""
+        self._separate.add(name)
+        self.seen.pop(name, None)
+
     def _warn(self, message: str) -> None:
         if not self._has_warned:
             self._has_warned = True
             user_warnings.log(message)
+
+
+def _is_likely(branch: Branch) -> bool:
+    """Certainty would be too much to ask: a cast of the inputs in each layer already hides it."""
+    return not branch.is_gated or bool(_FACTOR_NAME.search(branch.down))
 
 
 def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
@@ -133,6 +162,7 @@ def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
             raise ValueError(
                 f"{name} was used with different LoRA adapters or scales, so it is unclear which "
                 "adapter to merge. Call `quantize` on the float model again, run the new model "
-                "once with the adapter you want, and save that model."
+                "once with the adapter you want, and save that model. To save the adapters "
+                "unmerged, pass `lora=False` to `quantize`."
             )
     return chosen

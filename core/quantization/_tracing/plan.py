@@ -6,7 +6,7 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 """
 
 import types
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -21,10 +21,8 @@ from . import (
     activations,
     candidates,
     constants,
-    fused_scales,
     lora,
     recipes,
-    routers,
     structure,
     tensor_parallelism,
     weights,
@@ -32,6 +30,7 @@ from . import (
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
+from .lora import Adapter
 from .lora_plan import LoraPlan, choose_for_saving
 from .objects import Opaque
 from .survey import Survey
@@ -55,7 +54,7 @@ class _Model(NamedTuple):
     kind: Any
     matrices: frozenset[tuple[str, Shape]]
     edition: Edition
-    merges_lora: bool
+    lora: bool | None  # the argument of `quantize`
 
 
 # What the plans of this process have decided, by their models' kinds and matrices.
@@ -72,14 +71,12 @@ class Plan(Opaque):
     part of their models, which a call must not change.
     """
 
-    lora: LoraPlan | None = None  # unless `quantize` was called with `lora=False`
+    lora: LoraPlan | None = None  # see `choose_lora`
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
     _spoiled: frozenset[str] = frozenset()  # and those that it has named
-    _named_routers: frozenset[str] = frozenset()  # by `log_routers`
-    _has_warned_of_scales = False
 
     def __init__(
         self,
@@ -101,7 +98,7 @@ class Plan(Opaque):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Plan):
             return NotImplemented
-        if self.merges_lora != other.merges_lora:
+        if self._lora_argument != other._lora_argument:
             return False
         mine = self.policy, self.sites, self._fixed, self.edition
         return self is other or mine == (other.policy, other.sites, other._fixed, other.edition)
@@ -126,44 +123,43 @@ class Plan(Opaque):
     @property
     def _model(self) -> _Model:
         matrices = frozenset(self._shapes.items())
-        return _Model(self.kind, matrices, self.edition, self.merges_lora)
+        return _Model(self.kind, matrices, self.edition, self._lora_argument)
+
+    def choose_lora(self, lora: bool | None) -> None:
+        """Applies the argument `lora` of a public function; a new plan merges no adapters."""
+        if lora is not None and not isinstance(lora, bool):
+            raise TypeError(
+                f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
+                "adapters; it merges the adapters that the model already has."
+            )
+        self.lora = None if lora is False else LoraPlan(self.policy, is_required=bool(lora))
+
+    @property
+    def _lora_argument(self) -> bool | None:
+        return self.lora is not None and (self.lora.is_required or None)
 
     @property
     def merges_lora(self) -> bool:
-        """Whether LoRA adapters are merged into their base weights before quantization."""
+        """Whether LoRA adapters are merged before quantization; by default, once one is seen."""
         return self.lora is not None and self.lora.merges
+
+    def find_adapters(self) -> dict[str, Adapter]:
+        """Returns the adapters that the model's calls have merged, by their base weights."""
+        if self.lora is None:
+            return {}
+        others = [x for x in _ADAPTED.get(self._model, ()) if x.policy == self.policy]
+        return choose_for_saving([self.lora] if self.lora.seen else others)
 
     def merge_adapters(self, params: Mapping[str, Any]) -> dict[str, Any]:
         """Returns the parameters that change when the model's adapters are merged, by path."""
-        if self.lora is None or not self.lora.merges:
-            return {}
-        others = [x for x in _ADAPTED.get(self._model, ()) if x.policy == self.policy]
-        adapters = choose_for_saving([self.lora] if self.lora.seen else others)
-        return lora.merge({name: x for name, x in adapters.items() if name in params}, params)
-
-    def warn_of_adapters(self, survey: Survey, paths: Mapping[str, str]) -> None:
-        """Warns of LoRA adapters that are not merged; `paths` are by the keys of the survey."""
-        if self.lora is not None:
-            self.lora.warn_if_separate(survey, {name: name for name in self._shapes} | {**paths})
-
-    def warn_of_fused_scales(self, survey: Survey, paths: Mapping[str, str]) -> None:
-        """Warns once of NVFP4 matrices that vLLM would scale wrongly; call it after `record`."""
-        if not self._has_warned_of_scales:
-            by_name = {name: x for (name, _), x in self._decisions.items()}
-            self._has_warned_of_scales = fused_scales.warn(by_name, survey, paths)
+        adapters = {name: x for name, x in self.find_adapters().items() if name in params}
+        return lora.merge(adapters, params)
 
     def log_hidden_uses(self, survey: Survey, paths: Mapping[str, str]) -> None:
         """Names the weights whose matmuls a barrier or a concatenation hides, after `record`."""
         decisions = {name: x for (name, _), x in self._decisions.items()}
         known = {key: name for key, name in paths.items() if name in decisions}
         recipes.log_hidden_uses(survey, known, decisions)
-
-    def log_routers(self, found: Iterable[str]) -> None:
-        """Names, once each, those routers of experts that are quantized; call it after `record`."""
-        quantized = {name for (name, _), x in self._decisions.items() if isinstance(x, Recipe)}
-        new = [name for name in found if name in quantized and name not in self._named_routers]
-        self._named_routers |= {*new}
-        routers.log_quantized(new)
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Refuses a policy that does not fit the first parameters that it is shown."""
@@ -208,7 +204,7 @@ class Plan(Opaque):
 
     def tracks(self, name: str, parameter: Any) -> bool:
         """Tells whether calls must follow a parameter: it is covered, or may be a LoRA matrix."""
-        may_be_factor = self.merges_lora and bool(find_matrices({name: parameter}))
+        may_be_factor = self.lora is not None and bool(find_matrices({name: parameter}))
         return may_be_factor or self.covers(name, parameter)
 
     def learns(self, name: str, clip: str) -> bool:
@@ -233,7 +229,8 @@ class Plan(Opaque):
         of_inputs = activations.find_quantizer(self.policy, self.sites, name)
         site = Site(self.sites(name), of_inputs, self.sites(name))
         kinds = {key: self.constants[name]} if name in self.constants else {}
-        return recipes.choose(key, shape, quantizer, site, survey, kinds)
+        is_named = self.policy.names(name)
+        return recipes.choose(key, shape, quantizer, site, survey, kinds, is_named=is_named)
 
     def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
         """Keeps the decisions for weights that had none; with `replaces`, all new recipes too."""
@@ -266,7 +263,16 @@ class Plan(Opaque):
             if isinstance(recipe := self.find(name, value.shape), Recipe)
         }
         self._examined |= {*weights}
-        self._spoiled |= structure.warn_of_losses(weights)
+        joined = [
+            name for name, (_, recipe) in weights.items() if self._joins_outputs(name, recipe)
+        ]
+        self._spoiled |= structure.warn_of_losses(weights, joined)
+
+    def _joins_outputs(self, name: str, recipe: Recipe) -> bool:
+        """Tells whether a recipe is for a whole weight whose shards had fewer outputs."""
+        of_shard = self._shards[name].decision if name in self._shards else None
+        outputs = recipe.layout.matrices[-1]
+        return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
 
     def note_small(self, name: str, parameter: Any) -> None:
         """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
@@ -442,7 +448,8 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
         if kind not in (None, model.kind):
             continue
         for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
-            plan.kind, plan.lora = model.kind, LoraPlan(plan.policy, merges=model.merges_lora)
+            plan.kind = model.kind
+            plan.choose_lora(model.lora)
             is_new = not any(plan == other and plan.kind == other.kind for other in found)
             if is_new and find_matrices(take_params(plan)).items() == model.matrices:
                 found.append(plan)

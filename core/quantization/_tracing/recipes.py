@@ -62,13 +62,21 @@ def choose(
     site: Site,
     survey: Survey,
     constants: Mapping[str, str],
+    *,
+    is_named: bool,
 ) -> Recipe | str:
-    """Returns how a parameter is rounded, or the reason why it is not."""
+    """Returns how a parameter is rounded, or the reason why it is not.
+
+    A parameter that the policy names gets its quantizer as it is: also if it is a router, and
+    without balancing its inputs. See `Policy.names`.
+    """
     if name in survey.factors:
         return candidates.ADAPTER
     edition = survey.find_edition(name)
     of_inputs = site.quantizer, site.name, edition.in_files
     if quantizer.chooses_weights:
+        if name in survey.routers and not is_named:
+            return candidates.ROUTER
         if isinstance(judged := judge(name, shape, site, survey, constants), str):
             return judged
         if not isinstance(quantizer, Stepped):
@@ -86,7 +94,7 @@ def choose(
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
-        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs)
+        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs, not is_named)
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:

@@ -19,6 +19,11 @@ from .layouts import Layout
 from .stored import Stored, basis_blocks, show_non_finite, to_code_basis
 
 _MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
+# Four bits leave an error of a tenth of the typical weight, which the rotation spreads over all
+# inputs. For an input whose weights are this many times smaller, the error exceeds the weights.
+_MAX_UNEVENNESS = 16
+_MIN_OUTPUTS = 8  # with fewer, all weights of an input can be that small by chance
+_MAX_HALVINGS = 30  # of an input; the factor's reciprocal must not overflow the weights
 
 
 class Blocks(NamedTuple):
@@ -45,9 +50,39 @@ def draw_signs(number: int) -> np.ndarray:
     return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
 
 
-@functools.partial(jax.jit, static_argnames=("quantizer", "layout", "convolution"))
+def find_input_factors(matrices: jax.Array, taps: int = 1) -> jax.Array:
+    """Returns powers of two ``[..., in]`` that multiply the inputs and divide their weights.
+
+    An input feature in small units, such as grams among kilograms, is large and has tiny weights.
+    In a matrix with such an input, the factors give all inputs weights of about the same size, so
+    each input's error is in proportion to its own weights. In other matrices they are exactly 1.
+
+    Args:
+        matrices: ``[..., in, out]``.
+        taps: the number of equal parts of the inputs that must get the same factors.
+    """
+    *stack, inputs, outputs = matrices.shape
+    if outputs < _MIN_OUTPUTS:
+        return jnp.ones((*stack, inputs), matrices.dtype)
+    energies = jnp.square(matrices).mean(-1).reshape(*stack, taps, -1).mean(-2)
+    # Zeros, as of padding, say nothing about units.
+    smallest = jnp.where(energies > 0, energies, jnp.inf).min(-1, keepdims=True)
+    largest, mean = energies.max(-1, keepdims=True), energies.mean(-1, keepdims=True)
+    is_uneven = (smallest * _MAX_UNEVENNESS**2 < mean) & jnp.isfinite(mean)
+    halvings = jnp.round(jnp.log2(largest / jnp.maximum(energies, smallest)) / 2)
+    halvings = jnp.where(is_uneven, jnp.minimum(halvings, _MAX_HALVINGS), 0).astype(jnp.int32)
+    return jnp.tile(1 / (1 << halvings).astype(matrices.dtype), taps)
+
+
+@functools.partial(
+    jax.jit, static_argnames=("quantizer", "layout", "convolution", "balances_inputs")
+)
 def round_rotated(
-    parameter: jax.Array, quantizer: Stepped, layout: Layout, convolution: str
+    parameter: jax.Array,
+    quantizer: Stepped,
+    layout: Layout,
+    convolution: str,
+    balances_inputs: bool,
 ) -> Stored:
     """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps."""
     *stack, inputs, _ = layout.matrices
@@ -57,6 +92,8 @@ def round_rotated(
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
+    if balances_inputs:
+        smoothing *= find_input_factors(jax.lax.stop_gradient(matrices), taps)
 
     rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
     codes, steps, scale = quantizer.split_weight(rotated)

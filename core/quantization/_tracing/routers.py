@@ -1,7 +1,7 @@
 """Finds the routers of a mixture of experts, by the flow of data.
 
 A router is a small matrix whose scores choose the experts of each token. Quantizing it saves almost
-nothing, and sends the tokens whose scores are close to other experts.
+nothing, and sends the tokens whose scores are close to other experts. So it stays in float.
 
 A weight with E outputs counts as a router if its scores reach a selection, such as `top_k` or
 `argmax`, without passing another matmul, and if the resulting choice then indexes, masks or scales
@@ -22,10 +22,8 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from ...guards import user_warnings
 from ...jaxprs import called_jaxpr, interpret, open_jaxpr, split_while
 from . import products
-from .recipes import abridge
 
 _SELECTIONS = ("top_k", "approx_top_k", "argmax", "argmin", "sort")
 _COMPARISONS = ("eq", "ge", "gt", "le", "lt")  # They select too, as in `scores == scores.max()`.
@@ -34,7 +32,6 @@ _GATING = (
     *("mul", "select_n", "gather", "dynamic_slice", "scatter", "scatter-add"),
     *("dot_general", "ragged_dot_general", "pallas_call"),
 )
-_EFFECT = "Quantizing a router sends some tokens to other experts."
 
 Names = frozenset[str]
 
@@ -65,24 +62,6 @@ def find_routers(jaxpr: Any, names: Sequence[str]) -> list[str]:
     search = _Search(shapes)
     search.follow(jaxpr, flows)
     return [name for name in names if name in search.routers]
-
-
-def log_quantized(routers: list[str]) -> None:
-    """Names the routers that are quantized, if there are any."""
-    if routers:
-        user_warnings.log(
-            f"these weights look like routers of experts, and are quantized: {abridge(routers)}. "
-            f"{_EFFECT} To leave them in float, add them to `keep`."
-        )
-
-
-def log_kept(routers: list[str]) -> None:
-    """Names the routers that stay in float although the policy covers them, if there are any."""
-    if routers:
-        user_warnings.log(
-            f"these weights look like routers of experts, and stay in float: {abridge(routers)}. "
-            f"{_EFFECT} To hide this message, add them to the policy's `keep`."
-        )
 
 
 class _Search:

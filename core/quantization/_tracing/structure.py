@@ -1,30 +1,28 @@
 """Warns of weights whose values have a structure that the rotation does not keep.
 
 The rotation mixes up to 128 inputs of a weight before it is rounded, so each of them gets the same
-error. That suits dense weights. But zeros become as large as the error, and so do the weights of
-an input that are small because its unit is.
+error. That suits dense weights. But zeros become as large as the error.
 
 A checkpoint does not show how it was rounded. So such weights are rounded like others, and named.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
+import jax.numpy as jnp
 import numpy as np
 
 from ...guards import user_warnings
 from .._stepped import Stepped
-from . import constants, recipes
+from . import constants, recipes, rotation
 from .trainable import Recipe
 
-# Four bits leave an error of about a tenth of the typical weight. For an input whose weights are
-# 30 times smaller, that is three times their size.
-_MAX_UNEVENNESS = 30
-_MIN_OUTPUTS = 8  # with fewer, all weights of an input are that small by chance
 
+def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection[str]) -> set[str]:
+    """Warns of those among some weights and their recipes that are spoiled; returns their names.
 
-def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]]) -> set[str]:
-    """Warns of those among some weights and their recipes that are spoiled; returns their names."""
+    The `joined` weights are whole, but were trained in shards of their outputs.
+    """
     with_zeros, uneven = [], []
     for name, (value, recipe) in weights.items():
         if not isinstance(recipe.quantizer, Stepped) or not constants.is_at_hand(value):
@@ -32,7 +30,7 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]]) -> set[str]:
         matrices = recipe.layout.arrange(np.asarray(value, np.float32))  # [..., in, out]
         if _has_pattern_of_zeros(matrices):
             with_zeros.append(name)
-        elif _has_uneven_inputs(matrices):
+        elif name in joined and recipe.balances_inputs and _has_uneven_inputs(matrices):
             uneven.append(name)
     if with_zeros:
         user_warnings.warn(
@@ -43,10 +41,10 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]]) -> set[str]:
         )
     if uneven:
         user_warnings.warn(
-            f"Some inputs of {recipes.abridge(uneven)} have weights {_MAX_UNEVENNESS} times "
-            "smaller than the rest, or smaller still. If those input features are correspondingly "
-            "larger, their quantization error will swamp the other features. Normalize the inputs, "
-            "or add the weight to `keep` to leave it in float."
+            f"Some inputs of {recipes.abridge(uneven)} have tiny weights, which each shard has "
+            "rescaled by itself. The whole weight is rescaled as one, so its quantization error "
+            "differs from that in training. To avoid this, apply `quantize` to the function that "
+            "contains the `shard_map`."
         )
     return {*with_zeros, *uneven}
 
@@ -61,8 +59,4 @@ def _has_pattern_of_zeros(matrices: np.ndarray) -> bool:
 
 
 def _has_uneven_inputs(matrices: np.ndarray) -> bool:
-    if matrices.shape[-1] < _MIN_OUTPUTS or not np.isfinite(matrices).all():
-        return False
-    energies = np.square(matrices).mean(-1)  # of each input
-    is_small = energies * _MAX_UNEVENNESS**2 < energies.mean(-1, keepdims=True)
-    return bool(np.any(is_small & (energies > 0)))
+    return bool((rotation.find_input_factors(jnp.asarray(matrices)) != 1).any())

@@ -40,6 +40,7 @@ class Survey:
     editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
     adapter_search: AdapterSearch = dataclasses.field(default_factory=AdapterSearch)
     factors: set[str] = dataclasses.field(default_factory=set)  # of the LoRA adapters to merge
+    routers: set[str] = dataclasses.field(default_factory=set)  # see `find_routers`
     # By the id of the rows, which are kept so that no other array gets it.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
     # The same for concatenations, with the names of their matrices.

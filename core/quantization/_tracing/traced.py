@@ -135,6 +135,11 @@ class Traced:
         """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
         suited = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
         self._watched = [*stored, *suited]
+        is_deciding = any(plan.find(name, self.types[name].shape) is None for name in suited)
+        if plan.lora is not None and is_deciding and not stored:
+            names, shapes = self._program.names, find_matrices(self.types)
+            matrices = {place: name for place, name in enumerate(names) if name in shapes}
+            plan.lora.notice(self._program.jaxpr, matrices)
         self.adapters = {} if stored else self._find_adapters()
         """If the plan merges them, the LoRA adapters of all weights, quantized or not."""
         factors = list_factors(self.adapters)
@@ -176,10 +181,6 @@ class Traced:
         """Warns if the function closes over many weights, besides those that are its parameters."""
         num_weights = sum(map(math.prod, find_matrices(self._leaves).values()))
         closures.warn_of_matrices(self._program, num_weights)
-
-    def find_routers(self) -> list[str]:
-        """Lists the parameters that look like routers of experts."""
-        return routers.find_routers(self._program.jaxpr, self._program.names)
 
     def list_closed_over_shapes(self) -> list[tuple[int, ...]]:
         """Lists the shapes of the float JAX arrays that are neither parameters nor inputs."""
@@ -246,7 +247,11 @@ class Traced:
     def survey(self) -> Survey:
         """How the function uses the weights that are or may be quantized."""
         program = dataclasses.replace(self._program, adapters=self.adapters)
-        return program.survey([*self._leaves.values()], self._inputs, self._watched, self._edition)
+        leaves = [*self._leaves.values()]
+        survey = program.survey(leaves, self._inputs, self._watched, self._edition)
+        if self._plan.policy.weights:
+            survey.routers.update(routers.find_routers(program.jaxpr, program.names))
+        return survey
 
     def _choose(self, name: str, site: Site) -> Recipe | str:
         """Returns the plan's decision for a weight, or else what its uses here call for."""
@@ -254,7 +259,8 @@ class Traced:
         assert quantizer is not None
         decision = self._plan.find(name, shape)
         if not isinstance(decision, Recipe | str) or not self._follows_plan:
-            own = recipes.choose(name, shape, quantizer, site, self.survey, self._plan.constants)
+            known, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
+            own = recipes.choose(name, shape, quantizer, site, *known, is_named=is_named)
             # A weight that the policy requires need not be multiplied in every call.
             is_missed = isinstance(own, str) and not quantizer.chooses_weights
             if not (is_missed and isinstance(decision, Recipe)):

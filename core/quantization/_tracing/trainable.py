@@ -52,12 +52,18 @@ class Recipe:
     activation: Quantizer | None
     site: str
     edition: Edition = CURRENT_EDITION.in_files
+    balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
 
     def round(self, weight: jax.Array, clips: Params) -> Stored:
         """Returns the codes, with gradients for the weight and its clips."""
         if isinstance(self.quantizer, Stepped):
-            options = {"layout": self.layout, "convolution": self.convolution}
-            rounder = functools.partial(rotation.round_rotated, quantizer=self.quantizer, **options)
+            rounder = functools.partial(
+                rotation.round_rotated,
+                quantizer=self.quantizer,
+                layout=self.layout,
+                convolution=self.convolution,
+                balances_inputs=self.balances_inputs,
+            )
             stored = sharding.like_weight(rounder, weight)
         else:
             stored = weights.round_weight(weight, clips, self.quantizer, self.layout, self.packs)

@@ -37,11 +37,8 @@ def calibrate(
     if plan.edition.decides_at_first_use:
         shapes = {name: shape for name, shape in shapes.items() if name in traced.survey.uses}
     new = [name for name, shape in shapes.items() if plan.find(name, shape) is None]
-    plan.warn_of_adapters(traced.survey, {})
     plan.record({key: plan.propose(*key, traced.survey, key[0]) for key in shapes.items()})
-    plan.warn_of_fused_scales(traced.survey, {})
     plan.log_hidden_uses(traced.survey, {name: name for name in new})
-    plan.log_routers(traced.find_routers())
     plan.examine(covered)
     clips = traced.calibrate()
     return {

@@ -61,12 +61,19 @@ def copy_in_float(module: Any, arrays: Mapping[str, Any], path: str = "") -> Any
     return _map_parts(copy, module)
 
 
+def for_inference(module: Any) -> Any:
+    """See `Library.for_inference`. Unlike `inference_mode`, it keeps the order of dictionaries."""
+    leaves = named_leaves(copy_in_float(module, {}), is_weight)
+    flags = [path for path, x in leaves if x is False and path.rpartition("/")[2] == "inference"]
+    return copy_in_float(module, dict.fromkeys(flags, True))
+
+
 def mark(
     module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool, path: str = ""
 ) -> Any:
     """See `Library.mark`."""
     own, own_clips = Mark(plan, path), {}
-    if not find_weights(module, path, own):
+    if not any(map(marks.needs_mark, find_weights(module, path, own).values())):
         return module
 
     def mark_part(key: str, part: Any) -> Any:

@@ -74,6 +74,13 @@ def as_function(model: Any) -> Callable[..., Any]:
     return ModuleFunction(model, equinox_modules) if _is_module_of("equinox", model) else model
 
 
+def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Puts an NNX or Equinox module in inference mode; other models get theirs in each call."""
+    if not isinstance(function, ModuleFunction):
+        return function
+    return dataclasses.replace(function, module=function.library.for_inference(function.module))
+
+
 def find_linen(model: Any) -> Any:
     """Returns the module of linen that a model is, or whose `apply` it is; else None."""
     if inspect.ismethod(model) and model.__name__ == "apply":

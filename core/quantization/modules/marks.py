@@ -69,6 +69,10 @@ class Library(Protocol):
         """Returns a copy without marks and clips, and with some arrays replaced."""
         ...
 
+    def for_inference(self, module: Any) -> Any:
+        """Returns a copy without dropout, whose normalizations use their running statistics."""
+        ...
+
     def mark(self, module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) -> Any:
         """Quantizes a result of `copy_in_float`; see `offers_init` for `is_new`."""
         ...
@@ -98,10 +102,16 @@ def describe_weight(value: Any, mark: Mark | None, clips: Params) -> Any:
     if mark is None or not is_array(value):
         return None
     name = mark.plan.aliases.get(mark.path, mark.path)
-    if not mark.plan.tracks(name, value):
-        mark.plan.note_small(name, value)
-        return None
-    return Parameter(value, mark.plan, name, clips, mark.is_added)
+    mark.plan.note_small(name, value)
+    is_tracked = mark.plan.tracks(name, value)
+    return Parameter(value, mark.plan, name, clips, mark.is_added) if is_tracked else None
+
+
+def needs_mark(weight: Any) -> bool:
+    """Tells whether a result of `describe_weight` is or may be quantized itself."""
+    if isinstance(weight, Parameter):
+        return weight.plan.covers(weight.name, weight.value)
+    return weight is not None
 
 
 def warn_of_added_layers(weights: Mapping[str, Any]) -> None:
@@ -120,7 +130,7 @@ def warn_of_added_layers(weights: Mapping[str, Any]) -> None:
 
 def quantize(library: Library, module: Any, plan: Plan) -> Any:
     """Returns a quantized copy of a float module, or of one that has got float layers."""
-    weights = library.find_weights(module).values()
+    weights = [*filter(needs_mark, library.find_weights(module).values())]
     has_only_floats = all(isinstance(x, Parameter) and not x.clips for x in weights)
     if weights and not (has_only_floats and any(x.is_added for x in weights)):
         raise ValueError(
@@ -211,7 +221,7 @@ def run_method(
     as_written, name = method.bind(module), method.name
     values = (x.value for x in weights.values() if isinstance(x, Parameter))
     has_only_shapes = any(isinstance(x, jax.ShapeDtypeStruct) for x in values)
-    if not weights or has_only_shapes:
+    if not any(map(needs_mark, weights.values())) or has_only_shapes:
         return as_written(*inputs, **keywords)
     has_run = True
 

@@ -130,6 +130,13 @@ def copy_in_float(module: Any, arrays: Mapping[str, Any]) -> Any:
     return copy
 
 
+def for_inference(module: Any) -> Any:
+    """See `Library.for_inference`."""
+    copy = _clone(module)
+    copy.eval()
+    return copy
+
+
 def mark(module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) -> Any:
     """See `Library.mark`."""
     places = [*_walk(_Place(module, mark=Mark(plan)))]
@@ -139,7 +146,7 @@ def mark(module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) 
     for place in (place for place in places if isinstance(place.node, nnx.Variable)):
         if (name := first_paths[id(place.node)]) != place.path:
             plan.aliases[place.path] = name
-        if _describe(place) is not None:
+        if marks.needs_mark(_describe(place)):
             owners |= {id(owner): owner for owner in place.owners if _has_methods(owner)}
         for key, clip in new_clips.get(name, {}).items():
             if not _has_methods(place.owners[-1]):

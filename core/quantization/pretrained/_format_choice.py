@@ -7,14 +7,12 @@ from typing import Any
 
 import jax.numpy as jnp
 
-from ...guards import user_warnings
 from ...trees import named_leaves
 from .._gpu_formats import Nvfp4
 from .._runtime_format import RuntimeFormat
-from .._tracing import candidates, fused_scales, recipes, routers
+from .._tracing import candidates, fused_scales, recipes
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
-from .._tracing.lora_plan import LoraPlan
 from .._tracing.plan import Plan
 from .._tracing.stored import Stored
 from .._tracing.survey import Survey
@@ -80,25 +78,15 @@ def choose(
 ) -> Choice:
     """Traces one call, and warns as `quantize` does if many weights stay in float."""
     plan = Plan(policy)
-    plan.lora = LoraPlan(policy, merges=bool(lora))
+    plan.choose_lora(lora)
     plan.constants = candidates.find_constants(dict(named_leaves(params)))
     traced = Traced(apply, params, batch, {}, plan)
-    if lora is None and (adapted := traced.survey.adapter_search.list_adapted()):
-        user_warnings.log(
-            f"The model has LoRA adapters ({recipes.abridge([*adapted])}), which are not merged "
-            "into the quantized weights. Pass `lora=True` to merge them, or `lora=False` if you "
-            "deploy the adapters separately."
-        )
 
     decisions, found, quantizers = dict(traced.decisions), {}, {}
-    all_routers = traced.find_routers()
     for (name, shape), recipe in traced.decisions.items():
         if not isinstance(recipe, Recipe) or name in buffers:
             continue
         assert isinstance(recipe.quantizer, RuntimeFormat)
-        if name in all_routers:  # as llama.cpp's own quantizer leaves them
-            decisions[name, shape] = candidates.ROUTER
-            continue
         if recipe.layout.matrices[-2] % recipe.quantizer.group_size:
             decisions[name, shape] = recipes.describe_partial_group(recipe.quantizer.group_size)
             continue
@@ -111,15 +99,14 @@ def choose(
         raise ValueError(f"found no weights that `policy` can quantize.{''.join(reasons[:1])}")
     plan.check(traced.types)
     plan.record(decisions)
-    routers.log_kept([name for (name, _), x in decisions.items() if x == candidates.ROUTER])
     return Choice(found, quantizers, traced.adapters, _find_scale_groups(quantizers, traced.survey))
 
 
 def _find_scale_groups(quantizers: Mapping[str, RuntimeFormat], survey: Survey) -> list[set[str]]:
-    """Partitions the NVFP4 weights without `max_weight` into those that must share a scale."""
-    names = [n for n, x in quantizers.items() if isinstance(x, Nvfp4) and x.max_weight is None]
+    """Partitions the NVFP4 weights without a fixed scale into those that must share a scale."""
+    names = [n for n, x in quantizers.items() if isinstance(x, Nvfp4) and not x.has_fixed_scale]
     partition = [{name} for name in names]
-    for group in fused_scales.find_groups(names, survey, {}):
+    for group in fused_scales.find_groups(names, survey):
         overlapping = [members for members in partition if members & group]
         partition = [members for members in partition if not members & group]
         partition.append(set().union(*overlapping))

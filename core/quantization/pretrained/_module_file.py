@@ -2,6 +2,7 @@
 
 import dataclasses
 import os
+from collections.abc import Callable
 from typing import Any
 
 import jax
@@ -11,7 +12,7 @@ from ...trees import named_leaves
 from .._tracing.traced import is_weight
 from ..files import network_file
 from ..modules import equinox_modules
-from ..modules.frameworks import STATE, ModuleFunction
+from ..modules.frameworks import STATE, ModuleFunction, for_inference
 
 
 def make_notes(function: ModuleFunction) -> dict[str, Any]:
@@ -26,8 +27,8 @@ def make_notes(function: ModuleFunction) -> dict[str, Any]:
 
 def read(
     path: str | os.PathLike[str], function: ModuleFunction
-) -> tuple[ModuleFunction, dict[str, Any], dict[str, Any]]:
-    """Returns the function with the file's numbers, its arrays, and the file's notes."""
+) -> tuple[Callable[..., Any], dict[str, Any], dict[str, Any]]:
+    """Returns the function in inference mode, with the file's numbers; its arrays; the notes."""
     leaves, notes = network_file.read_leaves(path)
     if function.state is None and any(name.startswith(STATE) for name in leaves):
         raise ValueError(
@@ -69,7 +70,7 @@ def read(
         numbers = {name: numbers.get(name, x) for name, x in _take_numbers(function.module).items()}
         module = function.library.copy_in_float(function.module, numbers)
         function = dataclasses.replace(function, module=module)
-    return function, params, notes
+    return for_inference(function), params, notes
 
 
 def _take_numbers(module: Any) -> dict[str, Any]:

@@ -18,7 +18,7 @@ import dataclasses
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -28,19 +28,16 @@ from rich.console import Console
 from ...files import locks
 from ...guards.texts import visible
 from ...trees import count_bytes, named_leaves
-from .._tracing import routers
 from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
-from ..modules.frameworks import ModuleFunction, as_function
+from ..modules.frameworks import ModuleFunction, as_function, for_inference
 from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _journal, _own_format, _passes, _rounding
 from ._blocks import CutFunction
 from ._graph import Part
 from .network import PretrainedNetwork, make_report
-
-Item = TypeVar("Item")  # a name of release 0.3.0
 
 
 @locks.holding("checkpoints", _journal.lock_if_alone)
@@ -65,7 +62,8 @@ def quantize_pretrained(
     """Applies post-training quantization to a model, using sample inputs for calibration.
 
     Args:
-        apply: a JAX function ``(params, *inputs) -> outputs``, or a Flax or Equinox module.
+        apply: a JAX function ``(params, *inputs) -> outputs``, or a Flax or Equinox module. An NNX
+            or Equinox module runs in inference mode.
         params: a pytree of arrays of any floating-point dtype. NumPy arrays may be memory-mapped,
             and are read one model block at a time. Pass None for an NNX or Equinox module, which
             stores its weights itself.
@@ -81,7 +79,8 @@ def quantize_pretrained(
         max_bytes: the maximum file size. Spare space is used to store matrices at 8-bit precision.
         mixed: whether to use mixed precision. If False, all matrices use `weight_bits`, and their
             sensitivity is not measured.
-        keep: a regular expression for the full paths of parameters that stay in float.
+        keep: a regular expression for the full paths of parameters that stay in float. Routers of
+            experts stay in float anyway.
         logits: whether to compare the quantized and float models by the KL divergence of their
             logits (the output named "logits", or else the first output). If False, all outputs are
             compared by relative squared error.
@@ -97,10 +96,9 @@ def quantize_pretrained(
         policy: `q4_0()`, `int4()`, `mxfp4()` or `nvfp4()`, to calibrate the weights in the format
             of llama.cpp or vLLM instead of gossamer's own. Export the result with
             `quantized_weights`. Activations stay in float and all weights get 4 bits, so it cannot
-            be combined with `weight_bits`, `activation_bits`, `max_bytes` or `keep`. Routers of
-            experts stay in float.
+            be combined with `weight_bits`, `activation_bits`, `max_bytes` or `keep`.
         lora: whether to merge each LoRA adapter into its base weight first, as in `quantize`. This
-            requires `policy`. The default behaves like False, but logs if the model has adapters.
+            applies only with `policy`; in gossamer's own format, adapters stay separate.
 
     Returns:
         A `PretrainedNetwork` with the packed `params`, and a `report` of its size and its
@@ -126,7 +124,7 @@ def quantize_pretrained(
     is_default = (weight_bits, max_bytes, keep) == (4, None, None) and activation_bits in (8, 32)
     _check_policy(policy, lora, has_other_options=not is_default)
     _refuse_other_frameworks(apply, params)
-    apply, buffers = as_function(apply), set()
+    apply, buffers = for_inference(as_function(apply)), set()
     if params is None and isinstance(apply, ModuleFunction):
         params, buffers = apply.take_arrays(), apply.library.find_buffers(apply.module)
     calibration, held_out = split_batches(batches)
@@ -154,8 +152,6 @@ def quantize_pretrained(
     _check_finite(leaves, [*candidates, *list_factors(target.adapters)])
 
     cut = CutFunction(compared, params, calibration + held_out, candidates, target.adapters)
-    all_routers = routers.find_routers(cut.jaxprs[0], [*leaves])
-    routers.log_quantized([name for name in all_routers if name in candidates])
     console = Console(stderr=True, quiet=not show_progress)
     is_mixed = isinstance(target, _own_format.OwnFormat) and target.widths.is_mixed
     skipped = ["measuring sensitivity"] * (not is_mixed) + ["comparing"] * (not compare)
@@ -186,8 +182,6 @@ def quantize_pretrained(
 
 
 def _check_policy(policy: Policy | None, lora: bool | None, *, has_other_options: bool) -> None:
-    if lora is not None and not isinstance(lora, bool):
-        raise TypeError(f"`lora` must be True or False, got {lora!r:.80}.")
     if policy is None:
         if lora:
             raise ValueError(

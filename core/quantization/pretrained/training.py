@@ -8,7 +8,7 @@ import jax.numpy as jnp
 
 from ...guards import user_warnings
 from ...replicas.copies import average_copies
-from ...trees import join
+from ...trees import join, named_leaves
 from .. import rounded_updates
 from .._tracing import plan, weights
 from .._tracing.editions import CURRENT_EDITION, find_edition
@@ -19,8 +19,8 @@ from ..any_network import QuantizedNetwork, find_function
 from ..dequantization import as_floats, warn_of_split_groups
 from ..modules import equinox_modules, frameworks, marks, named_policies
 from ..modules.frameworks import ModuleFunction, as_function
-from ..policy import dequantize_tree
-from ..scaled_weights import as_scaled
+from ..policy import dequantize_tree, is_quantized
+from ..scaled_weights import as_scaled, share_global_scales
 from . import batch_statistics, packed_layers
 from .network import PretrainedNetwork, describe
 
@@ -68,6 +68,12 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
         raise ValueError(
             "`params` contains no quantized weights. Pass `trainable` the `.params` of a network "
             "returned by `quantize_pretrained`, `pack_model` or `load_pretrained`."
+        )
+    if any(map(is_quantized, jax.tree.leaves(params, is_weight))):
+        raise ValueError(
+            "`params` holds the codes of a speech model with a named policy. Convert them with "
+            "the quantized model's `from_float(params)`, or open a recognizer's file with "
+            "`gossamer.speech.load_trainable`."
         )
     register_with_flax()
 
@@ -121,12 +127,13 @@ def pack_model(
             `module`.
 
     Returns:
-        A `PretrainedNetwork` that reproduces the trained model's outputs. If `model` is itself a
-        `PretrainedNetwork`, the result has the same class as `model`.
+        A `PretrainedNetwork` that reproduces the trained model's outputs; an NNX or Equinox module
+        runs in inference mode. If `model` is itself a `PretrainedNetwork`, the result has the same
+        class as `model`.
 
     Example:
         >>> import flax.linen as nn
-        >>> model, x = gossamer.quantize(nn.Dense(32), activation_bits=8), jnp.ones((2, 64))
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
         >>> variables = model.init(jax.random.key(0), x)  # train them as usual
         >>> small = gossamer.pack_model(model, variables)
         >>> small.apply(small.params, x).shape
@@ -163,7 +170,7 @@ def pack_model(
     batch_statistics.log_extra_axis(params)
     if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
         rounding.log_unseen_arrays()
-    packed = describe(function, params)
+    packed = describe(frameworks.for_inference(function), params)
     if not is_network:
         return packed
     report = dataclasses.replace(packed.report, logits=model.report.logits)
@@ -231,14 +238,14 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
     """
     _, params = _gather_weights(model, params, None)
     _check_has_weights(params)
+    for name, weight in named_leaves(params, is_weight):
+        if is_weight(weight):
+            _check_is_finite(weight, name)
 
     def convert(path: Any, leaf: Any) -> Any:
-        if not is_weight(leaf):
-            return leaf
-        _check_is_finite(leaf, join(path))
-        return as_scaled(leaf, join(path))
+        return as_scaled(leaf, join(path)) if is_weight(leaf) else leaf
 
-    return jax.tree.map_with_path(convert, params, is_leaf=is_weight)
+    return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
 
 
 def _pack_layers(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
@@ -258,7 +265,7 @@ def _check_is_finite(weight: Any, name: str) -> None:
 
 
 def _restore_dtypes(model: Any, params: Any) -> Any:
-    """Undoes that `straight_through` keeps weights of half precision in float32."""
+    """Undoes that `straight_through` keeps parameters of half precision in float32."""
     rounding = rounded_updates.find_rounding(model)
     return params if rounding is None else rounding.restore_dtypes(params)
 

@@ -239,8 +239,8 @@ def load_pretrained(
     Args:
         path: the path of the model file.
         apply: the original float function or module. Omit it for a file written by
-            ``gossamer quantize``, which includes the computation graph. Loading does not switch a
-            module to inference mode, so disable dropout first, for example with ``eval()`` in NNX.
+            ``gossamer quantize``, which includes the computation graph. An NNX or Equinox module is
+            copied, and the copy runs in inference mode.
         like: a template for the parameter pytree: the function's float parameters or their shapes.
             It is needed only if the pytree has containers other than dictionaries, lists and
             tuples. For an Equinox module that was saved with state, pass a newly created

@@ -65,7 +65,11 @@ NETWORKS = {
 LEARNED_CLIPS = gossamer.Policy(
     weights=((".*/(kernel|embedding)", sawb_plus(4, CHANNEL)),), activations=((".*", pact_plus(4)),)
 )
-OPTIONS = {"w4a4": {}, "w4a8": {"activation_bits": 8}, "clips": {"policy": LEARNED_CLIPS}}
+OPTIONS = {
+    "w4a4": {"activation_bits": 4},
+    "w4a8": {"activation_bits": 8},
+    "clips": {"policy": LEARNED_CLIPS},
+}
 ROUNDINGS = (*OPTIONS, "trainable")
 METHODS = {
     "sparse": gossamer.sparse_adamw(1e-2, rate=32),

@@ -24,6 +24,11 @@ def apply(params, x):
     return x @ params["weight"].T
 
 
+def as_compressed_tensors(name):
+    """The policy of a format, with the library's own rule for the global scale."""
+    return gossamer.nvfp4(max_weight=None) if name == "nvfp4" else getattr(gossamer, name)()
+
+
 def quantize(policy, params=PARAMS, x=X):
     network = gossamer.quantize(apply, policy)
     jax.eval_shape(network, params, x)
@@ -40,7 +45,7 @@ def pack_nibbles(values, group_size):
 @pytest.mark.parametrize("name", FORMATS)
 def test_values_and_scales_are_those_of_compressed_tensors(name):
     assert digest(PARAMS["weight"]) == DIGESTS["weight"]
-    network = quantize(getattr(gossamer, name)())
+    network = quantize(as_compressed_tensors(name))
     arrays = gossamer.quantized_weights(network, PARAMS)["weight"]._asdict()
     arrays["floats"] = gossamer.round_weights(network, PARAMS)["weight"]
     assert {key: digest(x) for key, x in arrays.items() if x is not None} == DIGESTS[name]
@@ -71,7 +76,7 @@ def test_gguf_reads_nvfp4_with_a_shared_global_scale():
 @pytest.mark.release
 @pytest.mark.parametrize("name", FORMATS)
 def test_training_and_files_use_those_values(name, tmp_path):
-    policy = getattr(gossamer, name)()
+    policy = as_compressed_tensors(name)
     network = quantize(policy)
     expected = apply(gossamer.round_weights(network, PARAMS), X)
     gossamer.pack_model(network, PARAMS).save(tmp_path / "packed")

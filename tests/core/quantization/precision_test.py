@@ -29,12 +29,12 @@ def convolve(params, x):
 
 
 CASES = {  # a function, the leading axes of its kernel, and a policy
-    "product": (multiply, (), low_bits()),
+    "product": (multiply, (), low_bits(4, 4)),
     "stack": (multiply, (2,), low_bits(4, 8)),
     "float inputs": (multiply, (), low_bits(4, 32)),
     "clips": (multiply, (), WITH_CLIPS),
     "unpacked": (multiply, (), UNPACKED),
-    "convolution": (convolve, (3,), low_bits()),
+    "convolution": (convolve, (3,), low_bits(4, 4)),
     "convolution of floats": (convolve, (3,), low_bits(4, 32)),
     "convolution with clips": (convolve, (3,), WITH_CLIPS),
     "unpacked convolution": (convolve, (3,), UNPACKED),

@@ -45,9 +45,27 @@ def test_half_precision_weights_have_float32_gradients_and_momenta():
     assert state.inner_state[1].trace["kernel"].dtype == np.float32
     # The rounded weights are recognized, although bfloat16 rounds them once more.
     updates, state = jax.jit(tx.update)(gradients, state, gossamer.round_weights(tx, state))
-    assert updates["kernel"].dtype == state.float_params["bias"].dtype == jnp.bfloat16
+    assert updates["kernel"].dtype == updates["bias"].dtype == jnp.bfloat16
     expected = np.float32(params["kernel"]) - 1 / 3
     np.testing.assert_allclose(state.float_params["kernel"], expected, atol=1e-6)
+
+
+@pytest.mark.parametrize("dtype", [jnp.bfloat16, jnp.float16])
+def test_unquantized_half_precision_parameters_add_up_small_updates(dtype):
+    tx, ones = wrap(optax.sgd(-1e-4)), optax.tree.cast(ONES, dtype)
+
+    def step(carry, _):
+        params, state = carry
+        updates, state = tx.update(ones, state, params)
+        return (optax.apply_updates(params, updates), state), None
+
+    # Each update is below half the spacing of these types near 1.
+    (params, state), _ = jax.lax.scan(step, (ones, tx.init(ones)), length=2500)
+    assert params["bias"].dtype == gossamer.round_weights(tx, state)["bias"].dtype == dtype
+    np.testing.assert_array_equal(np.float32(params["bias"]), 1.25)
+
+    _, state = jax.jit(tx.update)(ones, state, params | {"bias": 2 * ones["bias"]})
+    np.testing.assert_allclose(state.float_params["bias"], 2.0001, rtol=1e-6)
 
 
 @pytest.mark.parametrize("accumulates", [False, True])

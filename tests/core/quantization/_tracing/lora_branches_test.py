@@ -94,7 +94,7 @@ def test_what_may_be_an_adapter_is_only_logged(name):
 def test_an_adapter_that_is_not_merged_is_named_once(name):
     with pytest.warns(UserWarning, match=r"the adapter of 1/w \(1/a and 1/b\), so") as caught:
         trace(UNMERGED[name])
-    assert sum("lora=True" in str(x.message) for x in caught) == 1
+    assert sum("Cannot merge" in str(x.message) for x in caught) == 1
 
 
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float")

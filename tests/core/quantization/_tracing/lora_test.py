@@ -1,10 +1,11 @@
-"""With `lora=True`, a model trains and saves the quantized sum of base weight and adapter."""
+"""A model with LoRA trains and saves the quantized sum of base weight and adapter."""
 
 import equinox as eqx
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 import pytest
 from flax import nnx
 
@@ -56,7 +57,7 @@ def assert_close(actual, expected):
     "name", [pytest.param(x, marks=() if x in ("beside", "summed") else release) for x in FORMS]
 )
 def test_outputs_gradients_and_saved_weights_are_those_of_the_merged_weight(name):
-    network, cotangent = quantize(FORMS[name], lora=True), draw(5, 64, seed=4)
+    network, cotangent = quantize(FORMS[name]), draw(5, 64, seed=4)
     served = by_gguf(PARAMS["w"] + PARAMS["a"] @ PARAMS["b"] / 2)
 
     @jax.jit
@@ -72,12 +73,42 @@ def test_outputs_gradients_and_saved_weights_are_those_of_the_merged_weight(name
     assert not (saved["a"] @ saved["b"]).any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FORMS)
-@pytest.mark.filterwarnings("ignore:.* of the weights stay in float")  # as `w` does in a sum
-def test_adapters_that_are_not_merged_are_logged_with_the_remedy(name):
-    with logs(match="lora=True") as messages:
-        jax.eval_shape(quantize(FORMS[name]), PARAMS, X)
-    assert sum("lora=True" in message for message in messages) == 1
+def test_each_form_is_merged_without_an_option(name):
+    network = quantize(FORMS[name])
+    with logs_nothing():
+        jax.eval_shape(network, PARAMS, X)
+    served = by_gguf(PARAMS["w"] + PARAMS["a"] @ PARAMS["b"] / 2)
+    np.testing.assert_array_equal(gossamer.round_weights(network, PARAMS)["w"], served)
+
+
+@pytest.mark.slow
+def test_straight_through_trains_and_exports_the_merged_weight():
+    def function(params, x):
+        return FORMS["beside"](x, **params)
+
+    tx = gossamer.straight_through(optax.sgd(0.01), function, X, policy=gossamer.q4_0())
+    gradients = jax.tree.map(np.ones_like, PARAMS)
+    updates, state = jax.jit(tx.update)(gradients, tx.init(PARAMS), PARAMS)
+    w, a, b = (PARAMS[name] - np.float32(0.01) for name in "wab")
+    served = by_gguf(w + a @ b / 2)
+    assert_close(function(optax.apply_updates(PARAMS, updates), X), X @ served)
+    assert_close(gossamer.round_weights(tx, state)["w"], served)
+    assert_close(gossamer.pack_model(tx, state)(X), X @ served)
+
+
+@pytest.mark.slow
+def test_calibration_exports_the_fine_tuning():
+    layer = nnx.LoRALinear(64, 64, lora_rank=16, rngs=nnx.Rngs(0))
+    layer.kernel[...], layer.lora.lora_a[...], layer.lora.lora_b[...] = PARAMS.values()
+    options = {"policy": gossamer.q4_0(), "compare": False, "show_progress": False}
+    small = gossamer.quantize_pretrained(layer, None, list(draw(2, 256, 64)), **options)
+    values, scales, _ = gossamer.quantized_weights(small)["kernel"]
+    exported = (np.float32(values) * np.repeat(np.float32(scales), 32, axis=-1)).T
+    merged = PARAMS["w"] + PARAMS["a"] @ PARAMS["b"]
+    # Four bits leave an error of a tenth; the adapter is almost half of the merged weight.
+    assert np.linalg.norm(exported - merged) < 0.12 * np.linalg.norm(merged)
 
 
 def test_other_models_and_separate_adapters_on_request_are_quiet():
@@ -106,6 +137,19 @@ def test_an_adapter_that_merging_would_change_is_refused(form, reason):
         jax.eval_shape(quantize(form, lora=True), PARAMS, X)
 
 
+@pytest.mark.slow
+def test_by_default_such_an_adapter_is_named_and_saved_separately():
+    def with_dropout(x, w, a, b):
+        return x @ w + jnp.where(x > 0, x, 0) @ a @ b
+
+    network = quantize(with_dropout, gossamer.q4_0(keep="a|b"))
+    with logs(match="cannot merge the adapter of w, because .*dropout"):
+        outputs = jax.jit(network)(PARAMS, X)
+    served = PARAMS | {"w": by_gguf(PARAMS["w"])}
+    assert_close(outputs, with_dropout(X, **served))
+    assert_close(gossamer.round_weights(network, PARAMS), served)
+
+
 def test_other_mistakes_are_reported():
     with pytest.raises(TypeError, match="True or False"):
         quantize(FORMS["beside"], lora=8)
@@ -128,7 +172,7 @@ def test_a_frozen_base_in_bfloat16_trains_its_adapter_and_a_kept_one_is_not_merg
         return x
 
     params = [PARAMS | {"w": PARAMS["w"].astype(jnp.bfloat16)}, PARAMS]
-    network = gossamer.quantize(function, gossamer.q4_0(keep="1/w"), lora=True)
+    network = gossamer.quantize(function, gossamer.q4_0(keep="1/w"))
     merged = [layer["w"].astype(np.float32) + layer["a"] @ layer["b"] for layer in params]
     in_bfloat16 = merged[0].astype(jnp.bfloat16).astype(np.float32)
     served = X @ jax.jit(Q4Zero().apply)({}, in_bfloat16) @ merged[1]
@@ -156,7 +200,7 @@ class Stack(nn.Module):
 
 @pytest.mark.slow
 def test_scanned_layers_of_linen():
-    model = gossamer.quantize(Stack(), gossamer.q4_0(), lora=True)
+    model = gossamer.quantize(Stack(), gossamer.q4_0())
     shapes = jax.eval_shape(model.init, jax.random.key(0), X)
     variables = jax.tree.map(lambda x: draw(*x.shape) / 8, shapes)
     layers, expected = variables["params"]["layers"], X
@@ -164,7 +208,7 @@ def test_scanned_layers_of_linen():
         w, a, b = (layers[name]["kernel"][:, n] for name in ("base", "Dense_0", "Dense_1"))
         expected = np.tanh(expected @ by_gguf(w + 2 * a @ b) + layers["base"]["bias"][:, n])
     assert_close(jax.jit(model.apply)(variables, X), expected)
-    rebuilt = gossamer.quantize(Stack(), gossamer.q4_0(), lora=True)
+    rebuilt = gossamer.quantize(Stack(), gossamer.q4_0())
     assert_close(jax.jit(Stack().apply)(gossamer.round_weights(rebuilt, variables), X), expected)
 
 
@@ -172,12 +216,10 @@ def test_scanned_layers_of_linen():
 def test_lora_linear_of_nnx_with_quantized_inputs(tmp_path):
     layer = nnx.LoRALinear(64, 64, lora_rank=16, rngs=nnx.Rngs(0))
     layer.kernel[...], layer.lora.lora_a[...], layer.lora.lora_b[...] = PARAMS.values()
-    with logs(match="lora=True"):
-        gossamer.quantize(layer, activation_bits=8)(X)
-    dense = gossamer.quantize(lambda w, x: x @ w["w"], activation_bits=8)
+    dense = gossamer.quantize(lambda w, x: x @ w["w"])
     expected = dense({"w": PARAMS["w"] + PARAMS["a"] @ PARAMS["b"]}, X)
 
-    model = gossamer.quantize(layer, activation_bits=8, lora=True)
+    model = gossamer.quantize(layer)
     assert_close(model(X), expected)
     only_adapters = nnx.DiffState(0, nnx.LoRAParam)
     gradients = nnx.jit(nnx.grad(lambda model: model(X).sum(), argnums=only_adapters))(model)
@@ -205,7 +247,7 @@ class Rematerialized(nnx.Module):
 @pytest.mark.sampled(0, 1, newest=1)
 @pytest.mark.parametrize("depth", [1, 2])
 def test_lora_under_nnx_remat_has_the_merged_weight_and_its_gradient(depth):
-    model = gossamer.quantize(Rematerialized(depth), gossamer.q4_0(), lora=True)
+    model = gossamer.quantize(Rematerialized(depth), gossamer.q4_0())
     served = by_gguf(PARAMS["w"] + PARAMS["a"] @ PARAMS["b"])
     assert_close(nnx.jit(lambda model: model(X))(model), X @ served)
     only_adapters = nnx.DiffState(0, nnx.LoRAParam)
@@ -225,7 +267,7 @@ def test_a_module_of_equinox():
             return self.w @ x + self.b @ (self.a @ x)
 
     module = Adapted(*(jnp.asarray(x.T) for x in PARAMS.values()))
-    model = gossamer.quantize(module, gossamer.q4_0(), lora=True)
+    model = gossamer.quantize(module, gossamer.q4_0())
     expected = X @ by_gguf(PARAMS["w"] + PARAMS["a"] @ PARAMS["b"])
     assert_close(jax.vmap(model)(X), expected)
     assert_close(jax.vmap(gossamer.round_weights(model))(X), expected)

@@ -14,7 +14,8 @@ import gossamer
 from gossamer.core.quantization._tracing.routers import find_routers
 
 from ....arrays import draw
-from ....logs import logs, logs_nothing
+from ....logs import logs_nothing
+from ..q4_0_cases import by_gguf
 
 WIDTH, EXPERTS, VOCABULARY = 256, 4, 8
 SHAPES = {
@@ -26,7 +27,6 @@ SHAPES = {
 }
 X = draw(16, WIDTH)
 PARAMS = {name: draw(*SHAPES[name], seed=1) / 16 for name in ("router", "experts")}
-QUANTIZED = "look like routers of experts, and are quantized: "
 
 
 def find(function, shapes=SHAPES):
@@ -216,40 +216,55 @@ class NnxMixture(nnx.Module):
 
 
 @pytest.mark.slow
-def test_quantize_names_the_router_once_unless_it_is_kept():
-    model = gossamer.quantize(mixture)
-    with logs(QUANTIZED + "router\\.") as messages:
-        jax.eval_shape(model, PARAMS, X)
-        jax.eval_shape(model, PARAMS, X[:8])
-    assert len(messages) == 1
+def test_quantize_sends_each_token_to_the_experts_of_the_float_model():
+    def route(params, x):
+        return mixture(params, x), top_k_first(x @ params["router"])
+
+    model = gossamer.quantize(route)
     with logs_nothing():
-        jax.eval_shape(gossamer.quantize(mixture, keep="router"), PARAMS, X)
-        jax.eval_shape(gossamer.quantize(classifier), PARAMS, X)
+        _, gates = jax.jit(model)(PARAMS, X)
+    np.testing.assert_allclose(gates, route(PARAMS, X)[1], atol=1e-5)  # sums of 256 terms
+    assert gossamer.pack_model(model, PARAMS).report.bits == {"router": 32, "experts": 4}
 
 
 @pytest.mark.slow
-def test_modules_and_straight_through_name_the_router():
-    model = gossamer.quantize(LinenMixture())
-    with logs(QUANTIZED + ".*gate/kernel\\.") as messages:
-        variables = jax.eval_shape(model.init, jax.random.key(0), X)
-        jax.eval_shape(model.apply, variables, X)
-    assert len(messages) == 1
-    with logs(QUANTIZED + "router"):
-        nnx.eval_shape(lambda model: model(X), gossamer.quantize(NnxMixture()))
-    with logs(QUANTIZED + "router\\."):
-        jax.eval_shape(gossamer.straight_through(optax.sgd(0.1), mixture, X).init, PARAMS)
+def test_an_output_layer_and_a_router_with_a_rule_of_its_own_are_quantized():
+    (catch_all,) = gossamer.q4_0().weights
+    named = gossamer.Policy((("router", catch_all[1]), catch_all))
+    for model in gossamer.quantize(classifier, gossamer.q4_0()), gossamer.quantize(mixture, named):
+        jax.eval_shape(model, PARAMS, X)
+        assert gossamer.pack_model(model, PARAMS).report.bits == {"router": 4, "experts": 4}
 
 
 @pytest.mark.slow
-def test_calibration_names_the_router_and_keeps_it_in_float_for_other_runtimes():
+def test_linen_and_straight_through_leave_the_router_in_float():
+    model = gossamer.quantize(LinenMixture(), gossamer.q4_0())
+    shapes = jax.eval_shape(model.init, jax.random.key(0), X)
+    bits = gossamer.pack_model(model, jax.tree.map(lambda x: draw(*x.shape), shapes)).report.bits
+    assert (bits["params/gate/kernel"], bits["params/Dense_0/kernel"]) == (32, 4)
+
+    tx = gossamer.straight_through(optax.sgd(0.1), mixture, X, policy=gossamer.q4_0())
+    assert gossamer.pack_model(tx, tx.init(PARAMS)).report.bits == {"router": 32, "experts": 4}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transform", [lambda function: function, nnx.jit], ids=["eager", "jit"])
+def test_the_first_call_of_an_nnx_module_leaves_the_router_in_float(transform):
+    model = gossamer.quantize(NnxMixture(), gossamer.q4_0())
+    served = PARAMS | {"experts": np.stack([by_gguf(x) for x in PARAMS["experts"]])}
+    expected = mixture(served, X)  # first, so that JAX has cached each operation
+    outputs = transform(lambda model: model(X))(model)
+    np.testing.assert_allclose(outputs, expected, atol=1e-4)  # sums of 256 terms
+    assert gossamer.pack_model(model).report.bits == {"router": 32, "experts": 4}
+
+
+@pytest.mark.slow
+def test_calibration_leaves_the_router_in_float():
     params = PARAMS | {"experts": PARAMS["experts"][..., :2]}  # so the router is a third of all
     options = {"compare": False, "mixed": False, "show_progress": False}
     calibrate = functools.partial(gossamer.quantize_pretrained, mixture, params, [X, X], **options)
-    with logs("look like routers of experts, and stay in float: router\\."):
+    with logs_nothing():
         small = calibrate(policy=gossamer.q4_0())
+        assert calibrate(weight_bits=8).report.bits == {"router": 32, "experts": 8}
     assert small.report.bits == {"router": 32, "experts": 4}
     np.testing.assert_array_equal(gossamer.quantized_weights(small)["router"], params["router"])
-    with logs_nothing():
-        calibrate(policy=gossamer.q4_0(keep="router"))
-    with logs(QUANTIZED + "router\\."):
-        assert calibrate(weight_bits=8).report.bits["router"] == 8

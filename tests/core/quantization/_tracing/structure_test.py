@@ -15,7 +15,12 @@ pytestmark = pytest.mark.slow
 
 X, DENSE, WIDE = draw(8, 32, seed=9), draw(32, 32), draw(32, 96)
 BANK = np.maximum(0, 1 - np.abs(np.arange(32)[:, None] - np.arange(32)) / 3).astype(np.float32)
-IN_GRAMS = DENSE / np.where(np.arange(32) == 5, 1000, 1).astype(np.float32)[:, None]
+# The typical size of each input feature; a trained layer's weights are in inverse proportion.
+UNITS = {
+    "one large": np.where(np.arange(32) == 5, 1000, 1),
+    "one small": np.where(np.arange(32) == 5, 0.001, 1),
+    "all different": np.geomspace(0.01, 100, 32),
+}
 
 
 def dense(params, x):
@@ -39,21 +44,52 @@ def test_a_frozen_filter_bank_stays_exact():
     assert gossamer.pack_model(earlier, params).report.bits == {"bank": 4, "kernel": 4}
 
 
-@pytest.mark.parametrize(
-    ("kernel", "message"),
-    [(np.tril(DENSE), "zeros of kernel"), (IN_GRAMS, "inputs of kernel have weights 30 times")],
-    ids=["triangular", "uneven"],
-)
-def test_a_spoiled_weight_is_named_once_its_values_are_seen(kernel, message):
-    params, network = {"kernel": kernel}, gossamer.quantize(dense)
-    with pytest.warns(UserWarning, match=message):
+def test_lost_zeros_are_named_once_their_values_are_seen():
+    params, network = {"kernel": np.tril(DENSE)}, gossamer.quantize(dense)
+    with pytest.warns(UserWarning, match="zeros of kernel"):
         network.init(params, X)
     gossamer.pack_model(network, params)  # not again
 
     module = gossamer.quantize(nn.Dense(32, use_bias=False))
     jax.eval_shape(module.apply, {"params": params}, X)
-    with pytest.warns(UserWarning, match=message.replace("kernel", "params/kernel")):
+    with pytest.warns(UserWarning, match="zeros of params/kernel"):
         gossamer.pack_model(module, {"params": params})
+
+
+def find_error(found, expected):
+    return np.linalg.norm(found - expected) / np.linalg.norm(expected)
+
+
+@pytest.mark.parametrize("name", UNITS)
+def test_inputs_in_different_units_have_the_usual_error_and_exact_gradients(name, tmp_path):
+    units = np.float32(UNITS[name])
+    x, params = X * units, {"kernel": WIDE / units[:, None]}
+    network = gossamer.quantize(dense)
+    outputs = jax.jit(network)(params, x)
+    assert find_error(outputs, X @ WIDE) < 0.12  # Four bits leave about a tenth.
+    gradient = jax.jit(jax.grad(lambda params: network(params, x).sum()))(params)["kernel"]
+    np.testing.assert_allclose(gradient[:, 0] / units, X.sum(0), atol=1e-5)  # sums of 8 terms
+
+    gossamer.pack_model(network, params).save(path := tmp_path / "packed")
+    np.testing.assert_allclose(gossamer.load_pretrained(path, dense)(x), outputs, atol=1e-4)
+
+
+@pytest.mark.parametrize("channels", [32, 20], ids=["by pixels", "by patches"])
+def test_channels_in_different_units_have_the_usual_error(channels):
+    units, layer = np.float32(UNITS["one large"][:channels]), nn.Conv(32, (3,), use_bias=False)
+    x = draw(2, 8, channels) * units
+    variables = {"params": {"kernel": draw(3, channels, 32, seed=1) / units[:, None]}}
+    outputs = jax.jit(gossamer.quantize(layer).apply)(variables, x)
+    assert find_error(outputs, layer.apply(variables, x)) < 0.12
+
+
+def test_the_default_has_activations_of_eight_bits():
+    default, eight, four = (
+        jax.jit(gossamer.quantize(dense, **options))({"kernel": WIDE}, X)
+        for options in ({}, {"activation_bits": 8}, {"activation_bits": 4})
+    )
+    np.testing.assert_array_equal(default, eight)
+    assert find_error(default, X @ WIDE) < 0.8 * find_error(four, X @ WIDE)
 
 
 def test_usual_first_values_and_policies_without_rotation_are_not_told_of():
@@ -68,7 +104,7 @@ def test_usual_first_values_and_policies_without_rotation_are_not_told_of():
 @pytest.mark.parametrize(
     "policy",
     [
-        gossamer.low_bits(),
+        gossamer.low_bits(4, 4),
         gossamer.low_bits(8, 8),
         gossamer.q4_0(),
         gossamer.Policy(((".*", max_abs(4, CHANNEL)),), ((".*", max_abs(8)),)),

@@ -44,4 +44,4 @@ def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(tmp_pat
     gossamer.pack_model(model).save(path := tmp_path / "model.safetensors")
     loaded = gossamer.load_pretrained(path, Model(1)).module
     run = eqx.filter_jit(lambda model: jax.vmap(model)(X))
-    np.testing.assert_array_equal(run(eqx.nn.inference_mode(loaded)), run(model.network))
+    np.testing.assert_array_equal(run(loaded), run(model.network))

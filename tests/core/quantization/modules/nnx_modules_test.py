@@ -174,3 +174,27 @@ def test_a_file_with_numbered_attributes_loads_into_classes_made_at_run_time(tmp
     np.testing.assert_allclose(loaded(x), expected, atol=1e-5)
     with pytest.raises(ValueError, match="the file and `like` differ"):
         gossamer.load_pretrained(path, Classifier(1))
+
+
+@pytest.mark.slow
+def test_a_packed_module_runs_in_inference_mode_and_leaves_its_source_alone(tmp_path):
+    def make():
+        rngs = nnx.Rngs(0)
+        norm = nnx.BatchNorm(32, momentum=0.5, rngs=rngs)
+        return nnx.Sequential(nnx.Linear(32, 32, rngs=rngs), norm, nnx.Dropout(0.3, rngs=rngs))
+
+    x = np.random.default_rng(0).normal(size=(8, 32)).astype(np.float32)
+    model, fresh = gossamer.quantize(make(), gossamer.q4_0()), make()
+    model(x + 1)  # moves the batch statistics
+    packed = gossamer.pack_model(model)
+    packed.save(path := tmp_path / "model.safetensors")
+    loaded = gossamer.load_pretrained(path, fresh)
+    assert not model.layers[2].deterministic
+    assert not fresh.layers[2].deterministic
+
+    model.eval()
+    for network in packed, loaded, loaded.module:
+        np.testing.assert_allclose(network(x), model(x), atol=1e-5)  # sums of 32 terms
+    module = loaded.module
+    module.train()
+    assert (module(x) == 0).any()
