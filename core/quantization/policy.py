@@ -331,17 +331,18 @@ def is_quantized(leaf: Any) -> bool:
 
 
 def clip_labels(tree: Any, key: str = "clips") -> Any:
-    """Labels for ``optax.partition``: "clips" below the top-level `key`, "weights" elsewhere.
+    """Labels for ``optax.partition``: "clips" below `key`, at any depth; "weights" elsewhere.
 
     Example:
         >>> from gossamer.core.quantization import clip_labels
         >>> optimizer = optax.partition(
         ...     {"weights": optax.adamw(1e-5), "clips": optax.adam(1e-3)}, clip_labels)
     """
-    return {
-        name: jax.tree.map(lambda _, name=name: "clips" if name == key else "weights", branch)
-        for name, branch in tree.items()
-    }
+
+    def label(path: tuple[Any, ...], _: Any) -> str:
+        return "clips" if jax.tree_util.DictKey(key) in path else "weights"
+
+    return jax.tree.map_with_path(label, tree)
 
 
 def as_json(policy: Policy) -> dict[str, Any]:

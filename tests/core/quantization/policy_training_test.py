@@ -85,6 +85,9 @@ def test_clip_labels():
         "bias": "weights",
     }
     assert clip_labels({"model": 1, "clips": {}}) == {"model": "weights", "clips": {}}
+    assert clip_labels({"params": {"a": 1, "clips": 2}}) == {
+        "params": {"a": "weights", "clips": "clips"}
+    }
 
 
 @pytest.mark.release
