@@ -22,8 +22,8 @@ MODELS = {
 @pytest.mark.slow
 @pytest.mark.parametrize(("model", "inputs"), MODELS.values(), ids=MODELS)
 def test_low_bits_is_refused_with_a_remedy_that_works(model, inputs):
-    key = jax.random.key(0)
-    with pytest.raises(ValueError, match=r"gossamer\.quantize\(model, gossamer\.low_bits\(\)\)"):
-        jax.eval_shape(model.clone(policy=gossamer.low_bits()).init, key, *inputs)
-    quantized = gossamer.quantize(model, gossamer.low_bits())
+    key, policy = jax.random.key(0), gossamer.low_bits(4, 4)
+    with pytest.raises(ValueError, match=r"wrap it: `gossamer\.quantize\(model, "):
+        jax.eval_shape(model.clone(policy=policy).init, key, *inputs)
+    quantized = gossamer.quantize(model, policy)
     jax.eval_shape(quantized.apply, jax.eval_shape(quantized.init, key, *inputs), *inputs)
