@@ -2,17 +2,19 @@
 
 ``$GOSSAMER_CACHE`` may name a folder that holds a user's work too. So a folder is an entry only if
 it has our mark; and of an entry only those files are counted and removed that its kind writes.
+Only its owner can read an entry, since it may hold copies of private recordings and texts.
 """
 
 import contextlib
 import math
 import os
 import re
+import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from . import cache_kinds, locks, whole_file
+from . import cache_kinds, locks, permissions, whole_file
 from .cache_kinds import Kind
 
 MARK = ".gossamer-cache"  # a file in each entry
@@ -35,12 +37,13 @@ class Entry(NamedTuple):
 
 
 def claim(folder: Path, kind: Kind) -> None:
-    """Makes the folder of an entry and marks it; call this before anything is written there.
+    """Makes the private folder of an entry and marks it; call this before writing there.
 
     A folder with someone else's files stays unmarked. It serves all the same, since our files have
     digests for names, but is never listed or cleared.
     """
-    folder.mkdir(parents=True, exist_ok=True)
+    permissions.make_private_folders(folder)
+    permissions.close_to_others(folder)
     if not _is_marked(folder, kind) and _is_unused(folder):
         whole_file.write_text(folder / MARK, _describe_mark(folder, kind))
 
@@ -53,14 +56,25 @@ def is_entry(folder: Path, kind: Kind) -> bool:
 def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[Entry]:
     """Returns the entries of a cache, the most recent first."""
     entries = []
-    for kind in kinds:
-        for folder in (folder for place in kind.places for folder in root.glob(place)):
-            if is_entry(folder, kind) and not _is_cleared(folder, kind):
-                name, size = folder.relative_to(root).as_posix(), _count_bytes(folder, kind)
-                with contextlib.suppress(FileNotFoundError):  # another process has removed it
-                    time = folder.stat().st_mtime
-                    entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
+    for folder, kind in _find_entries(root, kinds):
+        if not _is_cleared(folder, kind):
+            name, size = folder.relative_to(root).as_posix(), _count_bytes(folder, kind)
+            with contextlib.suppress(FileNotFoundError):  # another process has removed it
+                time = folder.stat().st_mtime
+                entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
     return sorted(entries, key=lambda entry: -entry.time)
+
+
+def make_private(root: Path) -> None:
+    """Closes the entries of a cache to other users, and its folder if that holds nothing else."""
+    entries = {folder for folder, _ in _find_entries(root, cache_kinds.KINDS)}
+    for folder in entries:
+        permissions.close_to_others(folder)
+    own_names = {place.partition("/")[0] for kind in cache_kinds.KINDS for place in kind.places}
+    is_all_ours = all(path in entries or path.name in own_names for path in root.iterdir())
+    is_for_all_users = root.stat().st_mode & stat.S_ISVTX  # such as an empty /tmp
+    if is_all_ours and not is_for_all_users:
+        permissions.close_to_others(root)
 
 
 def remove(folder: Path, kind: Kind, part: str = ".") -> None:
@@ -115,6 +129,12 @@ def keep_within(root: Path, bound: float, newest: Path) -> None:
             with contextlib.suppress(OSError):  # another user's
                 remove(entry.path, entry.kind)
                 total -= entry.size
+
+
+def _find_entries(root: Path, kinds: Iterable[Kind]) -> Iterator[tuple[Path, Kind]]:
+    for kind in kinds:
+        for place in kind.places:
+            yield from ((folder, kind) for folder in root.glob(place) if is_entry(folder, kind))
 
 
 def _describe_mark(folder: Path, kind: Kind) -> str:

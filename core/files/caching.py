@@ -1,6 +1,7 @@
-"""Where the cache lies, how its entries are named, and how programs are kept from other users."""
+"""Where the cache lies, how its entries are named, and how it is kept from other users."""
 
 import contextlib
+import functools
 import hashlib
 import os
 import re
@@ -10,7 +11,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from . import cache_entries, cache_kinds, whole_file
+from . import cache_entries, cache_kinds, permissions, whole_file
 
 _REMEMBERED_BYTES = 2**24  # a smaller file is hashed in about 10 ms
 _SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
@@ -19,13 +20,19 @@ _SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
 def cache_dir() -> Path:
     """Returns the folder of all that can be fetched or made again.
 
-    It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``.
+    It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``. If it
+    is open to other users, this call closes it.
     """
     if named := os.environ.get("GOSSAMER_CACHE"):
-        return Path(named).expanduser()
+        folder = Path(named).expanduser()
+        if permissions.is_open_to_others(folder):
+            _make_private_once(folder.absolute())
+        return folder
     of_all_programs = os.path.expanduser(os.environ.get("XDG_CACHE_HOME", ""))
     is_valid = os.path.isabs(of_all_programs)  # the XDG specification ignores a relative path
-    return Path(of_all_programs if is_valid else "~/.cache", "gossamer").expanduser()
+    folder = Path(of_all_programs if is_valid else "~/.cache", "gossamer").expanduser()
+    permissions.close_to_others(folder)
+    return folder
 
 
 def digest_file(path: Path) -> str:
@@ -80,7 +87,7 @@ def open_program_folder(root: Path, version: str) -> Path | None:
         if folder.exists() and not is_private(folder.lstat()):
             _remove_own_programs(folder)
         if not folder.exists():
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            permissions.make_private_folders(folder)
             for other in set(root.glob(f"{os.geteuid()}-*")) - {folder}:
                 _remove_own_programs(other)
         if not is_private(folder.lstat()):
@@ -95,6 +102,12 @@ def open_program_folder(root: Path, version: str) -> Path | None:
 def is_private(status: os.stat_result) -> bool:
     """Tells whether a file or folder is this user's, and nobody else may write to it."""
     return status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+
+
+@functools.cache  # A folder that holds the user's work too stays open, and need not be read again.
+def _make_private_once(folder: Path) -> None:
+    with contextlib.suppress(OSError):  # Whoever uses an unreadable cache reports that.
+        cache_entries.make_private(folder)
 
 
 def _remove_own_programs(folder: Path) -> None:

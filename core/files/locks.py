@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from ..guards.texts import show
+from . import permissions
 
 LOCK = ".lock"  # of `one_at_a_time`, in its folder
 WRITER_LOCK = ".gossamer.lock"  # of `sole_writer`, in its folder while a process is at work there
@@ -47,7 +48,7 @@ def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
 
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError, NotImplementedError):
-            folder.mkdir(parents=True, exist_ok=True)
+            permissions.make_private_folders(folder)
             if work is not None and is_busy(folder):
                 show(f"Waiting for another process, which {work}.", file=sys.stderr)
             stack.enter_context(filelock.FileLock(folder / LOCK))

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from ..guards import paths
-from . import data_folder, tf_example
+from . import data_folder, permissions, tf_example
 
 VERSION = "1.0.0"
 SPLITS = ("train", "dev", "test")
@@ -83,6 +83,7 @@ def store(name: str, generate: Generate, data_dir: str | os.PathLike[str]) -> Re
         with data_folder.preparing(folder.parent):
             if not folder.exists():  # the process that held the lock may have written it
                 _write_atomically(folder, generate)
+    permissions.close_to_others(folder.parent)  # Older releases left it open.
     with _reporting_damage(folder):
         splits = json.loads((folder / _INFO).read_bytes())["splits"]
         lengths = {split["name"]: list(map(int, split["shardLengths"])) for split in splits}
@@ -93,7 +94,7 @@ def store(name: str, generate: Generate, data_dir: str | os.PathLike[str]) -> Re
 
 def _write_atomically(folder: Path, generate: Generate) -> None:
     with tempfile.TemporaryDirectory(prefix="incomplete.", dir=folder.parent) as private:
-        draft = Path(private, VERSION)  # which, unlike its parent, other users may read
+        draft = Path(private, VERSION)
         draft.mkdir()
         with data_folder.system_errors(folder):
             _write(draft, folder.parent.name, generate)

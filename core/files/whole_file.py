@@ -1,7 +1,8 @@
 """Atomic writing of files.
 
 A file is written under a temporary name in the same folder and renamed when complete, so a killed
-process or a full disk leaves the previous contents intact.
+process or a full disk leaves the previous contents intact. It keeps the permissions of the file
+that it replaces.
 """
 
 import contextlib
@@ -9,13 +10,16 @@ import contextvars
 import errno
 import os
 import secrets
+import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from ..guards import texts
+from . import permissions
 
 DRAFT_PATTERN = r"\..+\.[0-9a-f]{16}\.part"  # a regular expression for the results of `draft_name`
+_DEFAULT_MODE = 0o666  # less the umask
 
 _rename_hooks: contextvars.ContextVar[tuple[Callable[[Path, Path], None], ...]]
 _rename_hooks = contextvars.ContextVar("rename_hooks", default=())
@@ -40,13 +44,20 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         raise FileExistsError(f"{path}: is there, and is no ordinary file; choose another name.")
     part = draft_name(target)
     try:
-        part.touch(exist_ok=False)
+        former = target.stat() if target.exists() else None
+        # Private from the start: whoever has opened a file can still read it after a `chmod`.
+        part.touch(permissions.PRIVATE_FILE if former else _DEFAULT_MODE, exist_ok=False)
         try:
-            mode = part.stat().st_mode  # the default mode; some writers make files private
+            if former:
+                permissions.inherit(part, former)
+            initial = part.stat()  # to return to, since some writers make files private
+            if not initial.st_mode & stat.S_IWUSR:
+                part.chmod(initial.st_mode | stat.S_IWUSR)
             yield part
             for hook in _rename_hooks.get():
                 hook(target, part)
-            part.chmod(mode)
+            # The user may have changed the permissions during a long write.
+            permissions.inherit(part, target.stat() if target.exists() else initial)
             os.replace(part, target)
         finally:
             part.unlink(missing_ok=True)

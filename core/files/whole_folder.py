@@ -7,7 +7,10 @@ import shutil
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
+from . import permissions
 from .whole_file import draft_name
+
+_DEFAULT_MODE = 0o777  # less the umask
 
 
 @contextlib.contextmanager
@@ -15,6 +18,7 @@ def draft(path: str | os.PathLike[str], *, keeps_others: bool = False) -> Iterat
     """A new, empty folder, which takes the place of `path` when the block ends.
 
     When the block fails, the draft is removed, and the folder at `path` stays as it was.
+    Whatever replaces a file or a folder keeps its permissions.
 
     Args:
         path: where the folder is to be.
@@ -23,11 +27,13 @@ def draft(path: str | os.PathLike[str], *, keeps_others: bool = False) -> Iterat
     """
     path = Path(os.path.realpath(path))  # a link stays a link
     part, former = draft_name(path), draft_name(path)
-    part.mkdir(parents=True)
+    # The new files may replace private ones, and get their permissions only at the end.
+    part.mkdir(permissions.PRIVATE_FOLDER if path.exists() else _DEFAULT_MODE, parents=True)
     try:
         yield part
-        if path.exists():  # Two renames: a non-empty folder cannot be replaced.
-            path.rename(former)
+        if path.exists():
+            _inherit_permissions(part, path)
+            path.rename(former)  # Two renames: a non-empty folder cannot be replaced.
         part.rename(path)
     except OSError as error:
         if error.errno == errno.ENOSPC:
@@ -63,3 +69,13 @@ def check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None
             f"{path}: exists; choose another folder, or replace it with `overwrite` "
             "(`--overwrite`)."
         )
+
+
+def _inherit_permissions(new: Path, old: Path) -> None:
+    """Passes on the permissions of a file, or of a folder and all in it that has a successor."""
+    if new.is_symlink() or not old.exists() or new.is_dir() != old.is_dir():
+        return
+    if new.is_dir():
+        for entry in new.iterdir():
+            _inherit_permissions(entry, old / entry.name)
+    permissions.inherit(new, old.stat())

@@ -32,6 +32,7 @@ CODE = (
     "core/files/folder_walk.py",
     "core/files/locks.py",
     "core/files/own_files.py",
+    "core/files/permissions.py",
     "core/files/whole_file.py",
     "core/guards",
     "speech/__init__.py",
