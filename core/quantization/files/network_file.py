@@ -14,6 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ... import processes
 from ...trees import join, named_leaves
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored, attach_clips, input_clips
@@ -28,6 +29,8 @@ _FIRST = "gossamer-quantized-network-1"
 
 def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
     """Writes the result of `deploy` and its clips, atomically.
+
+    If they are sharded across processes, all must call it, and each writes the full file.
 
     Args:
         path: the file.
@@ -48,6 +51,7 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
 def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[str, Any]) -> None:
     """Writes weights with the clips that they carry or that are given, and plain `notes`."""
     params = jax.tree.map(as_stored, params, is_leaf=is_weight)
+    params, clips = processes.gather_missing((params, clips))
     leaves = dict(named_leaves(params, is_stored))
     stored = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
     # Weights with a scale for each group: their own clips would add a bit per weight.

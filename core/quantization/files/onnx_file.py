@@ -24,6 +24,7 @@ from typing import Any
 import jax.numpy as jnp
 import numpy as np
 
+from ... import processes
 from ...files import whole_file
 from ...onnx_graphs.function import read_checked
 from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
@@ -55,6 +56,7 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
         )
     onnx, graph = importlib.import_module("onnx"), read_checked(source)
     _check_params(params, graph, source)
+    params = processes.gather_missing(params)
     # Training also changes the parameters that stay in float.
     floats = {
         name: np.asarray(x, graph.arrays[name].dtype)

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import jax.numpy as jnp
 import numpy as np
 
-from ... import integers
+from ... import integers, processes
 from ...files import whole_file
 from ...trees import named_leaves, nest
 from ..policy import is_quantized
@@ -30,7 +30,7 @@ Built = TypeVar("Built")
 
 def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
     """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
-    tensors, table = pack_tree(params)
+    tensors, table = pack_tree(processes.gather_missing(params))
     header = header | {"codes": json.dumps(table)}
     whole_file.write_bytes(path, packed_file.serialize(tensors, header))
 

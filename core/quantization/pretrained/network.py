@@ -116,7 +116,10 @@ class PretrainedNetwork:
         return function(params, *inputs, **keywords)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
+        """Atomically writes a safetensors file with a checksum; see `load_pretrained`.
+
+        If the weights are sharded across processes, all must call it. Each writes the full file.
+        """
         report = dataclasses.asdict(self.report)
         del report["float_convolutions"]  # the weights tell them, and older releases refuse the key
         # Plain dictionaries, so that loading needs no template.
