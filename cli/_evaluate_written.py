@@ -1,14 +1,10 @@
 """Word errors of any recognizer against texts as they are written, after Whisper's normalizer."""
 
-import contextlib
-import io
-import re
 import sys
 import time
 from pathlib import Path
 from typing import Any
 
-from ..core.guards import user_warnings
 from ..core.guards.texts import show
 from ..speech import api, audio
 from ..speech.corpora import manifest_file
@@ -70,21 +66,6 @@ def _score(
         f"real-time factor {compute_seconds / audio_seconds:.3g}"
     )
     return 0
-
-
-def warn_of_numbers(corpus: str) -> None:
-    """Warns if a list has numbers, which `text.normalize` spells digit by digit."""
-    with contextlib.redirect_stderr(io.StringIO()):  # its unused columns were named already
-        texts = [
-            str(x.get("text"))
-            for _, x in manifest_file.open_lines(Path(corpus))
-            if isinstance(x, dict)
-        ]
-    if number := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
-        user_warnings.warn(
-            f"{corpus}: numbers such as {number[0]} are compared digit by digit; `--normalizer "
-            "whisper` compares them as numbers."
-        )
 
 
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:

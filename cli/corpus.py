@@ -79,8 +79,8 @@ class Check:
 
     corpus: Annotated[Path, tyro.conf.Positional]
     """Manifest or corpus folder, in any format that training accepts."""
-    language: str = "en"
-    """Language code of the transcripts, as for `--data.language` in training."""
+    language: str | None = None
+    """Language code of the transcripts. Defaults to the manifest's column `language`, or `en`."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from ..speech.decoding.fusion import FusedModels
     from ..speech.decoding.recognizer import Recognizer
     from ..speech.jobs.evaluation import Evaluation
-    from ..speech.transcript import Transcript
 
 DESCRIPTION = """Evaluate a model on held-out data. For a run folder, also regenerate the report.
 
@@ -33,7 +32,6 @@ examples:
   gossamer evaluate runs/demo --beam 16
   gossamer evaluate parakeet --data calls.tsv
   gossamer evaluate runs/demo --data my/manifest.tsv
-  gossamer evaluate runs/a --combine runs/b runs/c   an ensemble
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
   gossamer evaluate runs/swb300 --sclite scores      files for NIST's sclite, WER per subset
   gossamer evaluate runs/hybrid --tune               a hybrid model, tuning its acoustic scale
@@ -79,7 +77,7 @@ class Arguments(ModelOptions):
     normalizer: Literal["auto", "whisper"] = "auto"
     """Text normalization for scoring. `whisper` transcribes like `gossamer transcribe` and applies
     Whisper's rules for numbers, spellings and contractions. `auto` does the same for Parakeet and
-    Whisper models, and when hotwords are used."""
+    Whisper models, and when hotwords are used. Either way, "20" equals "twenty"."""
     overwrite: bool = False
     """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
@@ -157,7 +155,6 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
     from ..speech.training import training_data
 
     model = experiment.find_recognizer(arguments.run, others=hybrid_folder.shipped())
-    model = arguments.join_partners(model)
     language_models = arguments.load_models(model.vocabulary)
     config = stored_paths.find_all(model.config, folder)
     corpus = _load(arguments, config, folder)
@@ -166,8 +163,9 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
             config, data=training_data.with_corpus(config.data, arguments.corpus)
         )
     if language_models is not None and arguments.tune:
-        arguments = _tune(arguments, model, language_models, corpus)
+        arguments = _tune(arguments, model, language_models, config, corpus)
         language_models = arguments.weigh(language_models)
+    written = training_data.find_numerals(config, corpus.test)
     # Only a run that is scored on its own corpus gets its report rewritten.
     if arguments.corpus is None and folder.is_dir():
         result = experiment.score(
@@ -178,16 +176,17 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
             beam=arguments.beam,
             language_models=language_models,
             search=arguments.describe(),
+            written=written,
         )
         if arguments.sclite is not None:
-            _write_sclite(arguments.sclite, config, corpus, result.transcripts)
+            _write_sclite(arguments.sclite, config, corpus, result)
         return 0
     result = evaluation.evaluate(
-        model, corpus.test, beam=arguments.beam, language_models=language_models
+        model, corpus.test, beam=arguments.beam, language_models=language_models, written=written
     )
     _print(corpus, result)
     if arguments.sclite is not None:
-        _write_sclite(arguments.sclite, config, corpus, result.transcripts)
+        _write_sclite(arguments.sclite, config, corpus, result)
     return 0
 
 
@@ -239,7 +238,6 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     from ..speech.decoding import word_search
     from ..speech.jobs import evaluation
     from ..speech.runtime import packed_hybrid
-    from ..speech.scoring import word_error
     from ..speech.training import training_data
 
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
@@ -252,11 +250,11 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     else:
         data_digest.tell(folder, training_data.digest(corpus))
     if arguments.tune:
-        texts = corpus.dev.texts
+        written = training_data.find_numerals(config, corpus.dev)
         search, errors = word_search.tune(
             search,
             (utterance.waveform for utterance in corpus.dev),
-            lambda best: word_error.word_error_rate(texts, [row.text for row in best]).rate,
+            lambda best: evaluation.score(corpus.dev.texts, best, written).errors.rate,
             SCALES,
         )
         show(f"{'acoustic_scale':>16}{'dev WER, %':>11}")
@@ -264,10 +262,11 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
             show(f"{scale:>16g}{100 * error:>11.1f}")
         show(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
     transcribe = functools.partial(word_search.transcribe, search)
-    result = evaluation.evaluate_reader(transcribe, corpus.test)
+    written = training_data.find_numerals(config, corpus.test)
+    result = evaluation.evaluate_reader(transcribe, corpus.test, written=written)
     _print(corpus, result)
     if arguments.sclite is not None:
-        _write_sclite(arguments.sclite, config, corpus, result.transcripts)
+        _write_sclite(arguments.sclite, config, corpus, result)
     return 0
 
 
@@ -283,10 +282,6 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
         corpus = training_data.load_corpus(config)
     else:
         corpus = training_data.load_other(config, arguments.corpus, folder)
-    if arguments.corpus and Path(arguments.corpus).is_file() and config.data.language == "en":
-        from . import _evaluate_written
-
-        _evaluate_written.warn_of_numbers(arguments.corpus)
     # A list without splits is loaded with all its recordings in the test split.
     is_whole = not len(corpus.train) + len(corpus.dev)
     if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):
@@ -318,7 +313,7 @@ def _print(corpus: "Corpus", result: "Evaluation") -> None:
 
 
 def _write_sclite(
-    folder: Path, config: "SpeechConfig", corpus: "Corpus", transcripts: "list[Transcript]"
+    folder: Path, config: "SpeechConfig", corpus: "Corpus", result: "Evaluation"
 ) -> None:
     """Writes references and hypotheses of the test split into `folder`, for NIST's sclite.
 
@@ -331,7 +326,8 @@ def _write_sclite(
     # A manifest may have an official reference (.stm) beside it.
     source = None if config.data.corpus == "prompts" else config.data.corpus
     rows = training_data.load_rows(config)
-    report = sclite_report.write(folder, corpus.test, transcripts, rows, source=source)
+    test = dataclasses.replace(corpus.test, texts=tuple(result.references or corpus.test.texts))
+    report = sclite_report.write(folder, test, result.transcripts, rows, source=source)
     show(f"\n{'set':<24}{'segments':>9}{'words':>8}{'WER':>8}   sub / del / ins")
     for title, segments, counts in report.scores:
         _, substitutions, deletions, insertions = counts
@@ -343,7 +339,11 @@ def _write_sclite(
 
 
 def _tune(
-    arguments: Arguments, model: "Recognizer", language_models: "FusedModels", corpus: "Corpus"
+    arguments: Arguments,
+    model: "Recognizer",
+    language_models: "FusedModels",
+    config: "SpeechConfig",
+    corpus: "Corpus",
 ) -> Arguments:
     """Tries a grid of weights on the development recordings, prints it and takes the best.
 
@@ -352,10 +352,18 @@ def _tune(
     """
     from ..speech.decoding import fusion
     from ..speech.jobs import evaluation
+    from ..speech.training import training_data
+
+    written = training_data.find_numerals(config, corpus.dev)
 
     def score(columns: list[str], models: "FusedModels | None") -> float:
         result = evaluation.evaluate(
-            model, corpus.dev, timed=False, beam=arguments.beam, language_models=models
+            model,
+            corpus.dev,
+            timed=False,
+            beam=arguments.beam,
+            language_models=models,
+            written=written,
         )
         row = "".join(f"{column:>16}" for column in columns)
         show(f"{row}{100 * result.errors.rate:>11.1f}")

@@ -46,8 +46,8 @@ class Arguments:
     min_count: int = 1
     """Minimum number of occurrences for a word to enter the vocabulary. Not for use with
     `--words-of`."""
-    language: str = "en"
-    """Language code used for text normalization."""
+    language: str | None = None
+    """Language code for text normalization. Defaults to a manifest's column `language`, or `en`."""
     mix: tuple[Path, ...] = ()
     """ARPA models to interpolate with, for example a general model when your in-domain text is
     small."""
@@ -121,7 +121,8 @@ def _read_words(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[
     from ..speech.corpora import sentences
     from ..speech.graphs import lexicon
 
-    texts = sentences.read_sentences(arguments.text, language=arguments.language)
+    language = arguments.language or sentences.find_language(arguments.text)
+    texts = sentences.read_sentences(arguments.text, language=language)
     # Held-out sentences of a user's text count too, once they have tuned and measured the model.
     bundled = sentences.read_sentences(["prompts"]).dev if "prompts" in arguments.text else []
     all_sentences = texts.train + [text for text in texts.dev if text not in bundled]

@@ -98,15 +98,13 @@ def create_model(words: list[str]) -> Any:
 
 
 def load_speakers(
-    manifest: Path | None, language: str = "en"
+    manifest: Path | None, language: str | None = None
 ) -> tuple[list[Utterance], list[Utterance]]:
     """Returns the recordings to train on, and those to score."""
     if manifest is None:
         utterances = list(recordings.generate(num_speakers=48, decibels=(10, 25)).utterances)
         return utterances[: -len(utterances) // 4], utterances[-len(utterances) // 4 :]
-    data = corpus.manifest(
-        manifest, split_by="speakers", language=language, use_language_column=True
-    )
+    data = corpus.manifest(manifest, split_by="speakers", language=language)
     train, held_out = list(data.train), [*data.dev, *data.test]
     if not train or not held_out:
         raise ValueError(
@@ -174,7 +172,7 @@ def search(model: Any, params: Any, features: jax.Array, paddings: jax.Array) ->
     frames, _ = bound.encode(features, paddings)
     networks = {"predictor_step": bound.predict, "joiner": bound.join, "initial_state": ()}
     # A word lasts longer than a frame, which bounds the length of a hypothesis.
-    found = speech.beam_search(frames, paddings, **networks, beam=4, limit_to_frames=True)
+    found = speech.beam_search(frames, paddings, **networks, beam=4)
     return found.labels[:, 0]
 
 
@@ -260,8 +258,7 @@ def main() -> None:
     parser.add_argument(
         "--language",
         type=find_code,
-        default="en",
-        help="the code, such as de, for rows without a `language` column",
+        help="the code, such as de; by default the manifest's `language` column, or en",
     )
     parser.add_argument(
         "--run",

@@ -35,7 +35,7 @@ def by_hybrid(
     A confidence is the geometric mean, over the frames, of the posterior of the aligned phone.
     """
     # Each written word comes with the ways to read it aloud; a number may have several.
-    units = _split(text, model.data.language)
+    units = _split(text, model.data.text_language)
     labels = [label for label, _ in units]
     spoken_words = " ".join(reading for _, readings in units for reading in readings).split()
     known = pronunciations.of_run(folder, lexicon, spoken_words)

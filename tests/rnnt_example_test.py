@@ -17,8 +17,8 @@ pytestmark = pytest.mark.checkout
 
 ROOT = Path(__file__).parents[1]
 EXAMPLE = ROOT / "examples/train_rnnt.py"
-# Only the labels matter, so the audio stays English. The German rows rely on `--language`.
-WORDS = {"digits/1": ("так", "uk"), "digits/3": ("ત્રણ", "gu"), "digits/7": ("schön", "")}
+# Only the labels matter, so the audio stays English.
+WORDS = {"digits/1": ("так", "uk"), "digits/3": ("ત્રણ", "gu"), "digits/7": ("schön", "de")}
 
 
 def run_example(folder, *words):
@@ -35,7 +35,7 @@ def test_a_new_process_transcribes_with_the_saved_words_of_any_alphabet(tmp_path
     ]
     table = "\n".join(["audio,text,language,split", *rows])
     (tmp_path / "words.csv").write_text(table, encoding="utf-8")
-    printed = run_example(tmp_path, "60", "--manifest", "words.csv", "--language", "de")
+    printed = run_example(tmp_path, "60", "--manifest", "words.csv")
     assert set(re.findall("spoken: (.*)", printed)) == {"так", "ત્રણ", "schön"}
     baseline, result = printed.splitlines()[-2:]
     assert "bundled English recognizer: 100.0%" in baseline

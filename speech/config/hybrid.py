@@ -198,7 +198,7 @@ class HybridRun:
                 "`--mmi` trains on whole recordings and keeps their alignment; `unroll` and "
                 f"`realignments` must be 0, got {self.unroll} and {self.realignments}."
             )
-        if self.lexicon == "cmu" and self.data.language != "en":
+        if self.lexicon == "cmu" and self.data.text_language != "en":
             raise ValueError("`lexicon` cmu is English; choose graphemic.")
         if self.quantize not in (None, *_FROM_SCRATCH) and self.start_from is None:
             raise ValueError(

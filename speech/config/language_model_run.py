@@ -20,8 +20,8 @@ class LanguageModelRun:
     labels_of: str = "prompts"
     """Speech recognition model whose output labels define the vocabulary: `parakeet`, a bundled
     model, a run folder or a model file."""
-    language: str = "en"
-    """Language code used for text normalization."""
+    language: str | None = None
+    """Language code for text normalization. Defaults to a manifest's column `language`, or `en`."""
     batch_size: int = 32
     """Global batch size in sentences, summed over all replicas."""
     model: LanguageModelConfig = field(

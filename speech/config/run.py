@@ -32,9 +32,10 @@ class DataConfig:
     corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
     """Training data: `prompts` (bundled telephone prompts) or the path of a manifest of
     recordings."""
-    language: str = "en"
-    """Language code for normalizing a manifest's transcripts. `en` spells out digits and keeps the
-    letters a-z; any other code keeps all letters."""
+    language: str | None = None
+    """Language code for normalizing all of a manifest's transcripts. `en` spells out digits and
+    keeps the letters a-z; any other code keeps all letters. Defaults to the manifest's column
+    `language`, else to the initial model's language, else to `en`."""
     on_error: Literal["raise", "skip"] = "raise"
     """Whether an unusable manifest line raises an error or is skipped with a warning."""
     sample_rate: int = 8000
@@ -79,6 +80,11 @@ class DataConfig:
         low, high = limits.MODEL_RATES
         if not low <= self.sample_rate <= high:
             raise ValueError(f"`sample_rate` must be {low} to {high} Hz, got {self.sample_rate}.")
+
+    @property
+    def text_language(self) -> str:
+        """The language code of the texts; a run has settled `language` when it began."""
+        return self.language or "en"
 
 
 @dataclass(frozen=True)

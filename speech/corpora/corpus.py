@@ -206,7 +206,7 @@ def manifest(
     path: str | os.PathLike[str],
     *,
     sample_rate: int = 8000,
-    language: str = "en",
+    language: str | None = None,
     channel: int | None = None,
     vocabulary: Vocabulary | None = None,
     min_seconds: float = 0.1,
@@ -217,7 +217,6 @@ def manifest(
     data_dir: str | os.PathLike[str] | None = None,
     rules: TableRules = CURRENT_RULES,
     whole: bool = True,
-    use_language_column: bool = False,
 ) -> Corpus:
     """The user's own recordings.
 
@@ -229,7 +228,7 @@ def manifest(
     Args:
         path: a manifest in any format of `list_formats`.
         sample_rate: Hz of the corpus; recordings of other rates are resampled.
-        language: ``"en"``, or any other code; see ``text.normalize``.
+        language: of all texts, see ``text.normalize``; by default the column ``language``, or en.
         channel: of multi-channel recordings whose line names none; ``None`` rejects them.
         vocabulary: characters to accept, e.g. a trained recognizer's; ``None``: all that occur.
         min_seconds: shortest recording.
@@ -243,7 +242,6 @@ def manifest(
         data_dir: folder of prepared data; see the module docstring for the default.
         rules: the edition of the rules for reading tables; a run keeps the one it began with.
         whole: False gives the samples of releases up to 0.6.0, see `audio.read`.
-        use_language_column: whether a line's column ``language`` overrides `language`.
 
     Returns:
         The corpus, named after the file.
@@ -265,7 +263,6 @@ def manifest(
         split_by=split_by,
         unsplit=unsplit,
         rules=rules,
-        use_language_column=use_language_column,
     )
     reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error, whole)
     name = pathlib.Path(path).stem

@@ -71,7 +71,7 @@ class _Reader:
             )
         samples, text = (example[column] for column in self.columns)
         text = text.decode() if isinstance(text, bytes) else str(text)
-        text = normalize(remove_marks(text), language=self.config.language)
+        text = normalize(remove_marks(text), language=self.config.text_language)
         waveform = _to_waveform(np.asarray(samples), self.source_rate, self.config.sample_rate)
         return Utterance(f"{self.split}/{position}", text, waveform, self.config.sample_rate)
 

@@ -1,6 +1,7 @@
 """The notice that English text normalization has changed what may be another language.
 
-English is the default language. Its rules turn "schön" into "schon", and drop other alphabets.
+English is the default where no column ``language`` says otherwise.
+Its rules turn "schön" into "schon", and drop other alphabets.
 That is correct for an English "café", so the notice is only logged.
 """
 

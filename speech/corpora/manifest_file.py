@@ -11,7 +11,9 @@ by one: a fifth is held out for dev and test, and the largest group goes to trai
 """
 
 import collections
+import contextlib
 import hashlib
+import io
 import os
 import pathlib
 import re
@@ -27,6 +29,7 @@ from .list_formats import Columns, Lines, open_list
 from .records import SPLITS, Row
 
 SplitBy = Literal["speakers", "texts"]
+MIXED = "mul"  # the code of ISO 639-2 for several languages
 
 
 class ManifestError(ValueError):
@@ -36,7 +39,7 @@ class ManifestError(ValueError):
 def read(
     path: str | os.PathLike[str],
     *,
-    language: str,
+    language: str | None,
     split_seed: int,
     vocabulary: Vocabulary | None = None,
     audio_suffix: str | None = None,
@@ -46,13 +49,13 @@ def read(
     speakers: dict[str, str] | None = None,
     written: dict[str, Columns] | None = None,
     rules: TableRules = CURRENT_RULES,
-    use_language_column: bool = False,
 ) -> list[Row]:
     """Loads a manifest.
 
     Args:
         path: a file or folder in any format of `list_formats`.
-        language: see ``text.normalize``.
+        language: of all lines, see ``text.normalize``; with `MIXED` each line has its own. None
+            follows the column ``language``, and without one stands for English.
         split_seed: seed of the hash that splits lines without a ``split``.
         vocabulary: characters that texts may have; any if ``None``.
         audio_suffix: makes a path of a name when there is no column ``audio``.
@@ -62,7 +65,6 @@ def read(
         speakers: collects the manifest's speakers, by utterance name.
         written: collects the columns as the manifest has them, by utterance name.
         rules: the edition of the rules for reading tables; a run keeps the one it began with.
-        use_language_column: whether a line's column ``language`` overrides `language`.
 
     Returns:
         One row per usable line. A repeated name gets its start time, line number or both appended.
@@ -71,6 +73,7 @@ def read(
         ManifestError: if the file is missing, empty or of unknown format, or a line is unusable.
     """
     path = pathlib.Path(path)
+    language = language or find_language(path, rules) or "en"
     rows: list[Row] = []
     groups: dict[int, tuple[str, str, str]] = {}  # speaker, file and name of rows without a split
     names: set[str] = set()
@@ -85,8 +88,8 @@ def read(
                 raise columns
             if audio_suffix is not None:
                 columns.setdefault("audio", f"{columns['name']}{audio_suffix}")
-            stated_language = find_code(str(columns.get("language") or ""))
-            row_language = stated_language if use_language_column and stated_language else language
+            stated_language = read_language(columns)
+            row_language = (stated_language or language) if language == MIXED else language
             row = make_row(path, number, columns, row_language)
             if vocabulary is not None and (unknown := vocabulary.unknown(row.text)):
                 raise ValueError(
@@ -131,6 +134,26 @@ def read(
     if unsplit is not None:
         unsplit += [rows[index].name for index in groups]
     return rows
+
+
+def find_language(path: str | os.PathLike[str], rules: TableRules = CURRENT_RULES) -> str | None:
+    """Returns the code in a manifest's column ``language``, `MIXED` for several, or None for none.
+
+    An unreadable manifest has none. Its faults and notices are left to `read`.
+    """
+    try:
+        with contextlib.redirect_stderr(io.StringIO()):
+            lines = open_lines(pathlib.Path(path), rules)
+            codes = {read_language(columns) for _, columns in lines if isinstance(columns, dict)}
+    except (ValueError, OSError):
+        return None
+    codes.discard("")
+    return MIXED if len(codes) > 1 else next(iter(codes), None)
+
+
+def read_language(columns: Columns) -> str:
+    """Returns the code of the language that a line states; empty if it states none."""
+    return find_code(str(columns.get("language") or ""))
 
 
 def _may_be_damaged(text: str, stated_language: str) -> bool:

@@ -9,7 +9,7 @@ from ...core.files.table_rules import CURRENT_RULES
 from ..config import private_paths
 from ..config.run import DataConfig
 from ..text import Vocabulary
-from . import corpus, data_sources
+from . import corpus, data_sources, manifest_file
 from .corpus import Corpus
 
 
@@ -17,7 +17,7 @@ def open_data(
     source: str | os.PathLike[str] | Mapping[str, Any] = "prompts",
     *,
     sample_rate: int = 8000,
-    language: str = "en",
+    language: str | None = None,
     vocabulary: Vocabulary | None = None,
     on_error: Literal["raise", "skip"] = "raise",
     columns: tuple[str, str] = ("speech", "text"),
@@ -34,8 +34,8 @@ def open_data(
             - random-access data sources under the keys "train", "dev" and "test", such as those of
               ``tfds.data_source``. Integer samples are read as 16-bit audio.
         sample_rate: rate in Hz to which all recordings are resampled.
-        language: language code for texts without a column ``language``. "en" spells out digits and
-            keeps the letters a to z; any other code keeps all letters.
+        language: language code of all texts; by default a manifest's column ``language``, or else
+            "en", which spells out digits and keeps the letters a to z. Others keep all letters.
         vocabulary: the labels of a trained model; by default all characters of the texts.
         on_error: whether an unusable recording or text is an error, or is skipped with a warning.
         columns: for data sources, the keys of an example's samples and of its text.
@@ -54,6 +54,9 @@ def open_data(
     """
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
+    if language is None and isinstance(source, str | os.PathLike) and source != "prompts":
+        language = manifest_file.find_language(source)
+    language = language or "en"
     config = DataConfig(
         corpus=private_paths.HIDDEN,
         language=language,

@@ -87,6 +87,13 @@ def read_sentences(
     return Sentences(kept, list(held_out))
 
 
+def find_language(sources: Sequence[str]) -> str:
+    """Returns the code in the column ``language`` of the lists among `sources`; by default "en"."""
+    codes = {manifest_file.find_language(source) for source in sources if source != "prompts"}
+    stated = [code for code in codes if code is not None]
+    return manifest_file.MIXED if len(stated) > 1 else next(iter(stated), "en")
+
+
 def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]:
     """Labels of sentences, cut to `LONGEST` between words.
 

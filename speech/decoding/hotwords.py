@@ -31,7 +31,7 @@ def add_to_graph(search: WordSearch, folder: Path, bias: Bias) -> WordSearch:
         bias: the hotwords and the domain.
     """
     graph = search.graph
-    for model, is_list in _ngram_models(bias, search.model.data.language):
+    for model, is_list in _ngram_models(bias, search.model.data.text_language):
         words = model.words[len(SPECIAL) :]
         lexicon = pronunciations.of_run(folder, None, words)
         added = decoding_graph.build(lexicon, model, search.model.tying)

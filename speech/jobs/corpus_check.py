@@ -41,8 +41,8 @@ class Check(NamedTuple):
     faults: list[str]  # of a line each
 
 
-def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
-    """Checks a manifest and all its recordings; for `language` see `text.normalize`.
+def check(path: str | os.PathLike[str], *, language: str | None = None) -> Check:
+    """Checks a manifest and all its recordings; for `language` see `manifest_file.read`.
 
     Raises:
         ManifestError: if the manifest has an unknown format or no usable line.

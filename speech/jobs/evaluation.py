@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
 from ..features import mel
 from ..reports.summary import PromptResult
-from ..scoring import word_error
+from ..scoring import numerals, word_error
 from ..transcript import Transcript
 
 PART_MINUTES = 10.0  # of speech in memory at once
@@ -30,6 +30,7 @@ class Evaluation(NamedTuple):
     errors: word_error.WordErrorRate
     transcripts: list[Transcript]  # in the order of the recordings
     real_time_factor: float  # seconds of computing per second of speech, compilation excluded
+    references: Sequence[str] = ()  # as they were scored, if numerals have changed any
 
 
 def evaluate(
@@ -39,6 +40,7 @@ def evaluate(
     timed: bool = True,
     beam: int = 1,
     language_models: FusedModels | None = None,
+    written: Mapping[int, str] | None = None,
 ) -> Evaluation:
     """Transcribes recordings with a transducer and scores them against their references.
 
@@ -48,6 +50,7 @@ def evaluate(
         timed: see `evaluate_reader`.
         beam: beam width; 1 is greedy search.
         language_models: for shallow fusion in the beam search.
+        written: see `evaluate_reader`.
     """
     transcribe = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
 
@@ -56,7 +59,7 @@ def evaluate(
             options["moments"] = utterances.moments_of(part)
         return transcribe([utterance.waveform for utterance in part], **options)
 
-    result = _evaluate(partial(read, cached=True), utterances, timed=False)
+    result = _evaluate(partial(read, cached=True), utterances, written, timed=False)
     return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
 
 
@@ -65,6 +68,7 @@ def evaluate_reader(
     utterances: Sequence[Utterance],
     *,
     timed: bool = True,
+    written: Mapping[int, str] | None = None,
 ) -> Evaluation:
     """Transcribes recordings with any recognizer and scores them against their references.
 
@@ -75,11 +79,27 @@ def evaluate_reader(
         utterances: recordings with texts, at the sample rate that `read` expects.
         timed: decodes a few minutes again to measure speed without compilation; otherwise the
             real-time factor is NaN.
+        written: the English references that have numerals, as they are written, by their index.
     """
-    return _evaluate(lambda part: read([x.waveform for x in part]), utterances, timed=timed)
+    return _evaluate(
+        lambda part: read([x.waveform for x in part]), utterances, written, timed=timed
+    )
 
 
-def _evaluate(read: _Read, utterances: Sequence[Utterance], *, timed: bool) -> Evaluation:
+def score(
+    texts: Sequence[str], transcripts: list[Transcript], written: Mapping[int, str] | None
+) -> Evaluation:
+    """Scores transcripts against normalized texts, or against `written` where that has an entry."""
+    hypotheses, references = [transcript.text for transcript in transcripts], list(texts)
+    for index, text in (written or {}).items():
+        references[index] = numerals.spell_as_heard(text, hypotheses[index])
+    errors = word_error.word_error_rate(references, hypotheses)
+    return Evaluation(errors, transcripts, math.nan, references if written else ())
+
+
+def _evaluate(
+    read: _Read, utterances: Sequence[Utterance], written: Mapping[int, str] | None, *, timed: bool
+) -> Evaluation:
     if not len(utterances):
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):
@@ -94,11 +114,8 @@ def _evaluate(read: _Read, utterances: Sequence[Utterance], *, timed: bool) -> E
             transcripts |= zip(part.tolist(), decoded, strict=True)
             amount.report(minutes[len(transcripts) - 1])
     ordered = [transcripts[index] for index in range(len(utterances))]
-    errors = word_error.word_error_rate(
-        utterances.texts, [transcript.text for transcript in ordered]
-    )
-    real_time_factor = _measure_speed(read, utterances) if timed else float("nan")
-    return Evaluation(errors, ordered, real_time_factor)
+    result = score(utterances.texts, ordered, written)
+    return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
 
 
 def _measure_speed(read: _Read, utterances: Sequence[Utterance]) -> float:
@@ -128,10 +145,13 @@ def showcase(
     """
     order = np.random.default_rng(seed).permutation(len(utterances))
     by_length = sorted(order, key=lambda index: not is_sentence(utterances[index].text))
-    return [
-        prompt_result(utterances[index], evaluation.transcripts[index])
-        for index in by_length[:number]
-    ]
+    shown = []
+    for index in by_length[:number]:
+        utterance = utterances[index]
+        if evaluation.references:
+            utterance = utterance._replace(text=evaluation.references[index])
+        shown.append(prompt_result(utterance, evaluation.transcripts[index]))
+    return shown
 
 
 def is_sentence(text: str) -> bool:

@@ -85,6 +85,7 @@ def train(config: HybridRun) -> Hybrid:
     source_data = None if config.start_from is None else hybrid_source.read_data(config.start_from)
     data = training_data.as_begun(config.data, folder, source_data)
     config = dataclasses.replace(config, data=data)
+    config.check()  # again, since the manifest may have named a language that the lexicon lacks
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder, upgrade=upgrade_config)
     corpus = training_data.load_corpus(config.speech)
@@ -95,7 +96,7 @@ def train(config: HybridRun) -> Hybrid:
         splits.append(corpus.test)
     words = sorted({word for split in splits for text in split.texts for word in text.split()})
     if source is None or config.start_from is None:
-        run_lexicon = pronunciations.load(config.lexicon, words, language=config.data.language)
+        run_lexicon = pronunciations.load(config.lexicon, words, language=config.data.text_language)
     else:
         run_lexicon = pronunciations.of_run(config.start_from, None, words)
     folder = runner.open_run(config, folder, training_data.digest(corpus), upgrade=upgrade_config)

@@ -29,13 +29,14 @@ def score(folder: Path, command: str) -> None:
     corpus = training_data.load_corpus(config.speech)
     if not len(corpus.test):
         return
-    result = _evaluate(folder, corpus.test)
+    written = training_data.find_numerals(config.speech, corpus.test)
+    result = _evaluate(folder, corpus.test, written)
     params = hybrid.read_run(folder).params["params"]
     run = run_report.summarize(config, folder / PACKED, params, corpus, result)
     loss_caption = _LOSS + _MMI * bool(config.mmi)
     # An adapted export is scored on the same recordings, to show what the run changed.
     if config.start_from is not None and hybrid_source.is_export(config.start_from):
-        before = _evaluate(config.start_from, corpus.test)
+        before = _evaluate(config.start_from, corpus.test, written)
         run = run._replace(errors_before=before.errors)
         prompts, remarks = run_report.compare(corpus.test, before, result, loss_caption)
     else:
@@ -45,8 +46,10 @@ def score(folder: Path, command: str) -> None:
     run_report.show(folder, run._replace(command=command), prompts, log, remarks)
 
 
-def _evaluate(folder: Path, utterances: Utterances) -> evaluation.Evaluation:
+def _evaluate(
+    folder: Path, utterances: Utterances, written: dict[int, str]
+) -> evaluation.Evaluation:
     """Scores the hybrid in `folder` on recordings, in NumPy."""
     search = word_search.open_run(folder, model=packed_hybrid.read(folder / PACKED))
     read = functools.partial(word_search.transcribe, search)
-    return evaluation.evaluate_reader(read, utterances, timed=False)
+    return evaluation.evaluate_reader(read, utterances, timed=False, written=written)

@@ -24,6 +24,7 @@ from ..graphs import lexicon
 from ..graphs.lexicon import Lexicon
 from ..runtime import packed_hybrid
 from ..runtime.packed_hybrid import PackedHybrid
+from ..training import training_data
 from ..training.hybrid import hybrid_targets
 from ..training.hybrid.hybrid_targets import Targets
 
@@ -61,8 +62,9 @@ def read(config: HybridRun) -> Hybrid:
             f"`--model {config.start_from}` has another encoder than {config.model.encoder}; train "
             "that first without `--mmi` and `--quantize`, then go on from it."
         )
+    data = training_data.as_begun(config.data, config.folder, read_data(config.start_from))
     for name in ("sample_rate", "normalization", "language"):
-        there, here = getattr(source.data, name), getattr(config.data, name)
+        there, here = getattr(source.data, name), getattr(data, name)
         if there != here:
             raise ValueError(
                 f"`data.{name}` must be {there}, that of `--model {config.start_from}`, got {here}."

@@ -9,6 +9,7 @@ calibrating its clips on training sentences; the packed file then holds integer 
 With zero steps it is only calibrated.
 """
 
+import dataclasses
 import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -19,7 +20,7 @@ import numpy as np
 import optax
 
 from ...core.quantization.sites import deploy_variables
-from ...core.runs import data_digest, folder_lock
+from ...core.runs import data_digest, folder_lock, run_folder
 from ...core.training import runner
 from ...core.training.runner import Model
 from .. import families
@@ -59,7 +60,7 @@ def train(config: LanguageModelRun) -> Perplexity:
     """
     config.check()
     folder = config.folder
-    config = runner.as_begun(config, folder)
+    config = runner.as_begun(_settle_language(config), folder)
     runner.check_run(config, folder)
     if pretrained := families.find(config.labels_of).pretrained:
         # Such a model writes capitals and punctuation, so the text is taken as it is.
@@ -133,6 +134,14 @@ def _starting_variables(
         return {"params": params}
     clips = calibrate(model, params, _batches(config, encoded), lambda batch: (batch["labels"],))
     return {"params": params, "clips": clips}
+
+
+def _settle_language(config: LanguageModelRun) -> LanguageModelRun:
+    """Fills in the language with which the run began, or for a new run that of its text."""
+    language = config.language
+    if language is None and (config.folder / "config.json").exists():
+        language = run_folder.read_config(config.folder).get("language")
+    return dataclasses.replace(config, language=language or sentences.find_language(config.text))
 
 
 def _batches(config: LanguageModelRun, encoded: list[np.ndarray]) -> sentences.SentenceBatches:

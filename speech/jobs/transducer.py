@@ -112,7 +112,9 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     best = recognizer_of(trained.model)
     shared = best._replace(config=private_paths.hide_transducer(config))
     runner.write_once(lambda: recognizer.save(folder / PACKED, shared))
-    return score(folder, recognizer.load(folder / PACKED), data, command, trained.seconds)
+    written = training_data.find_numerals(config, data.test)
+    packed = recognizer.load(folder / PACKED)
+    return score(folder, packed, data, command, trained.seconds, written=written)
 
 
 def tell_of_deletions(config: AugmentationConfig) -> None:
@@ -184,6 +186,7 @@ def score(
     beam: int = 1,
     language_models: FusedModels | None = None,
     search: str | None = None,
+    written: dict[int, str] | None = None,
 ) -> evaluation.Evaluation:
     """Scores a packed recognizer on the test recordings, prints the result and writes the report.
 
@@ -196,9 +199,12 @@ def score(
         beam: beam width; 1 is greedy search.
         language_models: for shallow fusion in the beam search.
         search: description of the search, for the report; by default its beam width.
+        written: the test texts that have numerals, see `training_data.find_numerals`.
     """
     data_digest.tell(folder, training_data.digest(data, model.config.model.trunk))
-    result = evaluation.evaluate(model, data.test, beam=beam, language_models=language_models)
+    result = evaluation.evaluate(
+        model, data.test, beam=beam, language_models=language_models, written=written
+    )
     if not processes.is_first():
         return result
     run = run_report.summarize(model.config, folder / PACKED, model.params["params"], data, result)

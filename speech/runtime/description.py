@@ -15,7 +15,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
     model = config.model
     return {
         "sample_rate": config.data.sample_rate,
-        "language": config.data.language,
+        "language": config.data.text_language,
         "frame_seconds": filter_bank.HOP_SECONDS * filter_bank.STACK * model.reduction,
         "longest_seconds": model.longest_seconds,
         "reduction": model.reduction,

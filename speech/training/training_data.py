@@ -1,13 +1,16 @@
 """Training data of a run, as batches of all learners or of each one.
 
-Options left open (how the manifest is split, buckets for long recordings) are resolved when a run
-begins and stored in its configuration. `as_begun` restores them when the same command resumes.
+Options left open (the language, how the manifest is split, buckets for long recordings) are
+resolved when a run begins, and stored in its configuration. `as_begun` restores them on resuming.
 """
 
+import contextlib
 import dataclasses
 import functools
+import io
 import math
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,10 +25,11 @@ from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
 from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
+from ..corpora.list_formats import Columns
 from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
-from ..text import Vocabulary
+from ..text import Vocabulary, normalize, remove_marks
 from . import loader, sides
 from .batch_reading import Encode
 
@@ -100,8 +104,10 @@ def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None
     return other.as_test()
 
 
-def load_rows(config: SpeechConfig) -> list[Row]:
+def load_rows(config: SpeechConfig, written: dict[str, Columns] | None = None) -> list[Row]:
     """The manifest rows of a run's corpus: one for each utterance, and any that were skipped.
+
+    `written` collects a manifest's columns as they are in the file, by the names of the rows.
 
     Raises:
         ValueError: if the manifest cannot be read.
@@ -112,10 +118,30 @@ def load_rows(config: SpeechConfig) -> list[Row]:
         config.data.corpus,
         language=config.data.language,
         split_seed=0,
+        written=written,
         skipped=[] if config.data.on_error == "skip" else None,
         split_by=config.data.split_by or SPLIT_BY,
         rules=config.data.table_rules,
     )
+
+
+def find_numerals(config: SpeechConfig, utterances: Utterances) -> dict[int, str]:
+    """Finds the English texts whose digits were spelled one by one, which the speaker may not have.
+
+    Returns:
+        Those texts as the run's manifest has them, by their index in `utterances`.
+    """
+    written: dict[str, Columns] = {}
+    with contextlib.redirect_stderr(io.StringIO()):  # loading the corpus gave its notices already
+        rows = load_rows(config, written)
+    by_name = {}
+    for row in rows if written else ():
+        text = remove_marks(str(written[row.name]["text"]))
+        if re.search("[0-9]", text) and normalize(text, language="en") == row.text:
+            by_name[row.name] = text
+    if not by_name:  # then no audio needs to be loaded for the names
+        return {}
+    return {i: by_name[x.name] for i, x in enumerate(utterances) if x.name in by_name}
 
 
 def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = None) -> DataConfig:
@@ -137,8 +163,12 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
             data = dataclasses.replace(data, buckets=kept.buckets)
         data = dataclasses.replace(data, letters=data.letters or kept.letters)
     begun = kept or DataConfig()
+    language = data.language or begun.language
+    if language is None and data.corpus != "prompts":
+        language = manifest_file.find_language(data.corpus, begun.table_rules)
     return dataclasses.replace(
         data,
+        language=language or (source or data).text_language,
         split_by=data.split_by or begun.split_by or SPLIT_BY,
         table_rules=begun.table_rules,
         whole_recordings=begun.whole_recordings,

@@ -119,8 +119,6 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
         )
     model = dataclasses.replace(config.model, **_sizes(source.model))
     kept = {name: getattr(source.data, name) for name in FEATURES}
-    if config.data.language == DataConfig().language:
-        kept["language"] = source.data.language
     data = dataclasses.replace(config.data, letters=letters, **kept)
     return dataclasses.replace(config, model=model, data=data)
 

@@ -84,7 +84,7 @@ def _start_flat(
 ) -> FrameAlignment:
     if num_pdfs is not None and num_pdfs < 1:
         raise ValueError(f"`num_pdfs` must be positive, got {num_pdfs}.")
-    language = (corpus.data_config or DataConfig()).language
+    language = (corpus.data_config or DataConfig()).text_language
     name = os.fspath(lexicon or ("cmu" if language == "en" else "graphemic"))
     if name == "cmu" and language != "en":
         raise ValueError(f"`lexicon` cmu is English, but the corpus is {language}; leave it out.")
@@ -118,5 +118,5 @@ def _align_by_model(corpus: Corpus, words: Sequence[str], model: str) -> FrameAl
         hybrid.tying,
         spoken,
         stored_paths.find(run_folder.read_config(folder)["lexicon"], folder),
-        hybrid.data.language,
+        hybrid.data.text_language,
     )

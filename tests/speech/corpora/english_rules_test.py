@@ -46,11 +46,19 @@ def test_english_gives_no_notice(tmp_path):
         assert read_texts(path) == ["it's five i'm sure", "cafe"]
 
 
-def test_the_column_overrides_the_option_on_request(tmp_path):
-    rows = ("так", "uk"), ("ત્રણ", "Gujarati"), ("Café 2", "en-GB"), ("Schön", "")
-    with logs.logs_nothing():
-        texts = read_texts(write_manifest(tmp_path, *rows), "de", use_language_column=True)
-    assert texts == ["так", "ત્રણ", "cafe two", "schön"]
+@pytest.mark.parametrize(
+    ("rows", "language", "texts"),
+    [
+        ([("Café 2", "")], None, ["cafe two"]),
+        ([("Café 2", "en-GB"), ("3", "")], "en", ["cafe two", "three"]),
+        ([("Schön", "German"), ("Maße 3", "")], "de", ["schön", "maße 3"]),
+        ([("так", "uk"), ("Café 2", "en"), ("Schön", "")], "mul", ["так", "cafe two", "schön"]),
+    ],
+)
+def test_the_column_decides_by_default(tmp_path, rows, language, texts):
+    path = write_manifest(tmp_path, *rows)
+    assert manifest_file.find_language(path) == language
+    assert read_texts(path, None) == texts
 
 
 def test_sentences_for_a_language_model_name_the_option(tmp_path):

@@ -105,3 +105,11 @@ def test_an_epoch_is_shuffled_once(monkeypatch):
     for _ in range(4):
         next(batches)
     assert seeds == [[7, 0], [7, 1]]
+
+
+def test_the_column_of_a_list_gives_the_language(tmp_path):
+    text, german = tmp_path / "text.txt", tmp_path / "german.tsv"
+    text.write_text("\n".join(LINES))
+    german.write_text("audio\ttext\tlanguage\na.wav\tja\tde\n")
+    assert sentences.find_language(["prompts", str(text)]) == "en"
+    assert sentences.find_language([str(text), str(german)]) == "de"

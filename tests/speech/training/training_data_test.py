@@ -87,7 +87,7 @@ def test_what_would_stop_a_run_is_refused_first(config):
 def test_a_run_keeps_what_it_decided_when_it_began(tmp_path):
     data = DataConfig(corpus="list.tsv")
     new = training_data.as_begun(data, tmp_path)
-    assert new == replace(data, split_by="speakers", table_rules=CURRENT_RULES)
+    assert new == replace(data, language="en", split_by="speakers", table_rules=CURRENT_RULES)
     begun = replace(new, buckets=(*data.buckets, (16.0, 4)), letters="ab")
     (tmp_path / "config.json").write_text(json.dumps({"data": run_folder.as_json(begun)}))
     assert training_data.as_begun(data, tmp_path) == begun
@@ -153,3 +153,19 @@ def test_a_new_run_reads_joined_files_whole_and_a_stored_one_keeps_its_data(tmp_
     with pytest.warns(UserWarning, match="is read only up to 1.0 s"):
         assert seconds(tmp_path) == [1]
     assert seconds(tmp_path / "new") == [2]
+
+
+@pytest.mark.parametrize(
+    ("option", "column", "of_source", "expected"),
+    [
+        (None, "", None, "en"),
+        (None, "", "fr", "fr"),
+        (None, "de", "en", "de"),
+        ("en", "de", "fr", "en"),
+    ],
+)
+def test_a_new_run_settles_its_language(option, column, of_source, expected, tmp_path):
+    (tmp_path / "a.tsv").write_text(f"audio\ttext\tlanguage\na.wav\tja\t{column}\n")
+    data = DataConfig(corpus=str(tmp_path / "a.tsv"), language=option)
+    source = DataConfig(language=of_source) if of_source else None
+    assert training_data.as_begun(data, tmp_path / "run", source).language == expected

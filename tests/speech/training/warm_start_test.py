@@ -38,7 +38,7 @@ def test_what_does_not_fit_is_refused():
 
 def test_a_run_takes_over_letters_sizes_and_features():
     small = SpeechConfig().model
-    data = DataConfig(sample_rate=16000, language="de")
+    data = DataConfig(sample_rate=16000)
     source = SpeechConfig(data=data, model=replace(small, encoder_size=7, dropout=0.9))
     config = replace(CONFIGS["demo"].config, start_from="runs/a")
     found = take_over(config, source, "ab")
@@ -46,7 +46,7 @@ def test_a_run_takes_over_letters_sizes_and_features():
         config.model,
         **{**vars(source.model), "dropout": 0.0, "embedding_dropout": 0.0, "dropconnect": 0.0},
     )
-    assert (found.data.sample_rate, found.data.language, found.data.letters) == (16000, "de", "ab")
+    assert (found.data.sample_rate, found.data.letters) == (16000, "ab")
     assert found.data.buckets == config.data.buckets
     assert take_over(found, source, "ab") == found  # as the same command gives it again
 
