@@ -36,8 +36,7 @@ class Arguments:
     channel: int | None = None
     """Audio channel that contains the speech, starting at 1. Required for multi-channel audio."""
     audio_stream: int | None = None
-    """Audio stream of a video file, starting at 1. Defaults to the stream that media players
-    select."""
+    """Audio stream (track) that contains the speech, starting at 1, if the file has several."""
     run: Annotated[Path, spellings.flag("--model", "--run", "--pretrained", metavar="MODEL")] = (
         Path(hybrid_folder.ENGLISH.name)
     )

@@ -22,7 +22,7 @@ _PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the
 _OPTIMIZER = WhisperOptimizer(steps=50, peak_learning_rate=2e-3)
 _WHAT_NEXT = """
 What to try next:
-  gossamer transcribe --model parakeet FILE   your own recording, by the best recognizer (2.5 GB)
+  gossamer transcribe FILE                    your own recording, by Parakeet (a 2.5 GB download)
   gossamer train parakeet --help              adapt that one to your recordings
   gossamer paper                              test the claims of the ten papers
   python examples/gossip_with_modules.py      gossip in flax and equinox; in a checkout

@@ -74,7 +74,7 @@ papers.
 {commands}
 
 examples:
-  gossamer transcribe --model parakeet recording.wav
+  gossamer transcribe recording.wav
   gossamer train parakeet --data calls.tsv --run runs/calls
   gossamer paper 2110.11199
   srun gossamer --cluster slurm train vision --model resnet18 --learners 16

@@ -7,15 +7,12 @@ from typing import Annotated, Any, Literal, TypeVar
 
 import tyro
 
-from ..core.guards import user_warnings
-from ..speech.config import bundled, hybrid_folder
+from ..speech.config import bundled
 from ..speech.decoding.options import BiasOptions, ParakeetOptions, WhisperOptions
 from ..speech.decoding.options import GraphOptions as GraphOptions
 from ..speech.decoding.options import SearchOptions as SearchOptions
 
 Parsed = TypeVar("Parsed", bound=SearchOptions)
-# Command lines of releases up to 0.4.0 could give these to a hybrid, which has no use for them.
-_IGNORED_BY_HYBRIDS = ("language_weight", "source_weight", "length_reward")
 
 
 def parse_search(
@@ -109,10 +106,9 @@ def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> 
             if refusal := family.explain_refusal(name, flag, model):
                 raise ValueError(refusal)
             owners = " or ".join(other.name for other in families.FAMILIES if name in other.options)
-            mismatch = f"`{flag}` is for {owners}, and {model} is {family.name}"
-            if name not in _IGNORED_BY_HYBRIDS or hybrid_folder.find(model) is None:
-                raise ValueError(f"{mismatch}; {family.advice}.")
-            user_warnings.warn(f"{mismatch}, so it has no effect; {family.advice}.")
+            raise ValueError(
+                f"`{flag}` is for {owners}, and {model} is {family.name}; {family.advice}."
+            )
     return taken
 
 

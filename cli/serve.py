@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 import tyro
 
 from ..core import spellings
-from ..speech.config import bundled, default_model, hybrid_folder
+from ..speech.config import default_model
 from ..speech.server.settings import Access, Limits, parse_host, parse_origin
 from ._parsing import parse
 from .search import ModelOptions, load_options, parse_search
@@ -21,10 +21,10 @@ keeps the model loaded, and prints its URL when it is ready. On SIGTERM or Ctrl-
 requests in progress and exits. A second signal stops it immediately.
 
 examples:
-  gossamer serve --model parakeet
+  gossamer serve
   gossamer serve --model whisper-base --port 9000 --words names.txt
-  gossamer serve --model parakeet --any-model --allow-origin http://localhost:3000
-  gossamer serve --model parakeet --host 0.0.0.0 --key-file key.txt"""
+  gossamer serve --any-model --allow-origin http://localhost:3000
+  gossamer serve --host 0.0.0.0 --key-file key.txt"""
 _COMMON = ("--model", "--host", "--port", "--key-file", "--language", "--words")
 _EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
 
@@ -37,8 +37,8 @@ class Arguments(ModelOptions, Limits):
         str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
     ] = None
     """Model to serve: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
-    of a Parakeet or Whisper model, or your own run folder, model file or export. The default is the
-    same as for `gossamer transcribe`."""
+    of a Parakeet or Whisper model, or your own run folder, model file or export. The bundled
+    `english` needs no download. The default is that of `gossamer transcribe`: Parakeet."""
     run: Annotated[Path | None, spellings.HIDDEN] = None
     """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
@@ -68,8 +68,7 @@ class Arguments(ModelOptions, Limits):
     @property
     def model(self) -> str:
         """The name or the path of the model."""
-        default = bundled.ENGLISH if self.is_transducer else hybrid_folder.ENGLISH.name
-        return str(self.run or self.pretrained or default_model.read() or default)
+        return str(self.run or self.pretrained or default_model.read() or default_model.PARAKEET)
 
 
 def _parse(words: list[str]) -> Arguments:

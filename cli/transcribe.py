@@ -10,7 +10,7 @@ import tyro
 
 from ..core import spellings
 from ..core.guards.texts import show
-from ..speech.config import bundled, default_model, hybrid_folder
+from ..speech.config import default_model, hybrid_folder
 from ..speech.pipeline.options import Options
 from ._parsing import parse
 from .search import GraphOptions, ModelOptions, load_options, parse_search
@@ -19,17 +19,16 @@ DESCRIPTION = """Transcribe audio files or folders to text, subtitles, tables or
 
 examples:
   gossamer transcribe recording.wav
-  gossamer transcribe --model parakeet --set-default recording.wav
-  gossamer transcribe --model parakeet --format srt --output subtitles videos/
-  gossamer transcribe --model parakeet --domain minutes.txt meeting.wav
+  gossamer transcribe --format srt --output subtitles videos/
+  gossamer transcribe --domain minutes.txt meeting.wav
   gossamer transcribe --model whisper-base --words names.txt --language de call.wav
   gossamer transcribe --model runs/demo --times *.flac
   gossamer transcribe --beam 8 --nbest 5 recording.wav
-  gossamer transcribe --beam 8 --language-model runs/external recording.wav
+  gossamer transcribe --model runs/demo --beam 8 --language-model runs/external recording.wav
   gossamer transcribe --stream recording.wav
   gossamer transcribe --runtime onnx --model exported recording.wav
-  gossamer transcribe --model english-transducer recording.wav
-  arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
+  gossamer transcribe --model english --set-default recording.wav
+  arecord -r 16000 -f S16_LE -t wav | gossamer transcribe --stream -"""
 _COMMON = (
     "--model",
     "--example",
@@ -52,15 +51,15 @@ class Arguments(ModelOptions, Options):
     """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
     search for them, or `-` for standard input."""
     example: bool = False
-    """Transcribe a bundled example recording (a telephone prompt)."""
+    """Transcribe a bundled telephone prompt, by default with `english`, which needs no download."""
     pretrained: Annotated[
         str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
     ] = None
     """Model to use: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
     of a Parakeet or Whisper model, or your own run folder, model file or export. The bundled models
     are `english`, `english-transducer`, and the single-speaker `hybrid` and `prompts`. Defaults to
-    `$GOSSAMER_MODEL`, then the model saved by `--set-default`, then `english` (`english-transducer`
-    with `--beam` or `--stream`)."""
+    `$GOSSAMER_MODEL`, then the model saved by `--set-default`, then `parakeet`, whose first use
+    downloads 2.5 GB."""
     set_default: bool = False
     """Save `--model` as your default model for this command and `gossamer serve`."""
     run: Annotated[Path | None, spellings.HIDDEN] = None
@@ -73,9 +72,9 @@ class Arguments(ModelOptions, Options):
 
     @property
     def model(self) -> str:
-        """The run folder, or the name of the bundled model."""
-        transducer = self.is_transducer or self.stream or self.runtime == "onnx"
-        default = bundled.ENGLISH if transducer else hybrid_folder.ENGLISH.name
+        """The name or the path of the model."""
+        is_only_example = self.example and not self.audio
+        default = hybrid_folder.ENGLISH.name if is_only_example else default_model.PARAKEET
         return str(self.run or self.pretrained or default)
 
 
@@ -84,7 +83,7 @@ def _parse(words: list[str]) -> Arguments:
     if parsed.run or parsed.pretrained:
         return parsed
     if parsed.set_default:
-        raise ValueError("`--set-default` needs a model; add `--model parakeet` or its like.")
+        raise ValueError("`--set-default` needs a model; add `--model english` or its like.")
     return dataclasses.replace(parsed, pretrained=default_model.read())
 
 
@@ -93,11 +92,16 @@ def main(words: list[str]) -> int:
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
-    if arguments.example:
-        arguments = dataclasses.replace(arguments, audio=(_EXAMPLE, *arguments.audio))
-    if not (arguments.audio or arguments.set_default):
+    if not (arguments.audio or arguments.example or arguments.set_default):
         raise ValueError(
             "no audio file given; name one or more, as in `gossamer transcribe a.wav`."
+        )
+    if arguments.nbest < 1:
+        raise ValueError(f"`--nbest` must be at least 1, got {arguments.nbest}.")
+    if arguments.runtime == "onnx" and not (arguments.run or os.path.isdir(arguments.model)):
+        raise ValueError(
+            "`--runtime onnx` needs `--model FOLDER`, which `gossamer export` writes, as in "
+            "`gossamer export prompts --output exported`."
         )
     arguments.check()
     return _transcribe(arguments, words)
@@ -108,12 +112,12 @@ def _transcribe(arguments: Arguments, words: list[str]) -> int:
     from ..speech import api
     from ..speech.pipeline import batch
 
+    # Mistakes in paths and outputs are told first, since the model may need a long download.
+    paths = [_EXAMPLE, *arguments.audio] if arguments.example else arguments.audio
+    plan = batch.make_plan(paths, arguments, prefix="gossamer: ") if paths else None
     name = arguments.run or arguments.model
     options = load_options(arguments, name, words)
-    _check(arguments)
-    has_chosen = arguments.run or arguments.pretrained or default_model.is_chosen()
-    if not has_chosen and sys.stderr.isatty():  # programs and logs are not advised
-        _advise()
+    _check_nbest(arguments)
     engine = api.load(name, runtime=arguments.runtime, **options).engine
     if arguments.stream and engine.start_stream is not None:
         engine.start_stream(arguments.part_seconds)  # refuses a model or step that cannot stream
@@ -123,28 +127,13 @@ def _transcribe(arguments: Arguments, words: list[str]) -> int:
         show(f"gossamer: {name} is your default model; {path} keeps that.", file=sys.stderr)
         if os.environ.get("GOSSAMER_MODEL"):
             show("gossamer: `GOSSAMER_MODEL` is set, and precedes it; unset that.", file=sys.stderr)
-    if not arguments.audio:
+    if plan is None:
         return 0
     return batch.run(
-        arguments.audio,
+        plan,
         engine,
-        arguments,
-        prefix="gossamer: ",
         part_seconds=arguments.part_seconds,
         model_identity=_identify_model(name, arguments) if arguments.output else None,
-    )
-
-
-def _advise() -> None:
-    """Tells a person who has chosen no model of the good one, and of what it costs."""
-    from ..speech.parakeet import cached
-
-    show(
-        "gossamer: this is the small bundled model; on everyday speech it makes several times the "
-        f"errors of Parakeet, which knows 25 European languages and {cached.describe_first_call()}."
-        "\n  To take Parakeet from now on, add `--model parakeet --set-default`; to keep this "
-        "one, `--model english --set-default`.",
-        file=sys.stderr,
     )
 
 
@@ -170,21 +159,12 @@ def _identify_model(name: str | Path, arguments: Arguments) -> str:
     return f"{in_cache} {journal.describe_files(paths)}"
 
 
-def _check(arguments: Arguments) -> None:
-    """Refuses options that make no sense together."""
+def _check_nbest(arguments: Arguments) -> None:
+    """Refuses more hypotheses than the beam of the model's search holds."""
     from ..speech import families
 
-    if arguments.nbest < 1:
-        raise ValueError(f"`--nbest` must be at least 1, got {arguments.nbest}.")
-    if "beam" not in families.find(arguments.model).options:
-        return
-    if arguments.nbest > arguments.beam:
+    if arguments.nbest > arguments.beam and "beam" in families.find(arguments.model).options:
         raise ValueError(
             f"`--nbest` must be between 1 and `--beam`, got {arguments.nbest} with a beam of "
             f"{arguments.beam}; add `--beam {max(8, arguments.nbest)}`."
-        )
-    if arguments.runtime == "onnx" and not (arguments.run or os.path.isdir(arguments.model)):
-        raise ValueError(
-            "`--runtime onnx` needs `--model FOLDER`, which `gossamer export` writes, as in "
-            "`gossamer export prompts --output exported`."
         )

@@ -15,7 +15,7 @@ import gossamer
 RECORDING = Path(__file__).parents[1] / "speech/prompts/vm-savefolder.flac"
 
 path, text = sys.argv[1:] or (str(RECORDING), "which folder should i save the message to")
-aligned = gossamer.speech.load().align(path, text)
+aligned = gossamer.speech.load("english").align(path, text)
 for word in aligned.words:
     phones = " ".join(
         phone.text for phone in aligned.phones if word.start <= phone.start < word.end

@@ -1,6 +1,7 @@
 """One interface to every recognizer: `load`, then `transcribe`, `align` or `stream`."""
 
 import dataclasses
+import functools
 import os
 import statistics
 from collections.abc import Callable, Iterable, Iterator
@@ -12,7 +13,8 @@ import numpy as np
 from ..core.files import whole_file
 from ..core.guards import user_warnings
 from . import families
-from .audio import channel_choice, downmix, reading
+from .audio import channel_choice, reading, tracks
+from .config import default_model
 from .pipeline import formats, inputs
 from .pipeline.engine import Engine, Result
 from .pipeline.formats import Recording, Segment
@@ -178,14 +180,14 @@ class SpeechRecognizer:
         Args:
             audio: a path, a binary file (read from its current position), or samples.
             sample_rate: of an array of samples, in Hz.
-            channel: counted from 1; by default each channel that is no copy of another, separately.
+            channel: counted from 1 through all tracks; by default each channel that is no copy of
+                another, separately.
             language: for Whisper, the code or English name of the language of this recording; by
                 default the one given to `load`, else it is detected.
             prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`. For Whisper and
                 transducers it must not exceed the `beam` given to `load`.
-            audio_stream: the audio stream (track), counted from 1. By default it is the one that
-                players choose, and a notice is logged if there are others.
+            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
 
         Raises:
             ValueError: if the audio cannot be read, or the model cannot obey an option.
@@ -217,12 +219,12 @@ class SpeechRecognizer:
             recordings: paths, binary files or arrays; or a folder. A folder stands for all
                 recordings below it, sorted by path.
             sample_rate: of the arrays among them, in Hz.
-            channel: counted from 1; by default each channel that is no copy of another, separately.
+            channel: counted from 1 through all tracks; by default each channel that is no copy of
+                another, separately.
             language: for Whisper, the language of all these recordings.
             prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`.
-            audio_stream: the audio stream (track), counted from 1. By default it is the one that
-                players choose, and a notice is logged if there are others.
+            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
             on_error: is given the error of an unreadable recording, which is then skipped. By
                 default the error is raised, after the transcripts before it.
 
@@ -276,17 +278,16 @@ class SpeechRecognizer:
             audio: a path, a binary file, or samples.
             text: the transcript as it is written, with capitals, punctuation and numbers.
             sample_rate: of an array of samples, in Hz.
-            channel: counted from 1; required for multichannel audio.
+            channel: counted from 1 through all tracks; required for multichannel audio.
             lexicon: for a hybrid: `cmu`, `graphemic` or a file; by default the model's own.
-            audio_stream: the audio stream (track), counted from 1. By default it is the one that
-                players choose, and a notice is logged if there are others.
+            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
             progress: is told, again and again, how many seconds of audio have been read.
 
         Raises:
             ValueError: if the audio cannot be read, or the text does not fit it at all.
         """
         source = self._open(audio, sample_rate, audio_stream)
-        blocks = channel_choice.take_one(source.blocks, source.path, channel)
+        blocks = channel_choice.take_one(source.open_tracks(), source.path, channel)
         num_samples = 0
 
         def counted_blocks() -> Iterator[np.ndarray]:
@@ -332,7 +333,7 @@ class SpeechRecognizer:
 
         Args:
             blocks: ``[samples]`` or ``[samples, channels]`` as they arrive, in blocks of any size.
-                Several channels are mixed into one.
+                Each channel is transcribed by itself, and speech on several is written once.
             sample_rate: of the samples, in Hz.
             language: for Whisper, the code or English name of the language of this stream.
             prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
@@ -341,22 +342,22 @@ class SpeechRecognizer:
         """
         pipeline = Pipeline(self.engine, vad=self._vad, language=language, prompt=prompt)
         converted = reading.convert_samples(blocks, sample_rate, self.sample_rate)
-        samples = downmix.mix(converted, "samples")
-        yield from formats.live_segments(pipeline.follow(samples, provisional=provisional))
+        yield from formats.live_segments(pipeline.follow_all(converted, provisional=provisional))
 
     def _open(self, audio: Any, sample_rate: int | None, audio_stream: int | None) -> Source:
         """Opens a recording of any kind, whose samples are read and checked on demand."""
+        rate = self.sample_rate
         if isinstance(audio, str | os.PathLike):
             path = Path(audio)
-            blocks = reading.stream(path, self.sample_rate, audio_stream=audio_stream)
-        elif hasattr(audio, "read"):
+            open_tracks = functools.partial(tracks.stream_all, path, rate, audio_stream)
+            return Source(path, path.stem, open_tracks)
+        if hasattr(audio, "read"):
             name = getattr(audio, "name", None)  # a number for pipes and temporary files
             path = Path(name if isinstance(name, str) else "file")
-            blocks = inputs.read_file(audio, str(path), self.sample_rate, audio_stream)
-        else:
-            path = Path("samples")
-            blocks = reading.convert_samples([audio], sample_rate, self.sample_rate)
-        return Source(path, path.stem, blocks)
+            open_tracks = functools.partial(inputs.open_file, audio, str(path), rate, audio_stream)
+            return Source(path, path.stem, open_tracks)
+        blocks = reading.convert_samples([audio], sample_rate, rate)
+        return Source(Path("samples"), "samples", lambda: [blocks])
 
 
 def _as_transcription(recording: Recording, nbest: int) -> Transcription:
@@ -376,7 +377,7 @@ def _as_transcription(recording: Recording, nbest: int) -> Transcription:
 
 
 def load(
-    model: str | os.PathLike[str] = "english",
+    model: str | os.PathLike[str] = default_model.PARAKEET,
     *,
     runtime: Literal["auto", "jax", "onnx"] = "auto",
     vad: bool = True,
@@ -385,9 +386,9 @@ def load(
     """Loads a speech recognizer.
 
     Args:
-        model: a bundled one (`english`, `english-transducer`); `parakeet`, `whisper-base` and its
-            like; such a model by its name on the Hugging Face hub, its folder or its file; a run
-            folder, a packed transducer, or an export.
+        model: `parakeet`, whose first use downloads 2.5 GB; `whisper-base` and its like; such a
+            model by its name on the Hugging Face hub, its folder or its file; a bundled one
+            (`english`, `english-transducer`); a run folder, a packed transducer, or an export.
         runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, and JAX for
             Parakeet and Whisper.
         vad: whether to skip silence, and to keep of sound that a voice activity detector rejects
@@ -401,13 +402,13 @@ def load(
             `rescore` and `graph_beam`, the pruning threshold of its search in nats (14 by default).
 
     Raises:
-        ValueError: if there is no such model, or it has no such option.
+        ValueError: if there is no such model, it cannot be downloaded, or it has no such option.
 
     Example:
         >>> from importlib.resources import files
         >>> from gossamer.speech import load
         >>> recording = files("gossamer.speech") / "prompts/agent-pass.flac"
-        >>> load().transcribe(recording).text
+        >>> load("english").transcribe(recording).text
         'please enter your password followed by the pound key'
     """
     name = model if isinstance(model, str) else Path(model)

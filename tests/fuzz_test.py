@@ -35,7 +35,8 @@ from gossamer.speech.corpora import alternatives, fisher, manifest_file, sclite
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.graphs import arpa, decoding_graph, graph_decoding, lexicon
 from gossamer.speech.jobs import language_model
-from gossamer.speech.pipeline import batch
+from gossamer.speech.pipeline import transducer
+from gossamer.speech.pipeline.engine import Piece
 from gossamer.speech.runtime import packed_hybrid, packed_transducer
 from gossamer.speech.scoring import word_mapping
 from gossamer.speech.transcriber.transcriber import Search
@@ -128,7 +129,7 @@ def read_kaldi(path):
 
 
 def run_transducer(path):
-    batch.open_transducer(packed_transducer.read(path), Search(), stream=False).read(SOUND)
+    transducer.make_engine(packed_transducer.read(path), Search()).transcribe([Piece(SOUND)], 1)
 
 
 def search_graph(path):

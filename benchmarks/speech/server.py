@@ -81,9 +81,11 @@ class FasterWhisper:
             local_files_only=True,
         )
 
-    def transcribe(self, blocks: Iterator[np.ndarray], task: Task, gone: Future[None]) -> Recording:
+    def transcribe(
+        self, tracks: list[Iterator[np.ndarray]], task: Task, gone: Future[None]
+    ) -> Recording:
         """Transcribes the first channel; each segment stands as one word."""
-        samples = np.concatenate(list(blocks))[:, 0]
+        samples = np.concatenate(list(tracks[0]))[:, 0]
         segments, _ = self._model.transcribe(
             samples, language=task.language, beam_size=1, without_timestamps=True
         )

@@ -40,7 +40,6 @@ def decode(
     target: BinaryIO,
     audio_stream: int | None,
     upload_seconds: float | None = None,
-    name: str | None = None,
 ) -> None:
     """Writes the audio of a file as AU, which may exceed 4 GB; warns if it is damaged.
 
@@ -50,7 +49,6 @@ def decode(
         audio_stream: 1-based; by default the file's default stream, else the first.
         upload_seconds: if given, the file comes from a stranger. It must not refer to other files,
             and decoding ends soon after this much sound, summed over its channels.
-        name: the file's name in the notice of unread audio streams; by default its path.
 
     Raises:
         TooLongError: if an upload claims a greater length, or was not decoded to its end.
@@ -79,9 +77,17 @@ def decode(
     if lines:
         user_warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {message:.200}.")
     if audio_stream is None:
-        # A transport stream lists an audio stream once for each program that uses it.
-        num_streams = len(set(_STREAM.findall(description)))
-        streams.log_unread(path, num_streams, index + 1, name)
+        streams.log_unread(path, _count_streams(description), index + 1)
+
+
+def count_streams(path: pathlib.Path, *, is_upload: bool) -> int:
+    """Counts the audio streams of a file; an upload must not refer to other files."""
+    return _count_streams(_run(path, "info", is_upload=is_upload).stderr.decode(errors="replace"))
+
+
+def _count_streams(description: str) -> int:
+    # A transport stream lists an audio stream once for each program that uses it.
+    return len(set(_STREAM.findall(description)))
 
 
 def find_seconds(path: pathlib.Path) -> int | None:

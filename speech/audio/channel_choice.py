@@ -6,7 +6,7 @@ talker; what they overhear of each other is removed.
 """
 
 import itertools
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import numpy as np
 
@@ -26,31 +26,46 @@ _OWN_MICROPHONE_SWING = 15.0  # dB, by which the balance of two such channels mo
 _CALL_SWING = 35.0  # dB, the same for a call, whose far side does not hear the near one at all
 _SWING_QUANTILES = (0.1, 0.9)  # of the seconds with sound, so that a single noise does not count
 
+# Of two channels with the same live speech, one is kept. These are ratios of energy.
+_EARLIER_CHANNEL_BONUS = 2.0  # so that the choice between equally loud channels does not alternate
+_CLEAR_LEAD = 1.25  # below it both are kept, since each might otherwise be dropped for the other
+_MAX_ECHO_RESIDUAL = 0.1  # of a channel without speech of its own, after its echo is removed
 
-def split(
-    blocks: Iterator[np.ndarray], name: object, channel: int | None
+
+def split_tracks(
+    tracks: Sequence[Iterator[np.ndarray]],
+    name: object,
+    channel: int | None,
+    process: Callable[[Iterator[np.ndarray]], Iterator[np.ndarray]] = iter,
 ) -> dict[int, Iterator[np.ndarray]]:
-    """Splits blocks ``[samples, channels]`` into blocks ``[samples]``, by channel number from 1.
+    """Splits a recording into blocks ``[samples]``, by channel number.
+
+    Channels are numbered from 1 through all tracks: two stereo tracks have the channels 1 to 4.
 
     Args:
-        blocks: the recording; its first block is read at once.
+        tracks: the blocks ``[samples, channels]`` of each; the first block is read at once.
         name: of the recording, for messages.
         channel: the only channel to return; None returns all.
+        process: is applied to each track before it is split, and may merge its channels.
     """
-    first = next(blocks, np.zeros((0, 1), np.float32))
-    num_channels = first.shape[1]
-    if channel is not None and not 1 <= channel <= num_channels:
-        raise ValueError(f"{name}: has {num_channels} channel(s), so there is no {channel}.")
-    numbers = range(1, num_channels + 1) if channel is None else [channel]
-    copies = itertools.tee(itertools.chain([first], blocks), len(numbers))
-    return {number: _column(copy, number - 1) for number, copy in zip(numbers, copies, strict=True)}
+    channels, num_earlier = {}, 0
+    for track in tracks:
+        num_channels, blocks = _count_channels(track)
+        num_left, blocks = _count_channels(process(blocks))
+        chosen = [index for index in range(num_left) if channel in (None, num_earlier + index + 1)]
+        for index, copy in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
+            channels[num_earlier + index + 1] = _column(copy, index)
+        num_earlier += num_channels
+    if not channels:
+        raise ValueError(f"{name}: has {num_earlier} channel(s), so there is no {channel}.")
+    return channels
 
 
 def take_one(
-    blocks: Iterator[np.ndarray], name: object, channel: int | None
+    tracks: Sequence[Iterator[np.ndarray]], name: object, channel: int | None
 ) -> Iterator[np.ndarray]:
     """Takes the blocks ``[samples]`` of one channel, counted from 1; None is for mono only."""
-    chosen, *others = split(blocks, name, channel).values()
+    chosen, *others = split_tracks(tracks, name, channel).values()
     if others:
         raise ValueError(
             f"{name}: has {1 + len(others)} channels; choose one, as by `--channel 1` or "
@@ -78,13 +93,46 @@ def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.
 
     beginning = np.concatenate([block[: _DECISION_SECONDS * sample_rate] for block in head])
     seconds = [comparison for _, comparison in microphones.compare_all([beginning], sample_rate)]
-    swing = _least_swing(seconds)
-    is_one = (swing < _CALL_SWING and _are_copies(beginning, sample_rate)) or (
-        swing < _OWN_MICROPHONE_SWING and _is_room(beginning, seconds, sample_rate)
-    )
-    if is_one:
+    if _hear_the_same(beginning, seconds, sample_rate):
         return microphones.merge(all_blocks, sample_rate, microphones.find_best(seconds))
     return crosstalk.remove(all_blocks, sample_rate)
+
+
+def is_overheard(samples: np.ndarray, index: int, sample_rate: int) -> bool:
+    """Returns whether a channel of ``[samples, channels]`` is a copy or an echo of a better one.
+
+    Of channels with the same speech, this is false for the best one, so the speech is not lost.
+    """
+    energies = _sum_energies(samples)
+    scores = energies / _EARLIER_CHANNEL_BONUS ** np.arange(len(energies))
+    for better in np.flatnonzero(scores > _CLEAR_LEAD * scores[index]):
+        pair = samples[:, [better, index]]
+        seconds = [comparison for _, comparison in microphones.compare_all([pair], sample_rate)]
+        if _hear_the_same(pair, seconds, sample_rate):
+            return True
+        _, residual = _sum_energies(np.concatenate(list(crosstalk.remove([pair], sample_rate))))
+        if residual < _MAX_ECHO_RESIDUAL * energies[index]:
+            return True
+    return False
+
+
+def _hear_the_same(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
+    """Returns whether all channels hold the same speech, as copies or as microphones of a room."""
+    swing = _least_swing(seconds)
+    return (swing < _CALL_SWING and _are_copies(samples, sample_rate)) or (
+        swing < _OWN_MICROPHONE_SWING and _is_room(samples, seconds, sample_rate)
+    )
+
+
+def _sum_energies(samples: np.ndarray) -> np.ndarray:
+    """Returns each channel's energy of sample differences, which hum and offsets hardly reach."""
+    return np.square(np.diff(samples, axis=0)).sum(0)
+
+
+def _count_channels(blocks: Iterator[np.ndarray]) -> tuple[int, Iterator[np.ndarray]]:
+    """Returns the number of channels, for which the first block is read, and all blocks."""
+    first = next(blocks, np.zeros((0, 1), np.float32))
+    return first.shape[1], itertools.chain([first], blocks)
 
 
 def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
@@ -129,8 +177,7 @@ def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: in
 def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
     """Tells whether the other channels of ``[samples, channels]`` mostly copy the loudest one."""
     seconds = [second.samples for second in excerpts.regroup([samples], sample_rate, 0)]
-    # [seconds, channels], of the differences of samples, which hum and offsets hardly reach
-    energies = np.array([np.square(np.diff(second, axis=0)).sum(0) for second in seconds])
+    energies = np.array([_sum_energies(second) for second in seconds])  # [seconds, channels]
     main = int(energies.sum(0).argmax())
     is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
     other_energies = np.delete(energies, main, axis=1)

@@ -22,14 +22,16 @@ import soundfile
 from ...core.guards import user_warnings
 from ...core.guards.paths import as_bytes
 from . import _ffmpeg, _lengths, joined_files, mp3, ogg_chains, sphere, streams
-from ._ffmpeg import TooLongError as TooLongError
-from ._lengths import UNKNOWN as UNKNOWN
-from .blocks import BLOCK as BLOCK
-from .blocks import MOST_FRAMES as MOST_FRAMES
-from .blocks import AudioError as AudioError
-from .blocks import Joined, OpenRecording, Part
-from .blocks import Sequential as Sequential
-from .blocks import read_blocks as read_blocks
+from ._ffmpeg import TooLongError as TooLongError  # which `open_audio` raises
+from .blocks import (
+    MOST_FRAMES,
+    AudioError,
+    Joined,
+    OpenRecording,
+    Part,
+    Sequential,
+    read_blocks,
+)
 from .file_bytes import Spliced
 
 _NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
@@ -44,7 +46,6 @@ def open_audio(
     audio_stream: int | None = None,
     upload_seconds: float | None = None,
     whole: bool = True,
-    name: str | None = None,
 ) -> Iterator[OpenRecording]:
     """Opens a recording; warns if it is truncated, or some of it cannot be read.
 
@@ -55,7 +56,6 @@ def open_audio(
         upload_seconds: if given, the file comes from a stranger. It must not refer to other files,
             and ffmpeg decodes little more than this much sound.
         whole: False reads as releases up to 0.6.0 did, which took libsndfile's word for the end.
-        name: the file's name in that notice; by default its path.
 
     Yields:
         The open file, for `read_blocks`.
@@ -82,7 +82,7 @@ def open_audio(
         is_ogg = file is not None and file.format == "OGG"
         if is_ogg and audio_stream is None:
             with path.open("rb") as source:
-                streams.log_unread(path, ogg_chains.count_audio_streams(source), 1, name)
+                streams.log_unread(path, ogg_chains.count_audio_streams(source), 1)
         if isinstance(file, soundfile.SoundFile) and is_ogg and ogg_chains.is_chained(path):
             joined = stack.enter_context(tempfile.TemporaryFile())
             _join_links(path, file, joined, upload_seconds)
@@ -90,7 +90,7 @@ def open_audio(
             file = stack.enter_context(soundfile.SoundFile(joined))
         if file is None:
             decoded = stack.enter_context(tempfile.TemporaryFile())
-            file = _open_decoded(path, decoded, audio_stream, upload_seconds, reason, name)
+            file = _open_decoded(path, decoded, audio_stream, upload_seconds, reason)
             stack.enter_context(file)
             _warn(path, joined_files.describe_undecoded(path))
         yield file
@@ -258,7 +258,6 @@ def _open_decoded(
     audio_stream: int | None,
     upload_seconds: float | None,
     reason: str,
-    name: str | None,
 ) -> soundfile.SoundFile:
     """Decodes with ffmpeg a file that libsndfile refused for `reason`."""
     remedy = sphere.find_remedy(path)
@@ -266,7 +265,7 @@ def _open_decoded(
         remedy = f"{reason}; convert it to FLAC or WAV, or install ffmpeg, which reads most formats"
     if remedy is None:
         try:
-            _ffmpeg.decode(path, target, audio_stream, upload_seconds, name)
+            _ffmpeg.decode(path, target, audio_stream, upload_seconds)
             target.seek(0)
             return soundfile.SoundFile(target)
         except TooLongError:

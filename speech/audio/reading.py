@@ -78,7 +78,6 @@ def stream(
     sample_rate: int,
     *,
     audio_stream: int | None = None,
-    name: str | None = None,
 ) -> Iterator[np.ndarray]:
     """Reads a recording of any length and channel count in blocks.
 
@@ -87,7 +86,6 @@ def stream(
         sample_rate: Hz of the result; others are resampled.
         audio_stream: the audio stream (track), counted from 1. By default it is the one that
             players choose, and a notice is logged if there are others.
-        name: the file's name in that notice; by default its path.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -96,7 +94,7 @@ def stream(
         AudioError: if the file is missing, unreadable, empty, or holds non-finite samples.
     """
     path = pathlib.Path(path)
-    with open_audio(path, audio_stream=audio_stream, name=name) as file:
+    with open_audio(path, audio_stream=audio_stream) as file:
         first, last = _find_range(path, file, None, None, math.inf)
         yield from convert(path, file, sample_rate, first, last)
 

@@ -1,10 +1,14 @@
-"""The recognizer that the commands take if none is named; without NumPy, for quick help."""
+"""The recognizer that is used if none is named; without NumPy, for quick help."""
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 from ...core.files import whole_file
 from .hybrid_folder import ENGLISH
+
+PARAKEET = "parakeet"
 
 
 def find_file() -> Path:
@@ -15,13 +19,8 @@ def find_file() -> Path:
     return folder / "gossamer" / "default-model.txt"
 
 
-def is_chosen() -> bool:
-    """Tells whether the user has chosen a default, be it the bundled one."""
-    return bool(os.environ.get("GOSSAMER_MODEL")) or os.path.isfile(find_file())
-
-
 def read() -> str | None:
-    """Reads ``$GOSSAMER_MODEL``, or else the stored choice; None stands for the bundled models.
+    """Reads ``$GOSSAMER_MODEL``, or else the stored choice; None if the user has chosen none.
 
     Raises:
         ValueError: if the stored model is a path that is gone.
@@ -36,8 +35,7 @@ def read() -> str | None:
             f"your default model {stored} is gone; choose another, as by `gossamer transcribe "
             "--model english --set-default`."
         )
-    # With `english` the options choose among the bundled models, as if nothing were stored.
-    return None if stored in ("", ENGLISH.name) else stored
+    return stored or None
 
 
 def write(model: str | Path) -> Path:
@@ -47,3 +45,20 @@ def write(model: str | Path) -> Path:
     stored = os.path.abspath(model) if os.path.exists(model) else model  # for any working folder
     whole_file.write_bytes(path, os.fsencode(stored) + b"\n")
     return path
+
+
+@contextlib.contextmanager
+def naming_alternative(model: str | Path) -> Iterator[None]:
+    """Adds the bundled model as a remedy if Parakeet cannot be downloaded, or finds no room.
+
+    It never takes Parakeet's place by itself: it turns other languages into English nonsense.
+    """
+    try:
+        yield
+    except ValueError as error:
+        if model != PARAKEET:
+            raise
+        raise ValueError(
+            f"Parakeet is not available. {error} For English speech, `--model {ENGLISH.name}` or "
+            f'`load("{ENGLISH.name}")` needs no download, but makes many times more errors.'
+        ) from None

@@ -32,11 +32,6 @@ class SearchOptions:
     transcripts."""
 
     @property
-    def is_transducer(self) -> bool:
-        """Whether a transducer-only option is set."""
-        return self.beam > 1 or self.language_model is not None
-
-    @property
     def weighted_paths(self) -> dict[str, tuple[Path, float]]:
         """The language models as `packed_transducer.read` takes them."""
         both = {
@@ -72,10 +67,6 @@ class SearchOptions:
             return None
         models, params = zip(*(_load_model(path, vocabulary) for path in paths), strict=True)
         return self.weigh(FusedModels(models, params, weights=()))
-
-    def join_partners(self, model: Any) -> Any:
-        """Returns `model`, for `gossamer evaluate`; there are no ensembles."""
-        return model
 
     def weigh(self, language_models: "FusedModels") -> "FusedModels":
         """Gives language models the weights and the length reward of these options."""

@@ -1,12 +1,13 @@
 """The families of recognizers: how each is told from a model's name, and what it can do.
 
 To add a family, write a module with its `Family`, and list that in `FAMILIES`. Import its networks
-inside its functions: the default model must start without JAX.
+inside its functions: the bundled models must start without JAX.
 """
 
 from pathlib import Path
 from typing import Any
 
+from ..config import default_model
 from ..pipeline.engine import Engine
 from . import _hybrid, _parakeet, _transducer, _whisper
 from .record import Family, Pretrained
@@ -22,7 +23,8 @@ FAMILIES = (
 
 def find(model: str | Path) -> Family:
     """Finds the family of a model; for a name on the hub that downloads its settings."""
-    return next(family for family in FAMILIES if family.has(model))
+    with default_model.naming_alternative(model):
+        return next(family for family in FAMILIES if family.has(model))
 
 
 def find_pretrained(model: str | Path) -> Pretrained:

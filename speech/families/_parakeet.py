@@ -56,7 +56,7 @@ FAMILY = Family(
     is_parakeet,
     _open,
     options=name_options(ParakeetOptions),
-    advice="leave it out",
+    advice="leave it out, or choose such a model with `--model`",
     on_language="finds the language itself, and cannot be told one",
     pretrained=Pretrained(
         _save, _run_class, _open_tokens, lambda model: _open_checkpoint(model).tokens.vocabulary

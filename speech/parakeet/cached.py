@@ -1,8 +1,7 @@
-"""Where Parakeet's quantized weights are kept, and whether they are; without JAX."""
+"""Where Parakeet's quantized weights are kept; without JAX."""
 
 from pathlib import Path
 
-from ...core import hub_names
 from ...core.files.caching import cache_dir
 from ...core.quantization.pretrained.version import find_folder
 
@@ -18,17 +17,3 @@ def cache_folder() -> Path:
 def find_file(version: str, bits: int) -> Path:
     """Finds the place of a checkpoint's weights; `version` tells its floats from all others."""
     return find_folder(cache_folder(), version, RECIPE_VERSION) / f"{bits}-bits.safetensors"
-
-
-def describe_first_call() -> str:
-    """Describes what the next call of `parakeet` has to wait for, as the end of a sentence."""
-    name = hub_names.SHORT_NAMES["parakeet"]
-    if find_file(hub_names.REVISIONS[name], 4).is_file():
-        return "is in the cache already"
-    quantizing = "two to five minutes to quantize it"  # see docs/experiments/parakeet.md
-    if cache_folder().is_dir():  # else it is unlikely, and not worth the time of this import
-        from ...core import hub
-
-        if hub.find_cached(name, "model.safetensors", hub_names.REVISIONS[name]):
-            return f"is downloaded already; its first call takes {quantizing}"
-    return f"needs a download of 2.5 GB, and then {quantizing}, once"

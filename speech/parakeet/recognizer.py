@@ -25,6 +25,7 @@ import numpy as np
 from ...core.guards import user_warnings
 from ...core.guards.texts import show
 from ...core.quantization import model_cache
+from ..config import default_model
 from ..decoding import biasing
 from ..decoding.biasing import Bias
 from ..decoding.options import ParakeetOptions
@@ -64,7 +65,8 @@ class Parakeet:
 
     def __init__(self, name: str | Path, options: ParakeetOptions, bias: Bias | None):
         options.check()
-        self._checkpoint = checkpoint = open_checkpoint(name)
+        with default_model.naming_alternative(name):
+            self._checkpoint = checkpoint = open_checkpoint(name)
         self._options, self._bias, tokens = options, bias, checkpoint.tokens
 
         # Language models are read first: a wrong path shall not wait for the quantization.
@@ -75,7 +77,8 @@ class Parakeet:
             external = _language_models.count(options.domain, tokens)
 
         bits = model_cache.choose_bits(str(name), options.bits)
-        params = quantized_weights.load(checkpoint, bits)
+        with default_model.naming_alternative(name):
+            params = quantized_weights.load(checkpoint, bits)
         if options.activation_bits == 4:
             params = model_cache.with_four_bit_activations(params)
         folder = cached.cache_folder() / "programs"

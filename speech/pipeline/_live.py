@@ -37,7 +37,7 @@ class PlayoutClock:
 
 
 def mark_stalls(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
-    """Passes on live blocks ``[samples]``, and inserts `STALL` where their sender has stalled.
+    """Passes on live blocks of samples, and inserts `STALL` where their sender has stalled.
 
     Reading a pipe blocks, so a thread does it. Its errors are raised here.
     """

@@ -8,25 +8,20 @@ share a folder: each locks its journal, and the file of results that it is writi
 import contextlib
 import dataclasses
 import functools
-import itertools
 import os
 import shutil
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, NamedTuple, TextIO
+from typing import TextIO
 
-import numpy as np
-
-from ...core.files import locks, whole_file
+from ...core.files import locks, own_files, whole_file
 from ...core.guards import texts
 from ...core.interruption import exit_on_sigterm
-from ..audio import channel_choice, downmix
-from ..transcriber.transcriber import Search, Transcriber
-from ..transcript import Transcript, Word
-from . import _live, formats, inputs, terminal, transducer
-from .engine import Engine, Piece, Result, one_by_one
-from .formats import Part, Recording
+from ..audio import channel_choice
+from . import _live, _sides, formats, inputs, terminal
+from .engine import Engine, Result
+from .formats import Recording
 from .journal import BatchJournal
 from .options import Options
 from .pipeline import Pipeline, Source
@@ -34,57 +29,94 @@ from .pipeline import Pipeline, Source
 _INTERRUPTIONS = (KeyboardInterrupt, SystemExit)  # Ctrl-C, and SIGTERM under `exit_on_sigterm`
 
 
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """What a command line is to transcribe, as `make_plan` has found and checked it."""
+
+    paths: list[Path]  # as they were given
+    files: list[inputs.Input]  # without those whose results are kept
+    options: Options
+    prefix: str
+    keeps_results: bool  # whether a person may have written or corrected some files of results
+
+    @property
+    def shares_output(self) -> bool:
+        """Whether the results of several recordings may go to standard output."""
+        return self.options.output is None and (len(self.paths) > 1 or self.paths[0].is_dir())
+
+
+def make_plan(paths: Iterable[Path], options: Options, *, prefix: str = "") -> Plan:
+    """Finds the recordings, and names the files of results that will not be replaced.
+
+    It needs no recognizer, whose first loading may take minutes.
+
+    Args:
+        paths: files, folders, or `-` for standard input.
+        options: how to read, and what to write.
+        prefix: stands before each error message.
+
+    Raises:
+        ValueError: if the options are inconsistent, or there is no recording to transcribe.
+    """
+    options.check_output()
+    paths = list(paths)
+    plan = Plan(paths, inputs.find(paths), options, prefix, keeps_results=False)
+    if plan.shares_output and options.format in formats.SUBTITLES:
+        raise ValueError("subtitles of several recordings need a file each: add `--output FOLDER`.")
+    if not any(path == inputs.STANDARD_INPUT or os.path.exists(path) for path in paths):
+        raise ValueError(f"{', '.join(map(str, paths))}: there is no such file; correct the path.")
+    if options.output is None:
+        return plan
+
+    _check_names(plan.files)
+    by_output = {_results_path(options, file.name): file for file in plan.files}
+    users_files = [] if options.overwrite else own_files.find_users_files(by_output)
+    if len(users_files) == len(by_output):
+        raise ValueError(own_files.describe(users_files))
+    if users_files:  # they stay, and the other recordings are still transcribed
+        texts.show(f"{prefix}{own_files.describe(users_files)}", file=sys.stderr)
+    for path in users_files:
+        del by_output[path]
+    options.output.mkdir(parents=True, exist_ok=True)
+    return dataclasses.replace(plan, files=[*by_output.values()], keeps_results=bool(users_files))
+
+
 def run(
-    paths: Iterable[Path],
-    reader: "Engine | Reader",
-    options: Options,
-    *,
-    prefix: str = "",
-    part_seconds: float = 0.32,
-    model_identity: str | None = None,
+    plan: Plan, engine: Engine, *, part_seconds: float = 0.32, model_identity: str | None = None
 ) -> int:
     """Transcribes recordings and writes the results; a failure in one does not stop the others.
 
     Args:
-        paths: files, folders, or `-` for standard input.
-        reader: the recognizer; a `Reader` is given all samples, whatever `options.vad` says.
-        options: how to read, and what to write.
-        prefix: stands before each error message.
+        plan: the recordings and the options.
+        engine: the recognizer.
         part_seconds: audio per step of a recognizer that streams.
         model_identity: a text that changes whenever the recognizer or its search does. If given, a
             run with `options.output` resumes the same one if that was interrupted.
 
     Returns:
-        The exit status: 0, or 2 if something could not be read.
+        The exit status: 0, or 2 if a recording could not be read, or was skipped because a person
+        may have written or corrected its file of results.
 
     Raises:
-        ValueError: if the options are inconsistent, a folder holds no recordings, or another
-            process is transcribing the same `paths` into `options.output`.
+        ValueError: if another process is transcribing the same paths into the same folder.
     """
-    options.check_output()
-    paths = list(paths)
-    files = inputs.find(paths)
-    shares_output = options.output is None and (len(paths) > 1 or paths[0].is_dir())
-    if shares_output and options.format in formats.SUBTITLES:
-        raise ValueError("subtitles of several recordings need a file each: add `--output FOLDER`.")
-    if options.output is not None:
-        options.output.mkdir(parents=True, exist_ok=True)
-        _check_names(files)
+    files, options, prefix = plan.files, plan.options, plan.prefix
+    outputs = [_results_path(options, file.name) for file in files if options.output is not None]
 
     # Plain text grows on the terminal's last line, where a progress line would overwrite it.
     prints_text = options.output is None and options.format == "txt" and not options.is_listed
     is_line_taken = options.stream or (prints_text and sys.stdout.isatty())
     progress = terminal.Progress(is_shown=not is_line_taken)
 
-    engine = reader if isinstance(reader, Engine) else _as_engine(reader)
-    vad = options.vad and engine is reader
-    nbest = options.nbest if engine is reader else 1  # a `Reader` has its own
     journal = None
     if options.output is not None and model_identity is not None and not options.stream:
-        journal = BatchJournal(options.output, (paths, options.suffix), (model_identity, options))
+        settings = model_identity, dataclasses.replace(options, overwrite=False)
+        journal = BatchJournal(options.output, (plan.paths, options.suffix), settings)
         recorded = functools.partial(journal.transcribe, engine.transcribe)
         engine = dataclasses.replace(engine, transcribe=recorded)
-    pipeline = Pipeline(engine, vad=vad, nbest=nbest, prompt=options.prompt, progress=progress.show)
+    pipeline = Pipeline(
+        engine, vad=options.vad, nbest=options.nbest, prompt=options.prompt, progress=progress.show
+    )
 
     def transcribe(chosen: list[inputs.Input]) -> Iterator[Recording]:
         sources = (_open(file, engine.sample_rate, options) for file in chosen)
@@ -94,15 +126,19 @@ def run(
 
     if options.output is None:
         texts.show(formats.HEADS.get(options.format, ""), end="")
-    status = 0
-    with exit_on_sigterm(), _keeping(journal, prefix):
+    status = 2 if plan.keeps_results else 0
+    with (
+        exit_on_sigterm(),
+        _keeping(journal, prefix),
+        own_files.recording(outputs, overwrite=options.overwrite),
+    ):
         remaining = files
         if journal is not None:
             remaining = _find_remaining(files, journal, options, prefix)
         pairs = zip(remaining, transcribe(remaining), strict=True)
         for number, (file, recording) in enumerate(pairs, start=len(files) - len(remaining) + 1):
             progress.begin(f"{number} of {len(files)}, {file.path}", file.path)
-            if not _write(recording, options, progress, prefix, is_named=shares_output):
+            if not _write(recording, options, progress, prefix, is_named=plan.shares_output):
                 status = 2
             elif journal is not None:
                 journal.note_finished(file, _results_path(options, file.name))
@@ -181,18 +217,19 @@ def _write(
 
 def _open(file: inputs.Input, sample_rate: int, options: Options) -> Source:
     """Opens a recording whose samples are read on demand."""
-    blocks = inputs.read(
+    open_tracks = functools.partial(
+        inputs.open_tracks,
         file.path,
         sample_rate,
         stream=options.stream,
         raw=options.raw,
         audio_stream=options.audio_stream,
     )
-    return Source(file.path, file.name, blocks)
+    return Source(file.path, file.name, open_tracks)
 
 
 def _follow(pipeline: Pipeline, source: Source, options: Options, part_seconds: float) -> Recording:
-    """Transcribes one channel of a recording, or the mix of all, as a live stream."""
+    """Transcribes a recording as a live stream, with the results of all channels in one series."""
     is_piped, channel = source.path == inputs.STANDARD_INPUT, options.channel
     # With `one_line` the final text holds the terminal's last line, which would be overwritten.
     is_line_free = sys.stderr.isatty() and not (options.one_line and sys.stdout.isatty())
@@ -200,15 +237,15 @@ def _follow(pipeline: Pipeline, source: Source, options: Options, part_seconds: 
 
     def results() -> Iterator[Result]:
         if channel is None:
-            blocks = downmix.mix(source.blocks, "standard input" if is_piped else source.path)
+            blocks = _sides.join_tracks(source.open_tracks())
+            follow = pipeline.follow_all
         else:
-            blocks = channel_choice.take_one(source.blocks, source.path, channel)
+            blocks = channel_choice.take_one(source.open_tracks(), source.path, channel)
+            follow = functools.partial(pipeline.follow, channel=channel)
         if is_piped:
             blocks = _live.mark_stalls(blocks, pipeline.sample_rate)
         with terminal.ProvisionalLine() as line:
-            for result in pipeline.follow(
-                blocks, channel or 1, part_seconds, provisional=provisional
-            ):
+            for result in follow(blocks, part_seconds=part_seconds, provisional=provisional):
                 if result.is_provisional:
                     line.show(result.words)
                 else:
@@ -280,89 +317,3 @@ def _check_names(files: list[inputs.Input]) -> None:
                 "by one, or the folder that holds both."
             )
         taken[name] = path
-
-
-# The rest serves programs of earlier releases, by converting to and from `Engine` and `Result`.
-
-
-class Reader(NamedTuple):
-    """A recognizer as a function of one waveform; new code uses `engine.Engine`."""
-
-    sample_rate: int
-    read: Callable[[np.ndarray], tuple[list[Transcript], list[Word]]]
-    """From ``[samples]`` to transcripts, the best first, and the words of the best."""
-    max_seconds: float = 12.0  # longest audio decoded at once
-    follow: Callable[[], terminal.Follower] | None = None  # starts a stream
-    frame_seconds: float = 0.0  # duration of an encoder frame of such streams
-
-
-def open_transducer(
-    transcriber: Transcriber, search: Search, *, stream: bool, part_seconds: float = 0.32
-) -> Reader:
-    """Wraps a `Transcriber` as a `Reader`.
-
-    Args:
-        transcriber: the recognizer.
-        search: decoding options.
-        stream: whether to decode incrementally.
-        part_seconds: audio per streaming step.
-
-    Raises:
-        ValueError: if `stream` and the recognizer needs whole recordings.
-    """
-    engine = transducer.make_engine(transcriber, search)
-
-    def read(waveform: np.ndarray) -> tuple[list[Transcript], list[Word]]:
-        (result,) = engine.transcribe([Piece(waveform)], search.nbest)
-        return result.transcripts, result.words
-
-    def follow() -> terminal.Follower:
-        return transcriber.stream(search, part_seconds=part_seconds)
-
-    if stream:
-        follow()  # refuses a model that cannot stream
-    return Reader(
-        engine.sample_rate,
-        read,
-        engine.max_seconds,
-        follow if stream else None,
-        engine.frame_seconds,
-    )
-
-
-def read_parts(
-    blocks: Iterable[np.ndarray],
-    reader: Reader,
-    channel: int = 1,
-    show: Callable[[float], Any] = lambda seconds: None,
-) -> Iterator[Part]:
-    """Transcribes one channel, without voice activity detection.
-
-    Args:
-        blocks: its samples in order, ``[samples]`` each.
-        reader: the recognizer.
-        channel: its number, from 1.
-        show: progress callback, given the seconds processed so far.
-    """
-    pipeline = Pipeline(_as_engine(reader), vad=False, progress=show)
-    if reader.follow is not None:
-        results = pipeline.follow(blocks, channel, part_seconds=0.0)  # a `Reader` has its own
-    else:
-        results = itertools.islice(pipeline.read(blocks, channel), 1, None)  # the first is empty
-    return (Part(channel, result.start, result.transcripts, result.words) for result in results)
-
-
-def _as_engine(reader: Reader) -> Engine:
-    """Adapts a `Reader`, the interface of earlier releases, to the pipeline's `Engine`.
-
-    A reader fixes its n-best length and its streaming step itself, so the engine ignores both
-    arguments.
-    """
-    follow = reader.follow
-    return Engine(
-        reader.sample_rate,
-        reader.max_seconds,
-        one_by_one(lambda waveform, _nbest: Result(*reader.read(waveform))),
-        start_stream=None if follow is None else lambda _part_seconds: follow(),
-        frame_seconds=reader.frame_seconds,
-    )

@@ -34,21 +34,14 @@ _MIN_CUE_SECONDS, _READ_CHARACTERS_PER_SECOND = 1.0, 20
 _start = operator.attrgetter("start")
 
 
-class Part(NamedTuple):
-    """An `engine.Result` as programs of earlier releases know it; the formats take either."""
-
-    channel: int  # counted from 1
-    start: float  # s
-    transcripts: list[Transcript]  # the best first
-    words: list[Word]  # of the best transcript
-
-
 class Recording(NamedTuple):
     """A recording that is being transcribed."""
 
     path: Path
     name: str  # tells it from others in tables of many recordings
-    channels: Sequence[Iterable[Result]]  # the results of each, by time; reading them decodes them
+    channels: Sequence[Iterable[Result]]
+    """The results of each channel, by time; reading them decodes them. A live stream has a single
+    series, with the results of all channels in the order in which they are finished."""
 
 
 class Segment(NamedTuple):
@@ -92,6 +85,7 @@ class _Cue(NamedTuple):
     start: float  # s
     end: float  # s
     text: str
+    names_channel: bool = False  # whether there are others from which it must be told
 
 
 def render(recording: Recording, options: Options, *, is_named: bool = False) -> Iterator[str]:
@@ -129,8 +123,7 @@ def complete(recording: Recording) -> Recording:
 def collect(recording: Recording) -> tuple[list[Segment], str | None]:
     """Returns all segments in time order, and the language of most words if that is detected."""
     results = list(heapq.merge(*recording.channels, key=_start))
-    # A `Part` has no language.
-    votes = Counter(getattr(result, "language", None) for result in results for _ in result.words)
+    votes = Counter(result.language for result in results for _ in result.words)
     spoken = [segment for segment in _split(results) if segment.words]
     return sorted(spoken, key=_start), max(votes, key=votes.__getitem__, default=None)
 
@@ -142,7 +135,7 @@ def segments(recording: Recording) -> Iterator[Segment]:
 
 
 def live_segments(results: Iterable[Result]) -> Iterator[Segment]:
-    """Yields the segments of one live channel; a provisional result is a single one."""
+    """Yields the segments of a live stream; a provisional result is a single one."""
     for result in results:
         if not result.is_provisional:
             yield from (segment for segment in _split([result]) if segment.words)
@@ -239,7 +232,7 @@ def vtt(
     segment on one line. With `is_live`, none waits for the next utterance.
     """
     for cue in _subtitles(recording, "", line_length, lines, wrap=wrap, is_live=is_live):
-        voice = f"<v Channel {cue.channel}>" if len(recording.channels) > 1 else ""
+        voice = f"<v Channel {cue.channel}>" if cue.names_channel else ""
         times = f"{_clock(cue.start)} --> {_clock(cue.end)}"
         yield f"{times}\n{voice}{html.escape(cue.text, quote=False)}\n\n"
 
@@ -303,19 +296,23 @@ def _subtitles(
 
     If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
     """
-    if len(recording.channels) == 1:
-        label = ""
+    heard: set[int] = set()  # a live stream turns out to be a call when its second side speaks
 
     def cut(results: Iterable[Result]) -> Iterator[_Cue]:
         for segment in _split(results, max_characters=math.inf if wrap else LONGEST):
-            channel, head = segment.channel, label.format(segment.channel)
+            channel = segment.channel
             if not segment.words:
                 yield _Cue(channel, segment.start, segment.start, "")
-            elif wrap:
+                continue
+            heard.add(channel)
+            is_named = len(recording.channels) > 1 or len(heard) > 1
+            head = label.format(channel) if is_named else ""
+            if wrap:
                 for words, text in _cues.cut(segment.words, head, line_length, lines):
-                    yield _Cue(channel, words[0].start, words[-1].end, text)
+                    yield _Cue(channel, words[0].start, words[-1].end, text, is_named)
             else:
-                yield _Cue(channel, segment.start, segment.end, f"{head} {segment.text}".lstrip())
+                text = f"{head} {segment.text}".lstrip()
+                yield _Cue(channel, segment.start, segment.end, text, is_named)
 
     def cues_of(results: Iterable[Result]) -> Iterator[_Cue]:
         if not wrap:  # such a subtitle is a segment, with its times
@@ -361,12 +358,13 @@ def _by_channel(recording: Recording) -> Iterator[Result | None]:
     """Yields the results of one channel after the other, with None at the end of each channel.
 
     Channels are decoded together: results of the first are yielded at once, the others buffered.
+    A live stream is not reordered, since it may end at any time.
     """
     buffered: dict[int, list[Result]] = {}
     first_channel = None
     for result in heapq.merge(*recording.channels, key=_start):
         first_channel = first_channel or result.channel
-        if result.channel == first_channel:
+        if result.channel == first_channel or len(recording.channels) == 1:
             yield result
         else:
             buffered.setdefault(result.channel, []).append(result)

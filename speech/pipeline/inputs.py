@@ -1,5 +1,6 @@
 """Recordings of a command line: files, folders and standard input."""
 
+import contextlib
 import re
 import shutil
 import struct
@@ -16,8 +17,9 @@ import soundfile
 from ...core.files import folder_walk
 from ...core.guards import texts, user_warnings
 from .. import audio
-from ..audio import joined_files, ogg_chains, streams, suffixes
-from ..audio.containers import Sequential, check_link
+from ..audio import joined_files, ogg_chains, suffixes, tracks
+from ..audio.blocks import Sequential
+from ..audio.containers import check_link
 from ..audio.file_bytes import MAX_STRAY_BYTES
 from ..audio.reading import convert
 from . import terminal
@@ -94,53 +96,62 @@ def _search(folder: Path) -> list[Path]:
     return recordings
 
 
-def read(
+def open_tracks(
     path: Path, sample_rate: int, *, stream: bool, raw: bool, audio_stream: int | None = None
-) -> Iterator[np.ndarray]:
-    """The samples of a recording.
+) -> list[Iterator[np.ndarray]]:
+    """Opens the audio streams (tracks) of a recording.
 
     Args:
         path: of the file; `-` is standard input.
         sample_rate: of the result, in Hz.
         stream: yield standard input as it arrives; needs raw samples or a self-describing format.
         raw: standard input holds raw 16-bit samples at this rate.
-        audio_stream: of a video, counted from 1; by default the one that players choose.
+        audio_stream: the only track to open, counted from 1.
 
-    Yields:
-        ``[samples, channels]`` float32 in [-1, 1].
+    Returns:
+        The blocks of each track: ``[samples, channels]`` float32 in [-1, 1], read on demand.
 
     Raises:
         AudioError: if they cannot be read.
     """
     if path != STANDARD_INPUT:
-        yield from audio.stream(path, sample_rate, audio_stream=audio_stream)
-    elif raw:
-        yield from (samples[:, None] for samples in terminal.raw_samples(_open_input()))
-    elif stream:
-        yield from _follow(_open_input(), sample_rate, audio_stream)
-    else:
-        try:
-            yield from read_file(sys.stdin.buffer, "standard input", sample_rate, audio_stream)
-        except audio.AudioError as error:
-            raise audio.AudioError(f"{error} Raw samples need `--raw`.") from None
+        return tracks.stream_all(path, sample_rate, audio_stream)
+    if raw:
+        return [(samples[:, None] for samples in terminal.raw_samples(_open_input()))]
+    if stream:
+        return [_follow(_open_input(), sample_rate, audio_stream)]
+    try:
+        return open_file(sys.stdin.buffer, "standard input", sample_rate, audio_stream)
+    except audio.AudioError as error:
+        raise audio.AudioError(f"{error} Raw samples need `--raw`.") from None
 
 
-def read_file(
+def open_file(
     file: BinaryIO, name: str, sample_rate: int, audio_stream: int | None
-) -> Iterator[np.ndarray]:
-    """Reads the rest of an open file as blocks ``[samples, channels]``; errors call it `name`.
+) -> list[Iterator[np.ndarray]]:
+    """Opens the rest of a binary file as `open_tracks` opens a path; errors call it `name`.
 
-    It is copied to a temporary file first, since decoders seek, and ffmpeg needs a path.
+    It is copied to a temporary file first, since decoders seek, and ffmpeg needs a path. The copy
+    loses its name once the tracks are open, and its space when they are closed.
     """
     if not isinstance(file.read(0), bytes):
         raise audio.AudioError(f"{name}: is open as text; open it with the mode 'rb'.")
-    with tempfile.NamedTemporaryFile() as copy:
-        shutil.copyfileobj(file, copy)
-        copy.flush()
+
+    @contextlib.contextmanager
+    def renaming() -> Iterator[None]:
         try:
-            yield from audio.stream(copy.name, sample_rate, audio_stream=audio_stream, name=name)
+            yield
         except audio.AudioError as error:
             raise audio.AudioError(str(error).replace(copy.name, name)) from None
+
+    def read(blocks: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
+        with renaming():
+            yield from blocks
+
+    with tempfile.NamedTemporaryFile() as copy, renaming():
+        shutil.copyfileobj(file, copy)
+        copy.flush()
+        return list(map(read, tracks.stream_all(Path(copy.name), sample_rate, audio_stream)))
 
 
 class Pipe:
@@ -273,7 +284,11 @@ def _follow_links(
     for number, link in enumerate(links, start=1):
         # libsndfile reads the first audio stream, whichever was asked for.
         if link.head.startswith(ogg_chains.MARK) and audio_stream != 1:
-            streams.log_unread(path, ogg_chains.count_audio_streams(cast(Any, link)), 1)
+            if (num_tracks := ogg_chains.count_audio_streams(cast(Any, link))) > 1:
+                raise audio.AudioError(
+                    f"{path}: has {num_tracks} audio streams (tracks), and only the first can be "
+                    "streamed; leave out `--stream`, or pass `--audio-stream 1`."
+                )
             link.seek(0)
         with Sequential(cast(Any, link)) as sound:
             channels = channels or sound.channels

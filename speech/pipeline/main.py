@@ -8,10 +8,8 @@ from typing import Any, get_args
 
 from ...core.guards.texts import show
 from ...core.interruption import closed_pipe
-from .. import audio
 from ..transcriber.transcriber import Search, Transcriber
-from ..transcript import Transcript, join_pieces
-from . import batch, inputs, terminal, transducer
+from . import batch, transducer
 from .options import Format, Options
 
 
@@ -35,7 +33,8 @@ def main(folder: Path, words: list[str]) -> int:
             transcriber.stream(search)  # refuses a model that cannot stream
         engine = transducer.make_engine(transcriber, search)
         identity = repr((transcriber.manifest, search))  # the manifest has the networks' checksums
-        return batch.run(arguments["audio"], engine, options, model_identity=identity)
+        plan = batch.make_plan(arguments["audio"], options)
+        return batch.run(plan, engine, model_identity=identity)
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
@@ -43,38 +42,6 @@ def main(folder: Path, words: list[str]) -> int:
     except (ValueError, OSError) as error:
         show(error, file=sys.stderr)
         return 2
-
-
-def read(
-    transcriber: Transcriber,
-    path: Path,
-    search: Search,
-    *,
-    stream: bool = False,
-    part_seconds: float = 0.32,
-) -> list[Transcript]:
-    """Transcribes one mono audio file.
-
-    Args:
-        transcriber: the recognizer.
-        path: of the file; `-` for raw 16-bit samples from standard input.
-        search: decoding options.
-        stream: decode incrementally, with partial results on standard error.
-        part_seconds: audio per streaming step.
-
-    Returns:
-        The transcripts, the best first; a stream gives one.
-
-    Raises:
-        ValueError: if the file cannot be read, or the recognizer needs whole recordings.
-    """
-    reader = batch.open_transducer(transcriber, search, stream=stream, part_seconds=part_seconds)
-    if path == inputs.STANDARD_INPUT:
-        blocks = terminal.raw_samples(sys.stdin.buffer)
-    else:
-        blocks = [audio.read(path, transcriber.sample_rate)]
-    parts = batch.read_parts(blocks, reader)
-    return join_pieces([part.transcripts for part in parts], search.nbest)
 
 
 def _select(kind: type, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -101,7 +68,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--format", choices=get_args(Format), help="output format; txt by default")
     parser.add_argument("--output", type=Path, help="output folder, with one file per recording")
     parser.add_argument("--channel", type=int, help="channel, starting at 1; all by default")
-    parser.add_argument("--audio-stream", type=int, help="audio track of a video, starting at 1")
+    parser.add_argument("--audio-stream", type=int, help="audio track, from 1; all by default")
     parser.add_argument("--beam", type=int, help="beam width; 1 is greedy")
     parser.add_argument("--nbest", type=int, help="hypotheses per file, with log probabilities")
     parser.add_argument("--external-weight", type=float, help="weight of the external LM")
@@ -116,6 +83,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
         "--no-wrap", dest="wrap", action="store_false", help="keep each subtitle on one line"
     )
     for name, help_text in (
+        ("--overwrite", "replace files in --output that a person may have written or corrected"),
         ("--times", "print JSON with word timestamps"),
         ("--stream", "streaming recognition"),
         ("--one-line", "print all utterances of a stream on one line"),

@@ -17,12 +17,13 @@ class Options:
     output: Path | None = None
     """Output folder, with one file per recording. After Ctrl-C, rerun the same command to process
     the remaining recordings. By default, results go to standard output."""
+    overwrite: bool = False
+    """Replace existing files even if gossamer did not write them, or if they were edited since."""
     channel: int | None = None
-    """Channel to transcribe, starting at 1. By default, every channel that does not duplicate
-    another is transcribed; with `--stream`, the channels are mixed."""
+    """Channel to transcribe, counted from 1 through all audio streams. By default, every channel
+    that does not duplicate another is transcribed."""
     audio_stream: int | None = None
-    """Audio stream (track) of a file that has several, starting at 1. Defaults to the stream that
-    media players select."""
+    """Audio stream (track) to transcribe, starting at 1. By default, all are transcribed."""
     times: bool = False
     """Print JSON Lines with each word's start time in seconds."""
     nbest: int = 1

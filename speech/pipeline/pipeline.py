@@ -25,7 +25,7 @@ import numpy as np
 
 from ..audio import channel_choice, pauses, voice_activity
 from ..transcript import Transcript, Word, join_words
-from . import _doubts, _live, _provisional, _seams, _second_tries, terminal
+from . import _doubts, _live, _provisional, _seams, _second_tries, _sides, terminal
 from .engine import Context, Engine, Piece, Result, join_results
 from .formats import Recording
 
@@ -43,7 +43,8 @@ class Source:
 
     path: Path  # shown in messages and tables
     name: str  # names its file of results, and its rows in CTM
-    blocks: Iterator[np.ndarray]  # [samples, channels] each, at the engine's sample rate
+    open_tracks: Callable[[], Sequence[Iterator[np.ndarray]]]
+    """Returns the blocks ``[samples, channels]`` of each track, at the engine's sample rate."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -132,15 +133,16 @@ class Pipeline:
 
         Args:
             sources: the recordings.
-            channel: counted from 1; None takes each channel that is no copy of another.
+            channel: counted from 1 through all tracks; None takes each channel that is no copy of
+                another in its track.
         """
+        merge = functools.partial(channel_choice.merge_copies, sample_rate=self.sample_rate)
+        process = merge if channel is None else iter
 
         def start(source: Source) -> Recording:
             try:
-                blocks = source.blocks
-                if channel is None:
-                    blocks = channel_choice.merge_copies(blocks, self._engine.sample_rate)
-                channels = channel_choice.split(blocks, source.path, channel)
+                tracks = source.open_tracks()
+                channels = channel_choice.split_tracks(tracks, source.path, channel, process)
                 results = [self.read(samples, number) for number, samples in channels.items()]
             except (ValueError, OSError) as error:
                 results = [_raise_when_read(error)]
@@ -175,6 +177,17 @@ class Pipeline:
         joiner = _seams.Joiner()
         results = (self._finish(job, channel, joiner) for job in jobs)
         return itertools.chain([dataclasses.replace(_SILENCE, channel=channel)], results)
+
+    def follow_all(
+        self,
+        blocks: Iterable[np.ndarray],
+        part_seconds: float | None = None,
+        *,
+        provisional: bool = False,
+    ) -> Iterator[Result]:
+        """Runs `follow` on each channel of blocks ``[samples, channels]``, without duplicates."""
+        follow = functools.partial(self.follow, part_seconds=part_seconds, provisional=provisional)
+        return _sides.follow_all(blocks, self.sample_rate, follow)
 
     def follow(
         self,

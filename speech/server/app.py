@@ -116,7 +116,7 @@ class _Service:
             )
             stack.enter_context(sound.samples)
             recording = await self._in_worker(
-                recognizer.transcribe, sound.blocks(gone), form.task, gone
+                recognizer.transcribe, sound.open_tracks(gone), form.task, gone
             )
             if form.stream:
                 await self._send_events(responses.events(recording, form, warnings), send)

@@ -40,8 +40,10 @@ class Recognizer(Protocol):
 
     sample_rate: int
 
-    def transcribe(self, blocks: Iterator[np.ndarray], task: Task, gone: Future[None]) -> Recording:
-        """Starts on blocks ``[samples, channels]``; `gone` is done once the client has left."""
+    def transcribe(
+        self, tracks: list[Iterator[np.ndarray]], task: Task, gone: Future[None]
+    ) -> Recording:
+        """Starts on the blocks of each track; `gone` is done once the client has left."""
         ...
 
 
@@ -61,12 +63,14 @@ class SharedEngine:
         """Compiles all programs, and loads what the first request would otherwise wait for."""
         self._engine.prepare()
         self._engine.compile_all()
-        recording = self.transcribe(reading.stream(_EXAMPLE, self.sample_rate), Task(), Future())
+        recording = self.transcribe([reading.stream(_EXAMPLE, self.sample_rate)], Task(), Future())
         for results in recording.channels:
             list(results)
 
-    def transcribe(self, blocks: Iterator[np.ndarray], task: Task, gone: Future[None]) -> Recording:
-        """Starts on blocks ``[samples, channels]``, which are decoded as the results are read.
+    def transcribe(
+        self, tracks: list[Iterator[np.ndarray]], task: Task, gone: Future[None]
+    ) -> Recording:
+        """Starts on each track's blocks ``[samples, channels]``; reading results decodes them.
 
         A hint that the engine cannot take is no error, since many programs always send theirs; it
         is told to `notices`. Reading the results raises `ClientGoneError` once `gone` is done.
@@ -97,7 +101,7 @@ class SharedEngine:
             languages=[code for code in allowed if code is not None],
             bias=self._make_bias(task.keywords),
         )
-        (recording,) = pipeline.read_all([Source(Path("file"), "file", blocks)], None)
+        (recording,) = pipeline.read_all([Source(Path("file"), "file", lambda: tracks)], None)
         return recording
 
     def close(self) -> None:

@@ -17,8 +17,8 @@ from typing import IO
 import numpy as np
 
 from ...core.guards import limits
-from ..audio import containers, reading
-from ..audio.blocks import OpenRecording
+from ..audio import containers, reading, tracks
+from ..audio.blocks import BLOCK, MOST_FRAMES, AudioError, OpenRecording
 from . import notices
 from .errors import ApiError, ClientGoneError
 from .settings import Limits
@@ -37,21 +37,38 @@ _copies: set[Path] = set()
 
 
 @dataclasses.dataclass(frozen=True)
+class Track:
+    """Where the samples of one audio stream are in `Sound.samples`."""
+
+    offsets: range  # of its bytes
+    num_channels: int
+
+    @property
+    def num_samples(self) -> int:
+        """The length of each channel."""
+        return len(self.offsets) // (self.num_channels * _SAMPLE_BYTES)
+
+
+@dataclasses.dataclass(frozen=True)
 class Sound:
     """The decoded samples of an upload."""
 
-    samples: IO[bytes]  # float32, with the channels interleaved
-    num_channels: int
-    seconds: float
+    samples: IO[bytes]  # float32, one track after the other, with its channels interleaved
+    tracks: list[Track]
+    seconds: float  # of the longest track
 
-    def blocks(self, gone: Future[None]) -> Iterator[np.ndarray]:
-        """Yields ``[samples, channels]``; raises `ClientGoneError` once `gone` is done."""
-        block_bytes = containers.BLOCK * self.num_channels * _SAMPLE_BYTES
-        self.samples.seek(0)
-        while content := self.samples.read(block_bytes):
+    def open_tracks(self, gone: Future[None]) -> list[Iterator[np.ndarray]]:
+        """Returns each track's blocks ``[samples, channels]``, which stop once `gone` is done."""
+        return [self._read(track, gone) for track in self.tracks]
+
+    def _read(self, track: Track, gone: Future[None]) -> Iterator[np.ndarray]:
+        block_bytes = BLOCK * track.num_channels * _SAMPLE_BYTES
+        for offset in track.offsets[::block_bytes]:
             if gone.done():
                 raise ClientGoneError
-            yield np.frombuffer(bytearray(content), np.float32).reshape(-1, self.num_channels)
+            self.samples.seek(offset)  # the tracks are read in turns
+            content = self.samples.read(min(block_bytes, track.offsets.stop - offset))
+            yield np.frombuffer(bytearray(content), np.float32).reshape(-1, track.num_channels)
 
 
 def count_most_bytes(bounds: Limits, sample_rate: int) -> int:
@@ -86,15 +103,25 @@ def decode(
     """
     with _copy(upload, claim) as path, contextlib.ExitStack() as on_error:
         samples = on_error.enter_context(tempfile.SpooledTemporaryFile(_MEMORY_BYTES))
-        num_samples, num_channels = 0, 1
-        try:
-            with notices.collect() as warnings, _open(path, max_seconds, claim) as file:
-                for block in _read(path, file, sample_rate, max_seconds):
+        upload_bytes = claim.num_bytes
+
+        def decode_track(number: int | None) -> Track:
+            start, num_channels = samples.tell(), 1
+            claim.resize(upload_bytes + start)  # ffmpeg's output for the last track is gone
+            seconds_left = max_seconds - start / _SAMPLE_BYTES / sample_rate
+            with _open(path, number, seconds_left, claim) as file:
+                for block in _read(path, file, sample_rate, seconds_left):
                     if gone.done():
                         raise ClientGoneError
                     claim.grow(block.size * _SAMPLE_BYTES)
                     samples.write(block.astype(np.float32, copy=False).tobytes())
-                    num_samples, num_channels = num_samples + len(block), block.shape[1]
+                    num_channels = block.shape[1]
+            return Track(range(start, samples.tell()), num_channels)
+
+        try:
+            with notices.collect() as warnings:
+                decoded = tracks.open_each(path, decode_track, is_upload=True)
+            _check_channels(path, sum(track.num_channels for track in decoded))
         except containers.TooLongError:
             raise ApiError(
                 413,
@@ -103,14 +130,14 @@ def decode(
                 param="file",
                 code="audio_too_long",
             ) from None
-        except containers.AudioError as error:
+        except AudioError as error:
             message = str(error).replace(str(path), "file")
             raise ApiError(400, message, param="file", code="invalid_audio") from None
         on_error.pop_all()  # the samples stay open for the caller
-    claim.resize(num_samples * num_channels * _SAMPLE_BYTES)  # the copy is gone
+    claim.resize(samples.tell())  # the copy is gone
     for message in warnings:
         notices.tell(message.replace(str(path), "file"))
-    return Sound(samples, num_channels, num_samples / sample_rate)
+    return Sound(samples, decoded, max(track.num_samples for track in decoded) / sample_rate)
 
 
 @contextlib.contextmanager
@@ -133,8 +160,10 @@ def _copy(upload: IO[bytes], claim: Claim) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _open(path: Path, max_seconds: float, claim: Claim) -> Iterator[OpenRecording]:
-    """Opens an upload, with a claim on all that ffmpeg may write for it.
+def _open(
+    path: Path, audio_stream: int | None, max_seconds: float, claim: Claim
+) -> Iterator[OpenRecording]:
+    """Opens a track of an upload, with a claim on all that ffmpeg may write for it.
 
     That size is not known beforehand, and claiming the most for each file would leave room for only
     a few requests. So ffmpeg gets little room at first, and more whenever that was not enough.
@@ -144,7 +173,10 @@ def _open(path: Path, max_seconds: float, claim: Claim) -> Iterator[OpenRecordin
         while True:
             claim.resize(upload_bytes + _count_ffmpeg_bytes(seconds))
             try:
-                file = stack.enter_context(containers.open_audio(path, upload_seconds=seconds))
+                track = containers.open_audio(
+                    path, audio_stream=audio_stream, upload_seconds=seconds
+                )
+                file = stack.enter_context(track)
                 break
             except containers.TooLongError:
                 if seconds == max_seconds:
@@ -158,16 +190,20 @@ def _count_ffmpeg_bytes(seconds: float) -> int:
     return math.ceil((seconds + 1) * _FFMPEG_BYTES_PER_SECOND)
 
 
+def _check_channels(path: Path, num_channels: int) -> None:
+    if num_channels > limits.UPLOAD_CHANNELS:
+        raise AudioError(
+            f"{path}: has {num_channels} channels; send at most {limits.UPLOAD_CHANNELS}."
+        )
+
+
 def _read(
     path: Path, file: OpenRecording, sample_rate: int, max_seconds: float
 ) -> Iterator[np.ndarray]:
     """Yields blocks ``[samples, channels]``; raises `TooLongError` as early as it is known."""
-    if file.channels > limits.UPLOAD_CHANNELS:
-        raise containers.AudioError(
-            f"{path}: has {file.channels} channels; send at most {limits.UPLOAD_CHANNELS}."
-        )
+    _check_channels(path, file.channels)
     # The length of an MP3 file may be an estimate, and a stream has none.
-    is_known = file.frames < containers.MOST_FRAMES and file.format != "MP3"
+    is_known = file.frames < MOST_FRAMES and file.format != "MP3"
     if is_known and file.frames * file.channels > max_seconds * file.samplerate:
         raise containers.TooLongError
     num_values = 0

@@ -102,7 +102,7 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     reading = ["transcribe", "--run", "tiny4", "0.wav", *fused[:3], "lm4", "--source-model", "lm4"]
     assert main([*reading, "--length-reward", "-99"]) == 0
     assert capsys.readouterr().out == "\n"
-    assert main(["transcribe", "0.wav", *fused]) == 2
+    assert main(["transcribe", "--model", "english-transducer", "0.wav", *fused]) == 2
     assert "lm: a language model of other labels" in capsys.readouterr().err
 
     os.renames("tiny", "try [/old]")  # which looks like markup

@@ -212,9 +212,9 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
     tiny = [word for option in TINY.items() for word in " ".join(option).split()]
     calls = {
         "absent.wav": ["transcribe", "absent.wav"],
-        "text.wav": ["transcribe", "text.wav"],
-        "stereo.wav": ["transcribe", "stereo.wav", "--channel", "3"],
-        "empty.wav": ["transcribe", "empty.wav"],
+        "text.wav": ["transcribe", "--model=english", "text.wav"],
+        "stereo.wav": ["transcribe", "--model=english", "stereo.wav", "--channel", "3"],
+        "empty.wav": ["transcribe", "--model=english", "empty.wav"],
         "broken.tsv": ["train", "transducer", "demo", "--run", "r", "--data", str(broken)],
         "absent.tsv": ["train", "transducer", "demo", "--run", "r", "--data", "absent.tsv"],
         "norun": ["evaluate", "norun"],

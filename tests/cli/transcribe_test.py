@@ -53,8 +53,9 @@ print(json.dumps([name for name in sys.modules]))
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("options", [[], ["--model", "hybrid"], ["--beam", "4"]])
-def test_a_recording_needs_no_jax(options, capsys):
+@pytest.mark.parametrize("model", ["english", "hybrid", "english-transducer --beam 4"])
+def test_a_recording_needs_no_jax(model, capsys):
+    options = ["--model", *model.split()]
     modules, lines = loaded("transcribe", *options, PATH)
     assert not modules.intersection(HEAVY)
     assert main(["transcribe", "--runtime", "jax", *options, PATH]) == 0
@@ -80,8 +81,8 @@ def test_help_needs_no_numpy():
 @pytest.mark.release
 def test_the_bundled_transducer_follows_a_held_out_sentence(capsys):
     said = "which folder should i save the message to"
-    for options in (["--model", "english-transducer"], ["--stream"]):
-        assert main(["transcribe", *options, PATH]) == 0
+    for options in ([], ["--stream"]):
+        assert main(["transcribe", "--model", "english-transducer", *options, PATH]) == 0
         assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
 
 
@@ -110,7 +111,8 @@ def test_bundled_models_multiply_packed_weights_in_machine_code(
 @pytest.mark.slow
 def test_a_bundled_search_gives_way_to_options():
     def parse(*words):
-        return parse_search(transcribe._parse, [PATH, *words], lambda found: found.model)
+        command = [PATH, "--model", "english-transducer", *words]
+        return parse_search(transcribe._parse, command, lambda found: found.model)
 
     own = parse("--stream")
     assert (own.beam, own.language_model.name) == (16, "words.arpa.gz")
@@ -142,21 +144,23 @@ def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
 
 @pytest.mark.slow
 def test_options_of_whisper_are_refused_for_others(capsys):
-    assert main(["transcribe", "--language", "de", PATH]) == 2
+    assert main(["transcribe", "--model", "english", "--language", "de", PATH]) == 2
     assert "`--language` is for Whisper" in capsys.readouterr().err
 
 
-@pytest.mark.release
-def test_numbers_of_a_list_are_compared_as_such_or_with_a_warning(tmp_path, capsys):
+@pytest.mark.slow
+@pytest.mark.parametrize("text", ["$25.", "Twenty-five dollars."])
+def test_a_number_scores_alike_in_numerals_and_in_words(text, tmp_path, capsys):
     names = ["digits/20", "digits/5", "digits/dollars"]
     samples = np.concatenate([soundfile.read(PROMPTS / f"{name}.flac")[0] for name in names])
     soundfile.write(tmp_path / "price.wav", samples, 8000)
-    (tmp_path / "price.tsv").write_text("audio\ttext\nprice.wav\t$25.\n")
-    command = ["evaluate", "english", "--corpus", str(tmp_path / "price.tsv")]
+    (tmp_path / "price.tsv").write_text(f"audio\ttext\nprice.wav\t{text}\n")
+    command = ["evaluate", "english", "--data", str(tmp_path / "price.tsv")]
     assert main([*command, "--normalizer", "whisper"]) == 0
     assert "word error rate 0.0%" in capsys.readouterr().out
-    with pytest.warns(UserWarning, match=r"numbers such as \$25 are compared digit by digit"):
-        assert main(command) == 0
+    assert main([*command, "--sclite", str(tmp_path / "scores")]) == 0
+    assert "word error rate 0.0%" in capsys.readouterr().out
+    assert "twenty five dollars" in (tmp_path / "scores/reference.stm").read_text()
 
 
 def test_a_model_changes_with_the_files_that_its_options_name(tmp_path):
@@ -171,11 +175,11 @@ def test_a_model_changes_with_the_files_that_its_options_name(tmp_path):
     assert len(identities) == 4
 
 
-def test_a_hybrid_warns_of_a_transducers_weight_and_refuses_its_beam():
+def test_a_hybrid_refuses_a_transducers_weight_and_beam():
     def load(*words):
         return load_options(transcribe._parse(["a.wav", *words]), "english", [*words])
 
-    with pytest.warns(UserWarning, match="`--length-reward` is for .* has no effect"):
-        assert load("--length-reward", "1") == {}
+    with pytest.raises(ValueError, match=r"`--length-reward` is for .* english is a hybrid"):
+        load("--length-reward", "1")
     with pytest.raises(ValueError, match=r"`--beam` is for .* english is a hybrid"):
         load("--beam", "4")

@@ -44,7 +44,7 @@ def read(tmp_path):
 def follow(monkeypatch):
     def read_piped(content):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
-        blocks = inputs.read(Path("-"), 8000, stream=True, raw=False)
+        (blocks,) = inputs.open_tracks(Path("-"), 8000, stream=True, raw=False)
         return np.concatenate([*itertools.islice(blocks, 1000)])[:, 0]
 
     return read_piped

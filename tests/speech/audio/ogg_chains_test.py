@@ -30,7 +30,7 @@ def test_all_streams_are_read_from_a_file_and_from_a_pipe(tmp_path, monkeypatch,
     assert find_tones(audio.read(path, 16_000, start=2, end=4)) == [500]
 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
-    blocks = inputs.read(Path("-"), 16_000, stream=True, raw=False)
+    (blocks,) = inputs.open_tracks(Path("-"), 16_000, stream=True, raw=False)
     assert find_tones(np.concatenate([*blocks])) == [300, 500, 700]
 
 

@@ -1,4 +1,4 @@
-"""Every way to read a file with several audio streams says that only one is read."""
+"""Transcription reads all audio streams of a file; a reader of one waveform names the others."""
 
 import io
 import shutil
@@ -14,9 +14,10 @@ import soundfile
 from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.speech import audio
+from gossamer.speech.audio import tracks
 from gossamer.speech.corpora import corpus
 from gossamer.speech.pipeline import inputs
-from gossamer.speech.server import notices, uploads
+from gossamer.speech.server import uploads
 from gossamer.speech.server.space import Space
 
 from ... import logs
@@ -28,6 +29,7 @@ pytestmark = [
 
 NOTICE = r"has 2 audio streams \(tracks\), and only stream 1 is read.*audio_stream=2"
 SPEAKERS = [corpus.PROMPTS / "auth-thankyou.flac", corpus.PROMPTS / "agent-pass.flac"]
+TEXTS = ["thank you", "please enter your password followed by the pound key"]
 FIRST_SAMPLES, SECOND_SAMPLES = (soundfile.info(path).frames for path in SPEAKERS)
 
 
@@ -79,29 +81,53 @@ def test_the_suggested_command_extracts_the_unread_stream(tmp_path, monkeypatch)
         ("programs.ts", "-map 0 -c:a aac -program st=0 -program st=0"),
     ],
 )
-def test_one_audio_stream_gives_no_notice(tmp_path, name, options):
+def test_one_audio_stream_is_read_once_without_a_notice(tmp_path, name, options):
     picture = "-f", "lavfi", "-i", "color=s=16x16:r=1:d=1"
     path = ffmpeg("-i", SPEAKERS[0], *picture, *options.split(), tmp_path / name)
     with logs.logs_nothing():
         assert list(audio.stream(path, 8000))
+        assert len(tracks.stream_all(path, 8000)) == 1
 
 
-def test_transcribe_names_an_open_file_and_not_its_copy(interview):
-    with logs.logs(f"interview.mkv: {NOTICE}"), interview.open("rb") as file:
-        assert speech.load("prompts").transcribe(file).text == "thank you"
+@pytest.mark.parametrize(
+    ("name", "options", "second_channel"),
+    [("a.mkv", "-c:a flac -ac 2 -ar:a:1 16000", 3), ("a.ogg", "-c:a libvorbis -q:a 10", 2)],
+)
+def test_every_track_is_transcribed(tmp_path, name, options, second_channel):
+    path, recognizer = write_interview(tmp_path / name, options), speech.load("english")
+    with logs.logs_nothing(), path.open("rb") as file:
+        segments = recognizer.transcribe(file).segments
+    assert {x.channel: x.text for x in segments} == {1: TEXTS[0], second_channel: TEXTS[1]}
+    for choice in {"audio_stream": 2}, {"channel": second_channel}:
+        assert recognizer.transcribe(path, **choice).text == TEXTS[1]
 
 
-def test_the_command_gives_the_notice(interview):
-    with logs.logs(f"interview.mkv: {NOTICE}"):
-        assert main(["transcribe", "--model", "prompts", str(interview)]) == 0
+@pytest.mark.parametrize("options", [[], ["--stream"]])
+def test_the_command_writes_a_line_for_each_track(interview, options, capsys):
+    assert main(["transcribe", "--model", "english", *options, str(interview)]) == 0
+    assert capsys.readouterr().out.splitlines() == TEXTS
 
 
-def test_live_input_gives_the_notice(tmp_path, monkeypatch):
-    path = write_interview(tmp_path / "a.ogg", "-c:a libvorbis")
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(path.read_bytes())))
-    with logs.logs(f"standard input: {NOTICE}"):
-        blocks = list(inputs.read(Path("-"), 8000, stream=True, raw=False))
+def test_a_track_without_a_decoder_is_reported_and_the_others_are_read(tmp_path):
+    path = write_interview(tmp_path / "a.mov", "-c:a pcm_s16le")
+    before, _, after = path.read_bytes().rpartition(b"sowt")  # the second track's codec
+    path.write_bytes(before + b"zzzz" + after)
+    with pytest.warns(UserWarning, match="a.mov: its audio stream 2 is left out"):
+        (blocks,) = tracks.stream_all(path, 8000)
     assert sum(map(len, blocks)) == FIRST_SAMPLES
+
+
+def test_live_input_with_several_tracks_needs_a_choice(tmp_path, monkeypatch):
+    content = write_interview(tmp_path / "a.ogg", "-c:a libvorbis").read_bytes()
+
+    def count_samples(**choice):
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
+        (blocks,) = inputs.open_tracks(Path("-"), 8000, stream=True, raw=False, **choice)
+        return sum(map(len, blocks))
+
+    with pytest.raises(audio.AudioError, match="has 2 audio streams"):
+        count_samples()
+    assert count_samples(audio_stream=1) == FIRST_SAMPLES
 
 
 def test_a_manifest_gives_one_notice_for_all_rows_of_a_file(interview, tmp_path):
@@ -112,16 +138,20 @@ def test_a_manifest_gives_one_notice_for_all_rows_of_a_file(interview, tmp_path)
     assert len(messages) == 1
 
 
-def test_the_server_tells_each_client_and_logs_nothing(interview):
+def test_the_server_decodes_all_tracks_and_limits_their_sum(interview):
     content = interview.read_bytes()
-    for _ in range(2):
-        with (
-            logs.logs_nothing(),
-            notices.route_warnings(),
-            notices.collect() as told,
-            Space(10**9).claim() as claim,
-        ):
+
+    def decode(max_seconds):
+        with Space(10**9).claim() as claim:
             claim.grow(len(content))
-            uploads.decode(io.BytesIO(content), 8000, 10, Future(), claim).samples.close()
-        (message,) = told
-        assert message.startswith("file: has 2 audio streams")
+            return uploads.decode(io.BytesIO(content), 8000, max_seconds, Future(), claim)
+
+    sound = decode(10)
+    with sound.samples:
+        for blocks, speaker in zip(sound.open_tracks(Future()), SPEAKERS, strict=True):
+            np.testing.assert_array_equal(
+                np.concatenate([*blocks])[:, 0], audio.read(speaker, 8000)
+            )
+    assert sound.seconds == SECOND_SAMPLES / 8000
+    with pytest.raises(uploads.ApiError, match="summed over its channels"):
+        decode((FIRST_SAMPLES / 2 + SECOND_SAMPLES) / 8000)

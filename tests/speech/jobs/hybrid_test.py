@@ -208,7 +208,7 @@ def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
         (["evaluate", "{run}", "--graph.beam", "0"], "`beam` must be positive"),
         (["transcribe", "--run", "{run}", "--runtime", "onnx", "-"], "leave out `--runtime`"),
         (["transcribe", "--run", "{run}", "--nbest", "0", "a.wav"], "`--nbest` must be"),
-        (["transcribe", "--run", "{run}", "--graph.arpa", "none.arpa", "a.wav"], "none.arpa"),
+        (["transcribe", "--run", "{run}", "--graph.arpa", "none.arpa", "-"], "none.arpa"),
     ],
 )
 def test_the_command_line_refuses(config, trained, capsys, options, message):

@@ -3,6 +3,7 @@ from pathlib import Path
 import pytest
 
 from gossamer.speech.pipeline import formats
+from gossamer.speech.pipeline.engine import Result
 from gossamer.speech.transcript import Word
 
 TEXT = (
@@ -13,7 +14,7 @@ TEXT = (
 
 def cues(words, **sizes):
     timed = [Word(x, 0.3 * n, 0.3 * n + 0.3) for n, x in enumerate(words)]
-    recording = formats.Recording(Path(), "", [iter([formats.Part(1, 0.0, [], timed)])])
+    recording = formats.Recording(Path(), "", [iter([Result([], timed)])])
     return [cue.splitlines()[2:-1] for cue in formats.srt(recording, **sizes)]
 
 
@@ -38,7 +39,7 @@ def test_wide_characters_count_twice_and_a_long_word_stays_whole():
 
 
 def times(*results, **options):
-    parts = [formats.Part(1, words[0].start, [], words) for words in results]
+    parts = [Result([], words, start=words[0].start) for words in results]
     subtitles = formats.srt(formats.Recording(Path(), "", [iter(parts)]), **options)
     return [cue.splitlines()[1].replace("00:00:", "") for cue in subtitles]
 
@@ -52,7 +53,7 @@ def test_a_short_cue_stays_as_long_as_there_is_room():
 
 def test_a_live_cue_does_not_wait_for_the_next_utterance():
     def results():
-        yield formats.Part(1, 0.0, [], [Word("Yeah,", 1.0, 1.2)])
+        yield Result([], [Word("Yeah,", 1.0, 1.2)])
         pytest.fail("the cue was held back")
 
     assert "Yeah" in next(formats.srt(formats.Recording(Path(), "", [results()]), is_live=True))

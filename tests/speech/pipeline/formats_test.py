@@ -7,13 +7,14 @@ import pytest
 
 from gossamer.core.files import table_file
 from gossamer.speech.pipeline import formats
-from gossamer.speech.pipeline.formats import Part, Recording
+from gossamer.speech.pipeline.engine import Result
+from gossamer.speech.pipeline.formats import Recording
 from gossamer.speech.transcript import Transcript, Word
 
 
 def part(channel, start, *words):
     text = " ".join(word.text for word in words)
-    return Part(channel, start, [Transcript(text, [], -1.0)], list(words))
+    return Result([Transcript(text, [], -1.0)], list(words), channel=channel, start=start)
 
 
 AGENT = [

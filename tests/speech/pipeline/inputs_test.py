@@ -27,7 +27,8 @@ def read_piped(monkeypatch):
     def read(content, **options):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(Forward(content)))
         options = {"stream": True, "raw": False} | options
-        return np.concatenate(list(inputs.read(Path("-"), 8000, **options)))
+        (blocks,) = inputs.open_tracks(Path("-"), 8000, **options)
+        return np.concatenate(list(blocks))
 
     return read
 

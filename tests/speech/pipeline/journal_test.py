@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.core.files import own_files
 from gossamer.speech.pipeline import batch
 from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.options import Options
@@ -27,7 +28,7 @@ class Command:
         samples = np.repeat(levels, 12_000) * (np.arange(36_000) % 12_000 > 1600)
         soundfile.write(self.folder / f"{name}.wav", samples, 8000)
 
-    def run(self, stop_at=None, number=signal.SIGINT, model="model"):
+    def run(self, stop_at=None, number=signal.SIGINT, model="model", status=0):
         """Returns the levels that were decoded; the signal comes at the level `stop_at`."""
         decoded = []
 
@@ -42,11 +43,13 @@ class Command:
             return [Result([of_words(words, -1.0)], words)]
 
         engine = Engine(8000, 2.0, transcribe)
-        assert batch.run([self.folder], engine, self.options, model_identity=model) == 0
+        plan = batch.make_plan([self.folder], self.options)
+        assert batch.run(plan, engine, model_identity=model) == status
         return " ".join(decoded)
 
     def read(self):
-        return {path.name: path.read_text() for path in self.output.iterdir()}
+        paths = set(self.output.iterdir()) - {self.output / own_files.RECORD}
+        return {path.name: path.read_text() for path in paths}
 
 
 EVERYTHING = "0.1 0.2 0.3 0.4 0.5 0.6"
@@ -98,11 +101,30 @@ def test_changed_recordings_get_no_old_results(interrupted):
 
 
 @pytest.mark.slow
-def test_results_that_were_replaced_are_written_again(interrupted):
+def test_a_corrected_result_stays_and_the_run_goes_on(interrupted, capsys):
+    (interrupted.output / "a.srt").write_text("corrected")
+    assert interrupted.run(status=2) == "0.6"
+    assert "a.srt: not replaced" in capsys.readouterr().err
+    assert interrupted.read()["a.srt"] == "corrected"
+    assert "b.srt" in interrupted.read()
+
+
+@pytest.mark.slow
+def test_overwrite_replaces_a_corrected_result_and_still_resumes(interrupted):
     expected = interrupted.read()["a.srt"]
-    (interrupted.output / "a.srt").write_text("of another command")
-    interrupted.run()
+    (interrupted.output / "a.srt").write_text("corrected")
+    interrupted.options = dataclasses.replace(interrupted.options, overwrite=True)
+    assert interrupted.run() == "0.6"
     assert interrupted.read()["a.srt"] == expected
+
+
+@pytest.mark.slow
+def test_a_recording_that_is_added_later_is_transcribed(tmp_path):
+    command = Command(tmp_path)
+    command.run()
+    command.record("c", 0.7, 0.8, 0.9)
+    command.run()
+    assert sorted(command.read()) == ["a.srt", "b.srt", "c.srt"]
 
 
 @pytest.mark.slow
@@ -140,7 +162,9 @@ def test_runs_share_a_folder_but_no_recording(tmp_path, capsys):
 
         paths = [tmp_path / f"{name}.wav" for name in names]
         options = dataclasses.replace(command.options, format="txt")
-        return batch.run(paths, Engine(8000, 2.0, transcribe), options, model_identity="model")
+        return batch.run(
+            batch.make_plan(paths, options), Engine(8000, 2.0, transcribe), model_identity="model"
+        )
 
     def run_others():
         if not others:

@@ -6,8 +6,8 @@ import pytest
 import soundfile
 
 from gossamer.speech.deployment.export import export
-from gossamer.speech.pipeline.main import main, read
-from gossamer.speech.transcriber.transcriber import Search, Transcriber
+from gossamer.speech.pipeline.main import main
+from gossamer.speech.transcriber.transcriber import Transcriber
 
 
 @pytest.mark.slow
@@ -18,7 +18,6 @@ def test_an_export_writes_all_formats(make_recognizer, noise, tmp_path, capsys):
     transcriber = Transcriber(tmp_path / "exported")
     (whole,) = transcriber.transcribe(soundfile.read(tmp_path / "calls" / "noise.wav")[0])
     assert whole.text
-    assert read(transcriber, tmp_path / "calls" / "noise.wav", Search()) == [whole]
     assert (
         main(tmp_path / "exported", [str(tmp_path / "calls"), "--format", "ctm", "--no-vad"]) == 0
     )

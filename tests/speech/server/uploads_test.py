@@ -27,7 +27,8 @@ def decode(content, max_seconds=10, max_bytes=10**9):
         sound = uploads.decode(io.BytesIO(content), 8000, max_seconds, Future(), claim)
         assert claim.num_bytes == sound.samples.tell()  # nothing else is left
     with sound.samples:
-        return np.concatenate(list(sound.blocks(Future())))
+        (blocks,) = sound.open_tracks(Future())
+        return np.concatenate(list(blocks))
 
 
 def encode(folder, *options):
