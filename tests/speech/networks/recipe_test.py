@@ -78,7 +78,7 @@ def test_clips_start_from_the_batch_on_top_of_float_parameters(trained):
     features = FEATURES * (1 - PADDINGS[..., None])
     expected = np.percentile(features, [0.1, 99.9])
     np.testing.assert_allclose([clips["clip_low"], clips["clip_high"]], expected, rtol=0.05)
-    assert set(jax.tree.leaves(clip_labels(variables["params"]))) == {"clips", "weights"}
+    assert set(jax.tree.leaves(clip_labels(variables))) == {"clips", "weights"}
 
 
 @pytest.mark.slow
