@@ -9,13 +9,21 @@ from typing import Any
 
 import jax
 
+from ..core.quantization._tracing.plan import find_matrices
 from ..core.quantization._tracing.reader import is_stored
 from ..core.quantization._tracing.stored import Stored, all_numbers
+from ..core.quantization._tracing.traced import is_weight
+from ..core.quantization._tracing.trainable import is_trainable
 from ..core.quantization.any_network import QuantizedNetwork
 from ..core.quantization.modules import linen_variables
-from ..core.quantization.modules.frameworks import ModuleFunction, as_function, find_linen
+from ..core.quantization.modules.frameworks import (
+    ModuleFunction,
+    as_function,
+    find_linen,
+    for_inference,
+)
 from ..core.quantization.pretrained.network import PretrainedNetwork, deployed, load_pretrained
-from ..core.quantization.pretrained.training import pack_model
+from ..core.quantization.pretrained.training import attach_roundings, pack_model
 from ..core.trees import join, named_leaves
 from . import results
 
@@ -37,8 +45,9 @@ def assert_same_model(
     The reference is the float model, with each quantized weight replaced by its dequantized value.
     The quantized model must match this reference, both as it is and after being packed, saved and
     reloaded. The comparison covers the results of `run` and the state left in an NNX module, such
-    as batch statistics. Matmuls run at the highest precision. The default tolerances suit a float32
-    model with a few layers.
+    as batch statistics. A reloaded NNX or Equinox module and its reference start in inference mode.
+    Matmuls run at the highest precision. The default tolerances suit a float32 model with a few
+    layers.
 
     Args:
         run: a function ``run(model)``, or ``run(model, variables)`` if you pass `variables`. It
@@ -78,10 +87,13 @@ def assert_same_model(
         actual = _observe(run, quantized, variables)  # the first call decides what is rounded
         small = pack_model(quantized, variables)
         rounded = _unpack_weights(small, is_of_linen=_is_of_linen(plain))
+        merged = _find_merging_changes(quantized, variables)
+        # The float model adds its adapters itself, so its base weights must be without them.
+        reference = {path: x - merged[path] if path in merged else x for path, x in rounded.items()}
 
         def assert_close(actual: results.Results, expected: results.Results, what: str) -> None:
             __tracebackhide__ = True
-            weights = {f"module/{path}" for path in rounded}
+            weights = {f"module/{path}" for path in (*rounded, *merged)}
             actual, expected = (
                 {path: x for path, x in each.items() if path not in weights}
                 for each in (actual, expected)
@@ -90,15 +102,18 @@ def assert_same_model(
             relative, absolute = results.choose_tolerances(expected, rtol, atol)
             results.assert_close(actual, expected, complaint, rtol=relative, atol=absolute)
 
-        expected = _observe(run, *_with_weights(plain, variables, rounded))
+        expected = _observe(run, *_with_weights(plain, variables, reference))
         assert_close(actual, expected, "the quantized model")
 
         # `run` may have moved a module's statistics, and the file must start where the others did.
-        if in_float := {path: x for path, x in first_arrays.items() if path not in rounded}:
+        saved_anew = {*rounded, *merged}
+        if in_float := {path: x for path, x in first_arrays.items() if path not in saved_anew}:
             small = dataclasses.replace(small, params=small.params | in_float)
-        if run_packed is not None:
-            expected = _observe(run_packed, *_with_weights(plain, variables, rounded))
         loaded, run = _save_and_load(small, plain, variables), run_packed or run
+        if isinstance(function := for_inference(as_function(plain)), ModuleFunction):
+            expected = _observe(run, *_with_weights(function.module, variables, reference))
+        elif run_packed is not None:
+            expected = _observe(run, *_with_weights(plain, variables, reference))
         if isinstance(quantized, QuantizedNetwork):
             run = functools.partial(_run_deployed, run)
         assert_close(_observe(run, *loaded), expected, "the packed file")
@@ -163,6 +178,19 @@ def _unpack_weights(small: PretrainedNetwork, *, is_of_linen: bool) -> dict[str,
             "model. Create it with `gossamer.quantize(plain, activation_bits=32)`."
         )
     return {path: _unpack(weight) for path, weight in packed.items()}
+
+
+def _find_merging_changes(quantized: Any, variables: Any) -> dict[str, jax.Array]:
+    """Returns what merging LoRA adapters adds to each array that it changes, by path."""
+    before, (_, after) = variables, attach_roundings(quantized, variables, None)
+    if _is_of_linen(quantized):
+        before, after = map(linen_variables.as_plain, (before, after))
+    arrays = _take_arrays(quantized) or dict(named_leaves(before))
+    floats = {
+        path: x.weight if is_trainable(x) else x for path, x in named_leaves(after, is_weight)
+    }
+    paths = find_matrices(arrays).keys() & floats.keys()
+    return {path: floats[path] - arrays[path] for path in paths if floats[path] is not arrays[path]}
 
 
 @jax.jit

@@ -3,6 +3,7 @@ import flax.linen as nn
 import jax
 import numpy as np
 import pytest
+from flax import nnx
 
 import gossamer
 from gossamer import testing
@@ -87,3 +88,24 @@ def test_linen_may_have_boxes_and_convolutions(key):
     initializer = nn.with_partitioning(nn.initializers.normal(0.1), (None, None, "fsdp"))
     model = nn.Conv(32, (3,), kernel_init=initializer)
     assert list(check(apply, model, model.init(key, X))) == ["params/kernel"]
+
+
+@pytest.mark.slow
+def test_a_module_in_training_mode_with_an_adapter_passes():
+    rngs = nnx.Rngs(0)
+    layer = nnx.LoRALinear(32, 32, lora_rank=4, rngs=rngs)
+    layer.lora.lora_b[...] = X[:4] / 8
+    plain = nnx.Sequential(layer, nnx.BatchNorm(32, rngs=rngs))
+    assert [*check(lambda model: model(X), plain)] == ["layers/0/kernel"]
+
+
+@pytest.mark.slow
+def test_a_function_with_an_adapter_has_the_gradients_of_its_reference():
+    def function(params, x):
+        return x @ params["w"] + x @ params["a"] @ params["b"]
+
+    def run(model, params):
+        return jax.jit(jax.grad(lambda params: (model(params, X) ** 2).mean()))(params)
+
+    params = {"w": X / 8, "a": X[:, :4] / 8, "b": X[:4] / 8}
+    assert [*check(run, function, params, run_packed=lambda model, w: model(w, X))] == ["w"]

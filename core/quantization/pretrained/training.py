@@ -290,12 +290,13 @@ def _check_is_one_replica(params: Any) -> None:
 
 def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
     """Returns a model's float function, and the replicas' mean weights with their rounding."""
-    function, params = _attach_roundings(model, params, clips)
+    function, params = attach_roundings(model, params, clips)
     _check_is_one_replica(params)
     return function, average_copies(params)
 
 
-def _attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+    """Returns a model's float function, and its parameters with LoRA merged and roundings known."""
     if isinstance(model, QuantizedNetwork):
         quantized = find_function(model)
         return quantized.function, quantized.attach_roundings(params, clips)

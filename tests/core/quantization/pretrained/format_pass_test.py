@@ -15,7 +15,6 @@ from gossamer.core.quantization import Policy, gptq, max_abs
 from gossamer.core.quantization.pretrained import _format_rounding
 
 from ....arrays import draw
-from ....logs import logs
 
 calibrate = functools.partial(gossamer.quantize_pretrained, logits=False, show_progress=False)
 POLICIES = {name: getattr(gossamer, name)() for name in ("q4_0", "int4", "mxfp4", "nvfp4")}
@@ -159,7 +158,7 @@ def test_later_layers_correct_the_errors_of_earlier_ones(monkeypatch):
 def test_scanned_adapters_give_the_result_of_merging_first(up):
     model, policy = functools.partial(residual, up=up), gossamer.q4_0()
     merged = LAYERS | {"up": LAYERS["up"] + 2 * ADAPTER["a"] @ ADAPTER["b"]}
-    small = calibrate(model, LAYERS | ADAPTER, BATCHES, policy=policy, lora=True)
+    small = calibrate(model, LAYERS | ADAPTER, BATCHES, policy=policy)
     expected = calibrate(residual, merged, BATCHES, policy=policy)
     assert not small.params["b"].any()
     # A tie that rounds the other way changes later values, so the errors are compared.
@@ -172,14 +171,16 @@ def test_scanned_adapters_give_the_result_of_merging_first(up):
 
 
 @pytest.mark.slow
-def test_adapter_of_a_kept_weight_is_merged_too_and_unmerged_ones_warn():
+def test_adapter_of_a_kept_weight_is_merged_too_unless_lora_is_false():
     model = functools.partial(residual, up=lambda x, own: x @ own["up"] + x @ own["a"] @ own["b"])
-    small = calibrate(model, LAYERS | ADAPTER, BATCHES, policy=gossamer.q4_0(keep="up"), lora=True)
+    small = calibrate(model, LAYERS | ADAPTER, BATCHES, policy=gossamer.q4_0(keep="up"))
     np.testing.assert_allclose(
         small.params["up"], LAYERS["up"] + ADAPTER["a"] @ ADAPTER["b"], atol=1e-6
     )
-    with logs(match="LoRA adapters .* not merged"):
-        calibrate(model, LAYERS | ADAPTER, BATCHES, policy=gossamer.q4_0(keep="a|b"))
+    separate = calibrate(
+        model, LAYERS | ADAPTER, BATCHES, policy=gossamer.q4_0(keep="a|b"), lora=False
+    )
+    np.testing.assert_array_equal(separate.params["b"], ADAPTER["b"])
 
 
 @pytest.mark.slow
