@@ -63,8 +63,10 @@ class LearnersConfig:
     computed."""
     topology: TopologyName = "ring"
     """Communication topology of `dpsgd` (`core.gossip.topology`); random ones use seed 0."""
-    order: Literal["awc", "atc"] = "awc"
-    """`awc`: adapt while communicating (D-PSGD of Lian et al.); `atc`: adapt, then combine."""
+    order: Literal["awc", "atc"] | None = None
+    """`atc` (adapt, then combine) averages after the update. `awc` (adapt while communicating), the
+    papers' order, averages before it, and may need a lower learning rate. By default, synchronous
+    engines use `atc`, and a resumed run keeps its order. Asynchronous engines always use `awc`."""
     weight_noise: float = 0.0
     """Standard deviation of the noise added to the weights when computing gradients (SSGD*)."""
     diagnose_every: int = 0
@@ -123,7 +125,7 @@ class LearnersConfig:
         # These engines average weights while learners compute, and have no other kind of step.
         allowed = {"algorithm": ("dpsgd", "delay_by_one"), "order": ("awc",)}
         for name, values in (allowed | {"diagnose_every": (0,), "local_steps": (1,)}).items():
-            if getattr(self, name) not in values:
+            if getattr(self, name) not in (*values, None):
                 raise ValueError(
                     f"`learners.{name}` must be {' or '.join(map(repr, values))} with the engine "
                     f"{self.engine}, whose learners average while they compute, got "

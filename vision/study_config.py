@@ -73,6 +73,11 @@ class Method(NamedTuple):
     compression: dict  # changes of CompressionConfig
 
 
+def _gossip(title: str, topology: str, order: str = "awc") -> Method:
+    """Decentralized SGD, by default in the order of arXiv:2112.01433."""
+    return Method(title, {"topology": topology, "order": order}, {})
+
+
 def _compressed(title: str, **options: Any) -> Method:
     return Method(title, {"algorithm": "ssgd"}, {"scheme": "scalecom", **options})
 
@@ -80,10 +85,10 @@ def _compressed(title: str, **options: Any) -> Method:
 METHODS: dict[str, Method] = {
     "ssgd": Method("SSGD", {"algorithm": "ssgd"}, {}),
     "ssgd_star": Method("SSGD*", {"algorithm": "ssgd", "weight_noise": 0.01}, {}),
-    "dpsgd": Method("DPSGD, ring", {"topology": "ring"}, {}),
-    "dpsgd_atc": Method("DPSGD, ring, ATC", {"topology": "ring", "order": "atc"}, {}),
-    "dpsgd_random": Method("DPSGD, random ring", {"topology": "random_ring"}, {}),
-    "dpsgd_pairs": Method("DPSGD, random pairs", {"topology": "random_matching"}, {}),
+    "dpsgd": _gossip("DPSGD, ring", "ring"),
+    "dpsgd_atc": _gossip("DPSGD, ring, ATC", "ring", "atc"),
+    "dpsgd_random": _gossip("DPSGD, random ring", "random_ring"),
+    "dpsgd_pairs": _gossip("DPSGD, random pairs", "random_matching"),
     "delay_by_one": Method("delay by one", {"algorithm": "delay_by_one"}, {}),
     "scalecom": _compressed("ScaleCom", beta=0.1),
     "scalecom_65": _compressed("ScaleCom, 65", beta=0.1, rate=65.0),

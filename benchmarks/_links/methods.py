@@ -24,7 +24,7 @@ class Method(NamedTuple):
 _LOCAL = LearnersConfig(
     algorithm="ssgd", local_steps=LOCAL_STEPS, outer_learning_rate=1.0, outer_momentum=0.0
 )
-_GOSSIP = LearnersConfig(topology="one_peer_exponential", order="atc")
+_GOSSIP = LearnersConfig(topology="one_peer_exponential")
 
 METHODS = {
     "dense": Method("dense", scored_with=1),

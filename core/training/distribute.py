@@ -179,7 +179,7 @@ def distribute(
         mix = compressed_gossip.compressed_mix(learners.build(), code, axis_name=axis_name)
         return optax.chain(rule, mix)
     # Not `dpsgd`, which looks for bad gradients: `train_step` already skips those.
-    return optax.chain(rule, gossip.mix(learners.build(), axis_name, learners.order))
+    return optax.chain(rule, gossip.mix(learners.build(), axis_name, learners.order or "atc"))
 
 
 def _mean(

@@ -48,8 +48,13 @@ class Trained(NamedTuple):
 def as_begun(config: Any, folder: str | Path) -> Any:
     """The configuration with which to resume the run in a folder.
 
-    A run stored without `compression.every_array` has a residual for every array.
+    A run keeps its order of gossip, unless `config` names one. A run stored without
+    `compression.every_array` has a residual for every array.
     """
+    if config.learners.order is None and (Path(folder) / "config.json").exists():
+        order = run_folder.read_config(folder).get("learners", {}).get("order")
+        learners_as_begun = dataclasses.replace(config.learners, order=order)
+        config = dataclasses.replace(config, learners=learners_as_begun)
     if config.compression.scheme == "none" or not _unsaid(folder):
         return config
     compression = dataclasses.replace(config.compression, every_array=True)

@@ -84,7 +84,7 @@ def _run(
 
 
 def _sixteen(**options: Any) -> LearnersConfig:
-    return LearnersConfig(number=16, engine="auto", **options)
+    return LearnersConfig(number=16, engine="auto", order="awc", **options)  # the papers' order
 
 
 def _with_retraining(name: str, run: HybridRun) -> dict[str, HybridRun]:

@@ -34,6 +34,7 @@ def train(config: ParakeetRun) -> Path:
     folder = config.folder
     config.check()
     config = dataclasses.replace(config, data=written_corpus.as_begun(config.data, folder))
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder, upgrade=upgrade_config)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     if isinstance(checkpoint.files, QuantizedFiles):

@@ -38,6 +38,17 @@ def test_interrupted_runs_end_like_others(archive, run, unpack, commands):
 
 
 @pytest.mark.slow
+def test_the_order_awc_repeats_a_run_with_gossip_and_the_default_does_not(unpack, commands):
+    unpack("translation")
+    command = commands["numbers"]
+    assert main([*command, "--learners.order", "awc", "--run", "runs/again"]) == 0
+    assert main([*command, "--run", "runs/new"]) == 0
+    expected = pytest.approx(read_losses("numbers"), rel=1e-5)
+    assert read_losses("again") == expected
+    assert read_losses("new") != expected
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("archive", "run"), [("vision", "vision"), ("vision4", "vision4"), ("translation", "numbers")]
 )

@@ -87,7 +87,8 @@ catalog.CATALOG["resnet18"] = catalog.CATALOG["resnet18"]._replace(make=make)
 sys.exit(main(sys.argv[1:]))
 """
 OPTIONS = """--model resnet18 --width 0.1 --data.size 8 --data.batch-size 8 --learners 2
---statistics-images 16 --optimizer.steps 2 --optimizer.learning-rate 1e-3 --log-every 1"""
+--statistics-images 16 --optimizer.steps 2 --optimizer.learning-rate 1e-3 --log-every 1
+--learners.order awc"""  # in which even two replicas differ after a step
 
 
 @pytest.mark.release

@@ -21,8 +21,8 @@ RULE = optax.with_extra_args_support(optax.sgd(1.0))
     ("options", "expected"),
     [
         ({"algorithm": "ssgd"}, START - GRADIENTS.mean()),
-        ({"algorithm": "dpsgd"}, ring(3).matrix(0) @ START - GRADIENTS),
-        ({"algorithm": "dpsgd", "order": "atc"}, ring(3).matrix(0) @ (START - GRADIENTS)),
+        ({"algorithm": "dpsgd", "order": "awc"}, ring(3).matrix(0) @ START - GRADIENTS),
+        ({"algorithm": "dpsgd"}, ring(3).matrix(0) @ (START - GRADIENTS)),
         ({"algorithm": "delay_by_one"}, START.mean() - GRADIENTS),
     ],
 )

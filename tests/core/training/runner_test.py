@@ -146,12 +146,21 @@ def test_learners_that_do_not_wait_share_the_rate_of_the_run():
 
 @pytest.mark.slow
 def test_the_consensus_distance_is_measured_at_the_steps_that_are_logged(tmp_path):
-    config = Config(log_every=2)
+    config = Config(LearnersConfig(), log_every=2)  # on a ring, where the replicas differ
     with engines.open_engine(make_task(config), config, tmp_path) as engine:
         state, first = engine.step(engine.state, next(engine.batches))
         _, second = engine.step(state, next(engine.batches))
     assert np.isnan(first["consensus_distance"]).all()
     assert (second["consensus_distance"] > 0).all()
+
+
+def test_a_resumed_run_keeps_its_order_of_gossip_and_refuses_another(tmp_path):
+    begun = Config(LearnersConfig(order="awc"))
+    runner.open_run(begun, tmp_path, digest({}))
+    assert runner.as_begun(Config(LearnersConfig()), tmp_path) == begun
+    other = runner.as_begun(Config(LearnersConfig(order="atc")), tmp_path)
+    with pytest.raises(ValueError, match='order is "awc" there and "atc" here'):
+        runner.check_run(other, tmp_path)
 
 
 @pytest.mark.slow
@@ -186,7 +195,7 @@ def test_an_elastic_run_goes_on_with_another_number_of_learners(tmp_path):
             return {"target": TARGETS[: self.number, None] + 0 / (number < self.last)}
 
     def train(last, **options):
-        config = Config(LearnersConfig(**options), steps=21)
+        config = Config(LearnersConfig(order="awc", **options), steps=21)
         runner.open_run(config, tmp_path, {})
         task = dataclasses.replace(make_task(config), batches=Rows(config.learners.number, last))
         return runner.train(task, config, tmp_path, show_progress=False)

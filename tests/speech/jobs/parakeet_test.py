@@ -85,6 +85,7 @@ def test_two_processes_are_one_run(train, free_address, monkeypatch):
     monkeypatch.setenv("JAX_NUM_CPU_DEVICES", "1")
     monkeypatch.setenv("GOSSAMER_CACHE", "cache")
     words = "--optimizer.steps 3 --log-every 1 --learners 2 --engine auto"
+    words += " --learners.order awc"  # in which even two replicas differ after a step
     assert train(f"{words} --run run", start_both) == [0, 0]
     assert metrics.read_log("run")[1]["consensus_distance"] > 0
     assert Path("run/report.html").exists()

@@ -136,6 +136,7 @@ def test_sampling_needs_a_language_model():
 def test_learners_learn_together(params, algorithm):
     noise = 1e-3 if algorithm == "ssgd" else 0.0
     chosen = LearnersConfig(number=2, algorithm=algorithm, weight_noise=noise, diagnose_every=5)
+    chosen = dataclasses.replace(chosen, order="awc")  # in which even two replicas differ
     config = dataclasses.replace(CONFIG, learners=chosen)
     optimizer = recipe.optimizer(config)
     state = loop.init_state(params, optimizer, jax.random.key(1), num_learners=2)
