@@ -34,6 +34,7 @@ from .core.gossip import delay_by_one as delay_by_one
 from .core.gossip.local_sgd import local_steps as local_steps
 from .core.gradient_compression import find_matrices as find_matrices
 from .core.gradient_compression import low_rank_adamw as low_rank_adamw
+from .core.gradient_compression import muloco as muloco
 from .core.gradient_compression import power_sgd as power_sgd
 from .core.gradient_compression import scalecom as scalecom
 from .core.gradient_compression.low_rank import low_rank as low_rank
@@ -55,10 +56,6 @@ from .core.quantization import low_bits as low_bits
 from .core.quantization import round_weights as round_weights
 from .core.quantization import straight_through as straight_through
 from .core.quantization import trainable as trainable
-
-# isort: split
-# Section: Compatibility: new code should use diloco
-from .core.gradient_compression import muloco as muloco
 
 # isort: split
 # Section: Warnings

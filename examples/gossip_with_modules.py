@@ -89,7 +89,7 @@ def main():
     x, y = draw(STEPS, number=10_000)  # a seed that training does not use
     with jax.set_mesh(MESH):
         for train in (train_linen, train_nnx, train_equinox):
-            network = train(gossamer.across_nodes(GOSSIP, MESH, compact_state=True))
+            network = train(gossamer.across_nodes(GOSSIP, MESH))
             print(f"{train.__name__:14}{np.mean((network(x)[:, 0] > 0) == y):.1%} right")
 
 

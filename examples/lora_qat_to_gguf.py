@@ -46,7 +46,7 @@ def train(
 ) -> Tree:
     """Trains adapters on one window per node and step; returns them with the base weights."""
     optimizer = make_optimizer(options.optimizer, options.learning_rate, options.steps)
-    tx = gossamer.across_nodes(optimizer, mesh, compact_state=True)
+    tx = gossamer.across_nodes(optimizer, mesh)
 
     def loss_of(adapters: Tree, base: Tree, batch: jax.Array) -> jax.Array:
         logits = model({"base": base, "adapters": adapters}, batch[:, :-1])
@@ -189,14 +189,14 @@ def main() -> None:
     policy = gossamer.q4_0(keep="base/token_embd")
     model: Any = functools.partial(llama.apply, config)
     if options.qat:
-        model = gossamer.quantize(model, policy, lora=True)
+        model = gossamer.quantize(model, policy)
     params = train(model, base, windows, mesh, options)
 
     # Every process calibrates, since JAX would end one that waits for minutes at the exit.
     if options.qat:
         weights = gossamer.quantized_weights(model, params)
     else:
-        small = gossamer.quantize_pretrained(model, params, batches, policy=policy, lora=True)
+        small = gossamer.quantize_pretrained(model, params, batches, policy=policy)
         weights = gossamer.quantized_weights(small)
     if jax.process_index() == 0:
         write_gguf(options.output, weights["base"], config, tokenizer)

@@ -37,7 +37,7 @@ def main():
     mesh = gossamer.make_mesh((NODES, DEVICES), ("data", "fsdp"))
     local = optax.sgd(0.03, momentum=0.9)
     gossip = gossamer.dpsgd(local, gossamer.topology.ring(NODES))
-    tx = gossamer.across_nodes(gossip, mesh, compact_state=True)
+    tx = gossamer.across_nodes(gossip, mesh)
 
     def train_step(params, state, batch):
         value, gradients = jax.value_and_grad(loss)(params, batch)

@@ -266,7 +266,11 @@ def test_the_prose_of_an_example_is_not_shown_as_code(api, example, markup):
 @pytest.mark.slow
 def test_the_top_page_groups_its_names(api):
     _, *sections = api.pages.page("gossamer", api.offered).split(".. rubric:: ")
-    groups = {"diloco": "Recommended", "local_steps": "Building blocks", "muloco": "Compatibility"}
+    groups = {
+        "diloco": "Recommended",
+        "local_steps": "Building blocks",
+        "muloco": "Building blocks",
+    }
     for name, group in groups.items():
         (section,) = [x for x in sections if f"* - :py:obj:`{name} <" in x]
         assert section.startswith(group)

@@ -18,15 +18,13 @@ run() {
     python "benchmarks/$script.py" --store "$@"
 }
 
-methods="dense_adamw diloco diloco_adamw sparse_adamw muloco muloco_defaults local_steps gossip_awc
+methods="dense_adamw diloco diloco_adamw sparse_adamw muloco local_steps gossip_awc
     delay_by_one sparse_sgd scalecom power_sgd low_rank_adamw straight_through"
 run learners/step_costs --h100 --devices-per-node 32 --layers 32 --width 4096 --methods $methods
 run learners/step_costs --h100 --devices-per-node 32 --layers 88 --width 8192 --methods $methods
 run learners/step_costs --h100 --methods dense_adamw diloco muloco
 
-run learners/overlap_on_h100 --nodes 4
-run learners/overlap_on_h100 --nodes 4 --untied
-run learners/overlap_on_h100 --lean
+run learners/overlap_on_h100
 
 run quantization/step_on_h100
 run quantization/sharded_training --size 8B --jobs fsdp --axes auto

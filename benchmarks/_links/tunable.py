@@ -197,7 +197,6 @@ METHODS = {
         functools.partial(_local_adamw, outer_rate=0.7),
         Hyperparameters(0.016, 0.05, 10),
     ),
-    "muloco": _variant("muloco", lean=True, balanced=True),
-    "muloco_lean": _variant("muloco, only lean", lean=True),
+    "muloco": _variant("muloco", balanced=True),
     "muloco_defaults": _variant("muloco, defaults"),
 }

@@ -51,7 +51,7 @@ def lower_step(
     trained = weights, jax.eval_shape(optimizer.init, weights)
     shardings = nn.get_sharding(trained, mesh)
     jitted = jax.jit(
-        gossamer.per_node(step, mesh, batch="rows", mean_every=None, local_metrics=True),
+        gossamer.per_node(step, mesh, batch="rows", local_metrics=True),
         in_shardings=(*shardings, jax.NamedSharding(mesh, jax.P(mesh.axis_names))),
         out_shardings=(*shardings, None),
         donate_argnums=(0, 1),
@@ -99,17 +99,16 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=[2, 4, 8], default=2)
     parser.add_argument("--layers", type=int, default=1)
     parser.add_argument("--overlap", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--lean", action="store_true")
     parser.add_argument("--untied", action="store_true", help="the model of from_scratch.py")
     compiled_figures.add_option(parser, __file__)
     options = parser.parse_args()
     jax.config.update("jax_platforms", "cpu")
     size = transformer.SIZES["large"]._replace(layers=options.layers)
     model = transformer if options.untied else tied_transformer
-    step = lower_step(options.nodes, model, size, overlap=options.overlap, lean=options.lean)
+    step = lower_step(options.nodes, model, size, overlap=options.overlap)
     plain = count_hidden_products(step.compile().as_text() or "")
     profiled = count_hidden_products(compile_with_profile(step, plain[0]))
-    flags = [name for name in ("overlap", "lean", "untied") if getattr(options, name)]
+    flags = [name for name in ("overlap", "untied") if getattr(options, name)]
     task = ", ".join([f"{options.nodes} nodes", f"{options.layers} layers", *flags])
     for title, (hidden, total) in {"by default": plain, "with a profile": profiled}.items():
         print(f"{title}: {sum(hidden.values())} of {total} products beside the messages {hidden}")

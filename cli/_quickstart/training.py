@@ -141,7 +141,7 @@ def train(
 ) -> tuple[Any, list[Score], float]:
     """Returns the trained weights, the validation curve, and the bytes sent per node and step."""
     mesh = gossamer.make_mesh((NODES,), ("data",))  # 2: simulated, unless there are four devices
-    optimizer = gossamer.across_nodes(method.optimizer, mesh, compact_state=True)  # 3
+    optimizer = gossamer.across_nodes(method.optimizer, mesh)  # 3
     training, development, _ = read_splits()
 
     def train_step(params: Any, state: Any, batch: Split) -> tuple[Any, Any]:
@@ -192,7 +192,7 @@ def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print)
     """Trains with one method, saves the model in a folder, and evaluates the saved model."""
     model = Perceptron()
     if method.in_four_bits:
-        model = gossamer.quantize(model, activation_bits=8)  # 6
+        model = gossamer.quantize(model)  # 6
     weights, curve, sent_bytes = train(model, method, on_score)
 
     file = folder / name_file(method)

@@ -6,7 +6,6 @@ rate and weight decay of dense training can stay. docs/experiments/slow_links.md
 
 import math
 import numbers
-from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple
 
 import jax
@@ -17,26 +16,42 @@ from ..replicas import frozen, lean_steps, surroundings
 from . import four_bits, matrices, muon, one_bit
 
 
-class _Recipe(NamedTuple):
+class AdamW(NamedTuple):
+    """The arguments of ``optax.adamw``, as they are for dense training."""
+
+    learning_rate: optax.ScalarOrSchedule
+    b1: float
+    b2: float
+    eps: float
+    eps_root: float
+    mu_dtype: Any
+    weight_decay: optax.ScalarOrSchedule
+    mask: Any
+    nesterov: bool
+
+
+class Recipe(NamedTuple):
     """The settings that go with an inner optimizer."""
 
     outer_momentum: float
     matrix_scale: float  # of the learning rate, for hidden matrices
     other_scale: float  # for embeddings, output layers and vectors
+    uses_muon: bool = True
+    # The outer momentum acts on top of a worker's own, which must therefore fade within a round.
+    muon_momentum: float = 0.9
+    b1_exponent: int = 6  # Adam's momentum decays in one step as it otherwise would in so many
+    fast: bool = True  # see `muon.scale_by_muon_or_adam`
 
 
 # Chosen on validation sets, with 4 workers: for Muon on four small networks, and for AdamW on a
 # Transformer, whose loss stays within 0.3% if `matrix_scale` is halved or doubled.
 _RECIPES = {
-    "muon": _Recipe(0.6, 1.0, 3.0),
-    "adamw": _Recipe(0.7, 0.5, 2.0),
+    "muon": Recipe(0.6, 1.0, 3.0),
+    "adamw": Recipe(0.7, 0.5, 2.0, uses_muon=False),
     # Chosen on three runs of 100 steps. Pretrained weights need the step size of dense AdamW from
     # the start: Muon's steps are shorter, and a large outer momentum takes many rounds to build up.
-    "adamw_fine_tuning": _Recipe(0.3, 1.0, 1.0),
+    "adamw_fine_tuning": Recipe(0.3, 1.0, 1.0, uses_muon=False),
 }
-# The outer momentum acts on top of a worker's own, which must therefore fade within a round.
-_MUON_MOMENTUM = 0.9
-_B1_EXPONENT = 6
 # By the bits that they send for a value.
 _AVERAGES = {1: one_bit.mean_of_vector, 4: four_bits.mean_of_vector, 32: lean_steps.exact_mean}
 
@@ -55,6 +70,7 @@ def diloco(
     inner: Literal["muon", "adamw", "adamw_fine_tuning"] = "muon",
     sync_every: int = 14,
     bits: int = 4,
+    overlap: bool = False,
     outer_momentum: float | None = None,
     matrix_axes: muon.MatrixAxes | None = None,
     axis_name: str = "learner",
@@ -93,6 +109,10 @@ def diloco(
         bits: the number of bits per communicated value: 4 or 1 (quantized, with error feedback),
             or 32 (uncompressed). If traffic limits you to few rounds, 1 bit allows four times as
             many, which reaches a lower loss unless the nodes have different kinds of data.
+        overlap: whether each step sends the next 1 / `sync_every` of every array, instead of all
+            arrays once per round, as in Streaming DiLoCo. XLA may then communicate while an
+            accelerator computes the gradient. Try it if a step takes longer than a few network
+            round trips. It does not change the structure of the optimizer state.
         outer_momentum: the momentum of the outer step, in [0, 1). None selects the value tuned for
             `inner`.
         matrix_axes: a function that maps a parameter's name and shape to
@@ -130,69 +150,81 @@ def diloco(
             2023, arXiv:2311.08105.
         B. Thérien et al., "MuLoCo: Muon is a practical inner optimizer for DiLoCo", 2025,
             arXiv:2505.23725.
+        A. Douillard et al., "Streaming DiLoCo with overlapping communication", 2025,
+            arXiv:2501.18512.
     """
-    _check_options(inner, sync_every, bits, outer_momentum, axis_name)
+    _check_options(inner, sync_every, bits, axis_name)
     recipe = _RECIPES[inner]
-    momentum = recipe.outer_momentum if outer_momentum is None else outer_momentum
+    if outer_momentum is not None:
+        recipe = recipe._replace(outer_momentum=outer_momentum)
+    adamw = AdamW(learning_rate, b1, b2, eps, eps_root, mu_dtype, weight_decay, mask, nesterov)
+    return build(adamw, recipe, sync_every, bits, overlap, matrix_axes, axis_name)
 
-    def adam(scale: float) -> optax.GradientTransformation:
-        options = b1**_B1_EXPONENT, b2, eps, eps_root, mu_dtype
-        return optax.chain(optax.scale_by_adam(*options, nesterov=nesterov), optax.scale(scale))
 
-    # NNX and many trainers take the boxes off between `init` and `update`.
-    annotated: dict[str, matrices.Evidence] = {}
-    doubts = matrices.Doubts()
+def build(
+    adamw: AdamW,
+    recipe: Recipe,
+    sync_every: int,
+    bits: int,
+    overlap: bool,
+    matrix_axes: muon.MatrixAxes | None,
+    axis_name: str,
+) -> optax.GradientTransformationExtraArgs:
+    """Builds `diloco` for any recipe; the last five arguments are those of `diloco`."""
+    momentum = recipe.outer_momentum
+    if isinstance(momentum, int | float) and not 0 <= momentum < 1:
+        raise ValueError(f"`outer_momentum` must be at least 0 and below 1, got {momentum}.")
+    adamw = adamw._replace(weight_decay=_local_decay(adamw.weight_decay, momentum, axis_name))
 
-    def build(axes: muon.MatrixAxes) -> optax.GradientTransformationExtraArgs:
-        if inner == "muon":
-            direction = muon.scale_by_muon_or_adam(
-                adam(recipe.other_scale),
-                momentum=_MUON_MOMENTUM,
-                scale=recipe.matrix_scale,
-                mu_dtype=mu_dtype,
-                matrix_axes=axes,
-                fast=True,
-            )
-        else:
-            direction = optax.chain(adam(1.0), _scale_by_kind(recipe, axes))
-        local = optax.chain(
-            direction,
-            optax.add_decayed_weights(local_decay(weight_decay, momentum, axis_name), mask),
-            optax.scale_by_learning_rate(learning_rate),
-        )
+    def for_matrices(axes: muon.MatrixAxes) -> optax.GradientTransformationExtraArgs:
         return lean_steps.lean_steps(
-            frozen.with_zero_gradients(local),
+            frozen.with_zero_gradients(inner_optimizer(adamw, recipe, axes)),
             sync_every,
             _AVERAGES[bits],
             learning_rate=1.0,
             momentum=momentum,
+            overlap=overlap,
             axis_name=axis_name,
         )
 
+    optimizer = matrices.with_default_axes(for_matrices, matrix_axes, logs=recipe.uses_muon)
+
     def init(params: Any) -> lean_steps.DilocoState:
-        annotated.update(matrices.list_annotations(params))
-        state: Any = build(matrix_axes or matrices.read_defaults(params, {})).init(params)
+        state: Any = optimizer.init(params)
         return lean_steps.DilocoState(*state)
 
-    def update(
-        updates: Any,
-        state: Any,
-        params: Any = None,
-        *,
-        evidence: Mapping[str, matrices.Evidence] | None = None,
-        **extra_args: Any,
-    ) -> Any:
-        # `across_nodes` passes the evidence of the traced step; none while it only surveys.
-        is_for_training = inner == "muon" and evidence != {}
-        axes = matrix_axes or matrices.read_defaults(
-            updates, evidence or annotated, doubts if is_for_training else None
+    return optax.GradientTransformationExtraArgs(init, optimizer.update)
+
+
+def inner_optimizer(
+    adamw: AdamW, recipe: Recipe, matrix_axes: muon.MatrixAxes
+) -> optax.GradientTransformationExtraArgs:
+    """Builds the optimizer that each replica applies to its local gradients."""
+
+    def adam(scale: float) -> optax.GradientTransformation:
+        options = adamw.b1**recipe.b1_exponent, adamw.b2, adamw.eps, adamw.eps_root, adamw.mu_dtype
+        direction = optax.scale_by_adam(*options, nesterov=adamw.nesterov)
+        return optax.chain(direction, optax.scale(scale))
+
+    if recipe.uses_muon:
+        direction = muon.scale_by_muon_or_adam(
+            adam(recipe.other_scale),
+            momentum=recipe.muon_momentum,
+            scale=recipe.matrix_scale,
+            mu_dtype=adamw.mu_dtype,
+            matrix_axes=matrix_axes,
+            fast=recipe.fast,
         )
-        return build(axes).update(updates, state, params, **extra_args)
+    else:
+        direction = optax.chain(adam(1.0), _scale_by_kind(recipe, matrix_axes))
+    return optax.chain(
+        direction,
+        optax.add_decayed_weights(adamw.weight_decay, adamw.mask),
+        optax.scale_by_learning_rate(adamw.learning_rate),
+    )
 
-    return optax.GradientTransformationExtraArgs(init, update)
 
-
-def local_decay(
+def _local_decay(
     weight_decay: optax.ScalarOrSchedule, outer_momentum: float, axis_name: str
 ) -> optax.Schedule:
     """Converts the weight decay of dense training into that of a worker's local steps."""
@@ -208,7 +240,7 @@ def local_decay(
     return schedule
 
 
-def _scale_by_kind(recipe: _Recipe, matrix_axes: muon.MatrixAxes) -> optax.GradientTransformation:
+def _scale_by_kind(recipe: Recipe, matrix_axes: muon.MatrixAxes) -> optax.GradientTransformation:
     """Scales the updates of hidden matrices and of other arrays as a recipe says."""
 
     def scale(path: Any, update: jax.Array) -> jax.Array:
@@ -218,9 +250,7 @@ def _scale_by_kind(recipe: _Recipe, matrix_axes: muon.MatrixAxes) -> optax.Gradi
     return optax.stateless(lambda updates, _: jax.tree.map_with_path(scale, updates))
 
 
-def _check_options(
-    inner: Any, sync_every: Any, bits: Any, outer_momentum: Any, axis_name: Any
-) -> None:
+def _check_options(inner: Any, sync_every: Any, bits: Any, axis_name: Any) -> None:
     if not isinstance(inner, str) or inner not in _RECIPES:
         raise ValueError(
             f'`inner` must be "muon", "adamw" or "adamw_fine_tuning", got {inner!r:.60}; for '
@@ -236,8 +266,6 @@ def _check_options(
         raise ValueError(f"`sync_every` must be at least 1, got {sync_every}.")
     if bits not in _AVERAGES:
         raise ValueError(f"`bits` must be 4, 1, or 32 for an uncompressed exchange, got {bits}.")
-    if isinstance(outer_momentum, int | float) and not 0 <= outer_momentum < 1:
-        raise ValueError(f"`outer_momentum` must be at least 0 and below 1, got {outer_momentum}.")
     if axis_name is None:
         raise ValueError(
             "`axis_name` must name the data-parallel axis, got None. `diloco` synchronizes several "

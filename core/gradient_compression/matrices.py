@@ -8,8 +8,8 @@ One rule reads an array, from the best evidence that there is:
     3. The names and shapes, from which the stacking axes are guessed.
 
 `find_matrices` also lets that evidence choose between Muon and AdamW. `diloco` cannot: the choice
-lays out its state, which exists before any trace and must match stored checkpoints. So it chooses
-by names and shapes alone, and `Doubts` tells the user where the rule disagrees.
+lays out its state, which exists before any trace. So it chooses by names and shapes alone, and
+`Doubts` tells the user where the rule disagrees.
 """
 
 import re
@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 import jax
+import optax
 from optax.contrib import MuonDimensionNumbers
 
 from .. import annotations, trees
@@ -34,7 +35,11 @@ _WIDTH, _HEADS = re.compile(r"embed\w*"), re.compile(r"(\w+_)?heads")
 _STACK = re.compile(r"(.*\b(layers|blocks|stacked)/)(?!(layers?|blocks?)?_?\d)")
 _EXPERTS = re.compile(r"experts?(\b|_)|moe(_?block)?(_\d+)?\b")
 _VECTOR = re.compile(r"bias$|(norm|\bln)[\d_]*/(w|weight|gain|gamma)\b")
-_TABLE = re.compile(r"emb(ed\w*)?(\b|_)|\b(wte|wpe)\b")  # which a product of one-hot rows may read
+# Embedding tables, which a product of one-hot rows may read.
+_TABLE = re.compile(r"emb(ed\w*)?(\b|_)|\b(wte|wpe)\b|(^|/)tokens$")
+# A model's own layers, as against those inside its blocks, lie at the root or in Linen's "params".
+_AT_THE_ROOT = re.compile(r"(?:.*\bparams/)?([^/]+)/kernel")
+_CLASSIFIERS = ("fc", "linear")  # the last layers of convolutional networks, as in torchvision
 _KERNEL = re.compile(r"/(kernel|weight|w)$")
 _USUAL_SIDES = re.compile(r"conv|\b(query|key|value|out)/kernel$")  # convolutions, flax's attention
 _UNBOUND_AXIS = re.compile(r"unbound axis name: ([^\s.]+)")  # in JAX's error
@@ -104,9 +109,11 @@ def find_matrices(
         weights = [weight._replace(use=uses.get(i)) for i, weight in enumerate(weights)]
 
     guessed, found = _guess_stacking(weights), {}
+    output_layers = _find_output_layers(weights)
     for weight in _mark_stacks(weights, guessed):
         of_container = _find_container_axis(weight, weights)
-        hidden = _read_hidden(weight, of_container)
+        is_output = weight.use is None and weight.name in output_layers
+        hidden = None if is_output else _read_hidden(weight, of_container)
         stacking = guessed.get(weight.name, ())
         if of_container and not (weight.use and weight.use.axes):
             stacking = of_container
@@ -129,8 +136,8 @@ class Doubts:
         self._log(
             [f"{name} ({role.value})" for name, role in roles.items()],
             "`diloco` uses Muon for {}, where AdamW is usual: the name does not show what the "
-            f"array is. For a new run, pass {_REMEDY} to `diloco`. That changes the optimizer "
-            "state, so leave a run as it is if it must resume from existing checkpoints.",
+            f"array is. Pass {_REMEDY} to `diloco`. That changes the optimizer state, so restore "
+            "an existing run with `gossamer.from_checkpoint` or `Checkpointer`.",
         )
 
     def log_guesses(self, names: list[str]) -> None:
@@ -148,6 +155,45 @@ class Doubts:
             self._told.update(new)
 
 
+def with_default_axes(
+    build: Callable[[muon.MatrixAxes], optax.GradientTransformationExtraArgs],
+    matrix_axes: muon.MatrixAxes | None,
+    *,
+    logs: bool,
+) -> optax.GradientTransformationExtraArgs:
+    """Returns ``build(matrix_axes)``; for None, it reads the axes from the parameters it is given.
+
+    Args:
+        build: a function that returns an optimizer.
+        matrix_axes: the user's choice, or None for `read_defaults`.
+        logs: whether to log the `Doubts` about the default.
+    """
+    # NNX and many trainers take the boxes off between `init` and `update`.
+    annotated: dict[str, Evidence] = {}
+    doubts = Doubts()
+
+    def init(params: Any) -> Any:
+        annotated.update(list_annotations(params))
+        return build(matrix_axes or read_defaults(params, {})).init(params)
+
+    def update(
+        updates: Any,
+        state: Any,
+        params: Any = None,
+        *,
+        evidence: Mapping[str, Evidence] | None = None,
+        **extra_args: Any,
+    ) -> Any:
+        # `across_nodes` passes the evidence of the traced step; none while it only surveys.
+        is_reported = logs and evidence != {}
+        axes = matrix_axes or read_defaults(
+            updates, evidence or annotated, doubts if is_reported else None
+        )
+        return build(axes).update(updates, state, params, **extra_args)
+
+    return optax.GradientTransformationExtraArgs(init, update)
+
+
 def list_annotations(params: Any) -> dict[str, Evidence]:
     """Returns the annotations of a tree, by name, for a time when it has lost its boxes."""
     return {x.name: Evidence(x.annotation) for x in _list_weights(params) if x.annotation}
@@ -162,11 +208,12 @@ def read_defaults(
         annotation, use = evidence.get(weight.name, Evidence())
         weights.append(weight._replace(annotation=weight.annotation or annotation, use=use))
     guessed = _guess_stacking(weights)
+    output_layers = _find_output_layers(weights)
     found, misplaced, ambiguous = {}, {}, []
     for weight in _mark_stacks(weights, guessed):
         stacking = guessed.get(weight.name)
         guess = None if stacking is None else _read_unstacked(weight, stacking)
-        if stacking is None or guess is None:
+        if stacking is None or guess is None or weight.name in output_layers:
             found[weight.name, weight.shape] = None
             continue
         axes = _find_axes(weight, stacking) or guess
@@ -180,6 +227,22 @@ def read_defaults(
         doubts.log_roles(misplaced)
         doubts.log_guesses(ambiguous)
     return _as_function(found)
+
+
+def _find_output_layers(weights: list[_Weight]) -> set[str]:
+    """Finds the output layers whose names mean something else inside a block, such as "output".
+
+    `muon.hidden_matrix_axes` knows the names that mean an output layer anywhere, such as "head".
+    """
+    at_the_root = {
+        weight.name: match[1]
+        for weight in weights
+        if len(weight.shape) == 2 and (match := _AT_THE_ROOT.fullmatch(weight.name))
+    }
+    # An MLP may call any of its layers "linear", so this must be the only one after convolutions.
+    is_classifier = len(at_the_root) == 1 and any(len(weight.shape) == 4 for weight in weights)
+    names = ("output", "ctc_output", "states", *(_CLASSIFIERS if is_classifier else ()))
+    return {name for name, layer in at_the_root.items() if layer in names}
 
 
 def _find_axes(weight: _Weight, guessed: Collection[int]) -> MuonDimensionNumbers | None:

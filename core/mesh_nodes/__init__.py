@@ -4,7 +4,7 @@ One axis of the device mesh, the inter-node axis, crosses the low-bandwidth link
 each index of that axis form a node, which acts as one data-parallel replica. Wrap both the
 optimizer and the training step:
 
-    optimizer = across_nodes(sparse_adamw(1e-3), mesh, compact_state=True)
+    optimizer = across_nodes(sparse_adamw(1e-3), mesh)
     step = jax.jit(per_node(step, mesh, batch="batch"))
 
 The implementation consists of the following modules, in five groups.

@@ -138,23 +138,6 @@ def _log_carried_state(step: DividedStep, means: Sequence[paths.Path]) -> None:
         )
 
 
-def has_lag(step: DividedStep) -> bool:
-    """Tells whether the program's weights stand still at times, which misleads early stopping."""
-    # A program with a compact state was written from a guide that says so.
-    lags = (x.call and (*x.root, state.FINGERPRINT) not in step.inputs for x in step.models)
-    return step.nodes.number > 1 and any(lags)
-
-
-def tell_of_lag() -> None:
-    """Says so through the log: nothing is wrong yet, so a suite that fails on warnings passes."""
-    user_warnings.log(
-        "the returned params are updated only when nodes synchronize, so they may be "
-        "stale. For validation, early stopping or export, take gossamer.mean_model(params, "
-        "opt_state) as the current model. Passing `compact_state=True` to `across_nodes` disables "
-        "this message."
-    )
-
-
 def explain_equal_gradients(step: DividedStep) -> str:
     """Returns the message for a step in which no gradient is computed from a node's examples."""
     rule = (

@@ -7,17 +7,12 @@ import jax
 import jax.numpy as jnp
 
 from .. import trees
-from ..guards import user_warnings
 from . import node_means, paths, reassignment, skips
 from .jit_arguments import find_shardings
 from .node_means import Layout
 from .paths import Arrays, Path
 from .state import FINGERPRINT, Stacked, find_roots, is_per_node
 from .weight_trees import Weight, find_weights
-
-# Elements from which it pays to ask whether offsets are all zero, as a frozen array's are, before
-# sending them: at 100 Mbit/s they would travel for 20 ms, about as long as the question.
-_LARGE = 2**16
 
 
 def mean_model(params: Any, opt_state: Any) -> Any:
@@ -29,9 +24,7 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     step's own parameters at the end of a round. With gradient compression alone, all nodes have the
     same parameters, which are returned unchanged.
 
-    You can continue training from the result if `across_nodes` uses `compact_state=True`, the
-    default for `diloco`. Otherwise, do not pass the result to the training step, which would apply
-    the nodes' recent updates twice.
+    You can continue training from the result.
 
     Args:
         params: the parameters returned by the training step, or an NNX or Equinox module.
@@ -43,7 +36,7 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
         >>> local = gossamer.local_steps(optax.sgd(0.1), 10)
-        >>> opt_state = gossamer.across_nodes(local, mesh, compact_state=True).init(jnp.ones(2))
+        >>> opt_state = gossamer.across_nodes(local, mesh).init(jnp.ones(2))
         >>> gossamer.mean_model(jnp.ones(2), opt_state).tolist()
         [1.0, 1.0]
     """
@@ -58,11 +51,10 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     shapes = {path: x.shape[1:] if is_per_node(path) else x.shape for path, x in arrays.items()}
     weights = find_weights(shapes, roots[0])
     skips.warn_on_host(arrays, roots[0])
+    if not weights:  # All nodes have the same parameters.
+        return paths.replace(params, {})
     needed = [path for weight in weights for path in (weight.path, weight.offset)]
-    if (*roots[0], FINGERPRINT) in arrays:
-        needed.append((*roots[0], FINGERPRINT))
-    elif weights:
-        _tell_not_to_continue()
+    needed.append((*roots[0], FINGERPRINT))
     layouts = _find_layouts({x.offset: arrays[x.offset] for x in weights}, opt_state)
     means = _add_means(roots[0], tuple(weights), layouts, {path: arrays[path] for path in needed})
     return paths.replace(params, {path[1:]: mean for path, mean in means.items()})
@@ -87,30 +79,10 @@ def _add_means(
     def average(offsets: Arrays) -> Arrays:
         return {name: node_means.average(x, layout_of[name]) for name, x in offsets.items()}
 
-    is_compact = (*root, FINGERPRINT) in arrays
-    is_mean_already = is_compact and reassignment.is_mean(root, list(weights), arrays, average)
+    is_mean_already = reassignment.is_mean(root, list(weights), arrays, average)
+    offsets = average({weight.name: arrays[weight.offset] for weight in weights})
     means = {}
-    for weight in weights:
-        common, offsets = arrays[weight.path], arrays[weight.offset]
-        add_mean = functools.partial(_add_mean, layout_of[weight.name])
-        if is_compact or common.size < _LARGE:
-            means[weight.path] = jnp.where(is_mean_already, common, add_mean(common, offsets))
-        else:
-            means[weight.path] = jax.lax.cond(
-                (offsets != 0).any(), add_mean, lambda x, _: x, common, offsets
-            )
+    for name, path, _ in weights:
+        mean = (arrays[path] + offsets[name]).astype(arrays[path].dtype)
+        means[path] = jnp.where(is_mean_already, arrays[path], mean)
     return means
-
-
-def _add_mean(layout: Layout | None, common: jax.Array, offsets: jax.Array) -> jax.Array:
-    return (common + node_means.average(offsets, layout)).astype(common.dtype)
-
-
-@functools.cache  # once in a process
-def _tell_not_to_continue() -> None:
-    user_warnings.log(
-        "use the result of `mean_model` only for evaluation or export. Continuing to "
-        "train from it with the same optimizer state applies the nodes' recent updates twice. "
-        "`across_nodes(..., compact_state=True)` makes it safe to continue, and disables this "
-        "message."
-    )

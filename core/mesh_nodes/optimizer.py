@@ -28,8 +28,8 @@ from .exchange import Exchange
 from .mapping import MAPPED, Nodes
 from .meshes import DEFAULT_AXIS, warn_of_split_machines
 from .partitioning.update_call import UpdateCall, update_p
-from .state import CompactState, NodesState, State, actual_spec, find_placements, is_per_node, stack
-from .survey import Survey, choose_layout, shapes_of, survey, trace_update
+from .state import State, actual_spec, find_placements, is_per_node, stack
+from .survey import Survey, shapes_of, survey, trace_update
 
 _ALONE = "gossamer.alone"  # an axis of one learner
 
@@ -64,11 +64,7 @@ def across_nodes(
             optimizer, an axis named "learner", or the axis that spans machines. On a single
             machine, the fallback is an axis named "data", "batch", "dp" or "replica", or else the
             first axis.
-        compact_state: the layout of the optimizer state; pass True for a new training run. The
-            compact layout stores nothing for frozen parameters, counts skipped gradients, and lets
-            training continue from the result of `mean_model`. If the optimizer chain keeps a moving
-            average of the parameters, the nodes share one copy. Checkpoints are not compatible
-            across settings. None means True for `diloco` and False for other optimizers.
+        compact_state: ignored, since the optimizer state has only one layout.
 
     Returns:
         An optimizer whose state holds a per-node copy of each array that differs between nodes,
@@ -78,8 +74,9 @@ def across_nodes(
     Example:
         >>> mesh = gossamer.make_mesh((1, 1), ("data", "fsdp"))
         >>> sparse = gossamer.sparse_adamw(1e-3)
-        >>> optimizer = gossamer.across_nodes(sparse, mesh, compact_state=True)
+        >>> optimizer = gossamer.across_nodes(sparse, mesh)
     """
+    del compact_state
     given_nodes = Nodes(mesh, axis_name)
     if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
         functions: Any = optimizer.init, optimizer.update
@@ -94,7 +91,7 @@ def across_nodes(
     def examine(params: Any) -> tuple[Survey, Nodes]:
         shapes = tuple(paths.flatten(params)), _shapes(params)
         if shapes not in surveys:
-            surveys[shapes] = survey(inner, params, given_nodes, compact_state)
+            surveys[shapes] = survey(inner, params, given_nodes)
         found = surveys[shapes]
         return found, Nodes(mesh, found.axis_name) if axis_name == DEFAULT_AXIS else given_nodes
 
@@ -102,11 +99,8 @@ def across_nodes(
         params = trees.materialize(params)
         first_state = inner.init(params)  # before any trace: `straight_through` reads the values
         if trees.is_placeholder(params):
-            is_compact = choose_layout(first_state, compact_state)
-            fields = first_state, jnp.zeros([], jnp.int32), params
-            return (
-                CompactState(*fields, fields[1], fields[1]) if is_compact else NodesState(*fields)
-            )
+            zero = jnp.zeros([], jnp.int32)
+            return State(first_state, zero, params, zero, zero)
         found, nodes = examine(params)
         _check_weights(params, nodes.axis_name)
         warn_of_split_machines(mesh, nodes.axis_name)
@@ -142,8 +136,7 @@ def across_nodes(
             notes.note(*_describe(found, state, takes_mean))
 
         arrays, structure = jax.tree.flatten(state.node_optimizer)
-        counts = state.node_skips if found.is_compact else None
-        operands = updates, arrays, counts, params, {"extra_arrays": extra_arrays}
+        operands = updates, arrays, state.node_skips, params, {"extra_arrays": extra_arrays}
         call = _as_call(exchange, operands, state, nodes, found, takes_mean, inertia, trace)
         results = update_p.bind(*jax.tree.leaves(operands), state.node_steps, call=call)
         updates, arrays, counts = jax.tree.structure(operands[:3]).unflatten(results)
@@ -152,11 +145,8 @@ def across_nodes(
         inner_state = structure.unflatten(arrays)
         if inertia:
             inner_state, offsets = anchors.take_out(inner_state, offsets)
-        if found.is_compact:
-            fingerprint = jax.tree.map(jnp.copy, state.node_fingerprint)  # likewise
-            state = CompactState(inner_state, num_steps, offsets, counts, fingerprint)
-        else:
-            state = NodesState(inner_state, num_steps, offsets)
+        fingerprint = jax.tree.map(jnp.copy, state.node_fingerprint)  # `per_node` sets it too
+        state = State(inner_state, num_steps, offsets, counts, fingerprint)
         return updates, stray_arrays.replicate(state, strays.get(_shapes(weights), ()), mesh)
 
     return optax.GradientTransformationExtraArgs(init, update)
@@ -176,9 +166,7 @@ def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> Stat
         offsets = _stack_own([True] * sum(stored.weights), zeros, nodes)
         fingerprint = jnp.zeros(reassignment.SIZE, jnp.int32)
     num_steps = jnp.zeros([], jnp.int32)
-    if found.is_compact:
-        return CompactState(inner_state, num_steps, offsets, skips.init(params, nodes), fingerprint)
-    return NodesState(inner_state, num_steps, offsets)
+    return State(inner_state, num_steps, offsets, skips.init(params, nodes), fingerprint)
 
 
 def _tell_of_reset() -> None:

@@ -30,7 +30,7 @@ from . import paths
 from .mapping import keep_own
 from .partitioning.conversions import mean_of_nodes
 from .paths import Arrays, Path
-from .state import FINGERPRINT, STEPS, is_per_node
+from .state import STEPS, is_per_node
 from .weight_trees import Model
 
 USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes
@@ -53,7 +53,7 @@ def of_each_node(models: list[Model], arguments: Arrays) -> Arrays:
     replaced = {}
     for model in models:
         inertia = _find_inertia(model)
-        # Shared weights have offsets only in a checkpoint that was trained with them as own ones.
+        # A shared weight has offsets if the optimizer needs its exchange, see `sharing.decide`.
         shared = {x.name: arguments[x.offset] for x in model.weights if x.name in model.shared}
         shared = _own_copies(model, shared) if shared else {}
         for name, path, offset in model.weights:
@@ -122,10 +122,6 @@ def _settle_alike(
     # With a projection, a mean with each step's exchange would be dense training.
     has_anchors = bool(anchors) and not (model.projected and exchange_period == 1)
     has_followers = bool(model.followers or (model.call and model.call.followers))
-    # A mean for the followers' sake alone would move the anchors, and so change the training.
-    needs_anchors = has_followers and mean_every is None
-    if _is_masked_as_in_0_7(model, arguments) and not model.projected and not needs_anchors:
-        has_anchors = False
     if not has_anchors:
         counter = (STEPS,)
         if has_followers:  # which would never move
@@ -166,18 +162,6 @@ def _settle_alike(
     return settled
 
 
-def _is_masked_as_in_0_7(model: Model, arguments: Arrays) -> bool:
-    """Tells whether lean steps train only some of the weights, in the state of release 0.7.0.
-
-    Such runs take a mean every `mean_every` steps, as gossip does. It moves the anchors, so a
-    stored run would go on differently without it.
-    """
-    is_compact = (*model.root, FINGERPRINT) in arguments
-    if is_compact or model.call is None or not model.call.has_early_means:
-        return False
-    return 0 < len(model.call.inertia) < len(model.call.names)
-
-
 def _note_projections(offsets: Arrays, period: int) -> None:
     reason = (
         f"is modified after the optimizer update, so it is averaged across nodes every {period} "
@@ -196,10 +180,9 @@ def _move_to_mean(model: Model, own: Arrays, before: _Parted) -> _Parted:
             return jax.tree.map(mean_of_nodes, arrays)
         return model.call.average({name: arrays[name] for name in own})
 
-    # The mean of the offsets spares keeping `own` beside them, but rounds otherwise. It could miss
-    # a projection's bound, and the four bits of a stored training of `muloco` magnify a last bit.
-    stores_anchors = model.call is not None and model.call.period > 1 and not before.inertia
-    if model.projected or stores_anchors:
+    # The mean of the offsets spares keeping `own` beside them, but its rounding could miss a
+    # projection's bound.
+    if model.projected:
         common = average(own)
         wide = optax.tree.cast_like(common, before.offsets)
         shifts = {name: wide[name] - before.common[name] for name in own}

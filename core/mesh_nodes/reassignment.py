@@ -4,8 +4,8 @@ A node's local parameters are the global parameters plus the node's offset, whic
 optimizer state. The result of `mean_model` already includes the mean offset, so the next step would
 add the mean offset a second time.
 
-To prevent this, the compact optimizer state stores a fingerprint of the parameters that the last
-step returned. The fingerprint is linear in the parameters, so the next step can detect whether they
+To prevent this, the optimizer state stores a fingerprint of the parameters that the last step
+returned. The fingerprint is linear in the parameters, so the next step can detect whether they
 have since changed by exactly the mean offset. In that case the mean offset is subtracted from every
 node's offset, which leaves all local parameters unchanged.
 
@@ -90,8 +90,6 @@ def is_mean(
 
 def absorb(root: Path, weights: list[Weight], arguments: Arrays, average: Average) -> Arrays:
     """Returns the arrays of a state that change if the parameters are the mean model."""
-    if (*root, FINGERPRINT) not in arguments:
-        return {}
     inertia = _find_inertia(root, arguments)
 
     @notes.at_the_start()

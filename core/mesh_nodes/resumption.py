@@ -29,12 +29,10 @@ import numpy as np
 from .. import processes
 from ..replicas import shards
 from ..runs import buckets, checkpoint_folder, host_values, manifest
-from . import paths, replica_axes, shared_state, state_parts
+from . import older_states, paths, replica_axes, shared_state, state_parts
 from .paths import Arrays, Path
-from .state import OFFSETS, is_in_state, is_per_node, without_mark
-from .stored_arrays import StoredArrays, is_random_key, open_checkpoint, stored_shape
-
-Shapes = dict[Path, tuple[int, ...]]
+from .state import OFFSETS, is_in_state, is_per_node, plain_name
+from .stored_arrays import Shapes, StoredArrays, is_random_key, open_checkpoint, stored_shape
 
 NO_ARRAYS = "no_arrays"  # the only key in the tree of a state without any; orbax needs a leaf
 
@@ -45,7 +43,8 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
     On the same number of nodes, every array is restored bit for bit. On a different number, each
     new node receives the mean of the old nodes' local error-feedback residuals, parameters and
     optimizer moments. This preserves the result of `mean_model`, and gradients that have not been
-    sent yet are still applied later. All processes must call this function.
+    sent yet are still applied later. States of earlier releases are converted to today's structure.
+    All processes must call this function.
 
     For a checkpoint of `Checkpointer`, it also verifies the checksums, and gives each process its
     own host values, such as its data position.
@@ -70,7 +69,7 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
         >>> local = gossamer.local_steps(optax.sgd(0.1), 10)
-        >>> optimizer = gossamer.across_nodes(local, mesh, compact_state=True)
+        >>> optimizer = gossamer.across_nodes(local, mesh)
         >>> saved = jnp.ones(2), optimizer.init(jnp.ones(2))  # or a folder: "checkpoints/1000"
         >>> new = jnp.zeros(2), optimizer.init(jnp.zeros(2))
         >>> weights, opt_state = gossamer.from_checkpoint(saved, new)
@@ -123,22 +122,37 @@ def _restore_arrays(stored: StoredArrays, leaves: dict[Path, Any]) -> dict[Path,
     """Reads the arrays that correspond to a template's leaves, for the template's nodes."""
     shapes = {path: stored_shape(leaf) for path, leaf in leaves.items()}
     shardings = _find_shardings(leaves)
-    sources = _find_sources(*_without_omitted(stored.shapes, shapes))
+    upgrade = older_states.upgrade(stored, shapes)
+    expected = {path: shape for path, shape in shapes.items() if path not in upgrade.missing}
+    stored = upgrade.stored
+    kept = {path: shape for path, shape in stored.shapes.items() if path not in upgrade.unused}
+    sources = _find_sources(*_without_omitted(kept, expected))
     resized = {path: x for path, x in sources.items() if stored.shapes[x] != shapes[path]}
     unchanged = {path: x for path, x in sources.items() if path not in resized}
 
     as_stored = stored.read({source: shardings[path] for path, source in unchanged.items()})
     restored = {path: _cast_like(as_stored[x], leaves[path]) for path, x in unchanged.items()}
-    for group in _group_by_memory(resized, stored.shapes, shapes):
-        targets = {
-            path: jax.ShapeDtypeStruct(leaves[path].shape, leaves[path].dtype) for path in group
-        }
-        restored |= _read_means(stored, group, targets, {path: shardings[path] for path in group})
+
+    def read_means(sources: dict[Path, Path]) -> Iterator[tuple[Path, jax.Array]]:
+        for group in _group_by_memory(sources, stored.shapes, shapes):
+            targets = {x: jax.ShapeDtypeStruct(leaves[x].shape, leaves[x].dtype) for x in group}
+            yield from _read_means(stored, group, targets, {x: shardings[x] for x in group}).items()
+
+    restored.update(read_means(resized))
+    # A frozen weight's offsets are zero, unless the mask is newer than the checkpoint.
+    on_mesh = {
+        path: offsets
+        for path, offsets in upgrade.frozen_offsets.items()
+        if isinstance(shardings[path], jax.NamedSharding)
+    }
+    for path, mean_offset in read_means(on_mesh):
+        restored[path] = restored[path] + mean_offset
     for path in leaves:
-        # Omitted from a small checkpoint, or the count of steps that a fixed graph did not have.
+        # Omitted from a small checkpoint, missing from an older layout, or the count of steps that
+        # a fixed graph did not have.
         if path not in sources:
             restored[path] = jnp.zeros(shapes[path], leaves[path].dtype, device=shardings[path])
-    return restored
+    return restored | older_states.take_fingerprints(upgrade, restored)
 
 
 def _without_omitted(stored: Shapes, new: Shapes) -> tuple[Shapes, Shapes]:
@@ -163,7 +177,7 @@ def _find_shardings(leaves: dict[Path, Any]) -> dict[Path, Any]:
         if path not in on_mesh:
             raise ValueError(
                 "the per-node arrays in `template` must be sharded over the new mesh, but "
-                f"{paths.show(_name(path))} is not. Use the state returned by the optimizer's "
+                f"{paths.show(plain_name(path))} is not. Use the state returned by the optimizer's "
                 "`init`, or `jax.ShapeDtypeStruct` leaves with shardings."
             )
     # Counters begin on a single device. Restored there, they could not enter a step on the mesh.
@@ -192,16 +206,6 @@ def _is_pinned(leaf: Any) -> bool:
     return isinstance(leaf, jax.Array) and leaf.committed and leaf.ndim > 0
 
 
-def _name(path: Path) -> Path:
-    """Returns a path without the keys of boxes, the same whether or not the nodes share it."""
-    # A named array of haliax has a key of its own, which release 0.6.0 stored before the mark.
-    after_mark = path[len(without_mark(path)) + 1 :]
-    path = *without_mark(path), *(key for key in after_mark if key != "value")
-    while path[-1:] == ("value",):
-        path = path[:-1]
-    return path
-
-
 def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
     """Finds the stored array for each new one, and refuses to leave any out."""
     old_nodes, new_nodes = (
@@ -209,7 +213,9 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
         for shapes in (stored, new)
     )
     if old_nodes == new_nodes:
-        old_names, new_names = ({path: _name(path) for path in shapes} for shapes in (stored, new))
+        old_names, new_names = (
+            {path: plain_name(path) for path in shapes} for shapes in (stored, new)
+        )
     else:
         old_names, new_names = _name_for_any_graph(stored), _name_for_any_graph(new)
     by_name = {name: path for path, name in old_names.items()}
@@ -224,10 +230,10 @@ def _find_sources(stored: Shapes, new: Shapes) -> dict[Path, Path]:
         if old_shape != new_shape:
             raise ValueError(
                 "`template` must have the same array shapes as the checkpoint, but "
-                f"{paths.show(_name(path))} has shape {new_shape} in the template and {old_shape} "
-                "in the checkpoint. Use the same model and compression ratio (`rate`) as in the "
-                "saved run. If the first axis indexes replicas, use the same number of replicas; "
-                "only the state of `across_nodes` adapts to a different number."
+                f"{paths.show(plain_name(path))} has shape {new_shape} in the template and "
+                f"{old_shape} in the checkpoint. Use the same model and compression ratio (`rate`) "
+                "as in the saved run. If the first axis indexes replicas, use the same number of "
+                "replicas; only the state of `across_nodes` adapts to a different number."
             )
     return sources
 
@@ -249,7 +255,7 @@ def _name_for_any_graph(shapes: Shapes) -> dict[Path, Path]:
     """
     names, counters = {}, set()
     for path in shapes:
-        name = names[path] = _name(path)
+        name = names[path] = plain_name(path)
         if is_in_state(name) and "copies" in name:
             position = name.index("copies")
             transform, field = name[:position], name[position + 2 :]  # around "copies" and a number
@@ -330,10 +336,10 @@ def _find_masses(shapes: Shapes) -> dict[Path, Path]:
 
     Its nodes converge to the mean of w times the weights, not to the plain mean.
     """
-    names, masses = set(map(_name, shapes)), {}
+    names, masses = set(map(plain_name, shapes)), {}
     own = list(filter(is_per_node, shapes))
     for mass in own:
-        *transform, field = _name(mass)
+        *transform, field = plain_name(mass)
         if field != "weight" or len(shapes[mass]) != 1 or (*transform, "step") not in names:
             continue
         root = mass[: mass.index("node_optimizer")]

@@ -1,8 +1,7 @@
 """Decides which parameters and optimizer state arrays are replicated, and which are per-node.
 
-The compact state layout (``compact_state=True``) stores per-node copies only of the arrays that
-need them. The non-compact layout keeps the structure of checkpoints from earlier releases: if any
-parameter differs between nodes, it allocates per-node storage for all parameters.
+The state stores per-node copies only of the arrays that need them. Frozen parameters get no
+offsets and no unused optimizer state, and all nodes share one moving average of the parameters.
 """
 
 import itertools
@@ -20,7 +19,7 @@ from .mapping import Nodes
 from .ownership import Ownership, find_ownership
 from .paths import Path
 
-_OF_OUTER_STEPS = {"anchor", "inertia", "velocity", "residual", "outer"}  # fields of their states
+_OF_OUTER_STEPS = {"anchor", "inertia", "residual", "outer"}  # fields of their states
 # Fields in which `delay_by_one` and `straight_through` keep a node's own weights for later use.
 _OWN_COPIES = {"previous", "float_params"}
 
@@ -32,8 +31,8 @@ class Sharing(NamedTuple):
     needs_gradient: list[bool]  # whether the optimizer reads it, so that dense training sends it
     differs: list[bool]  # between the nodes
     stored: Ownership  # which arrays of the state are stored per node; which weights have offsets
-    unused: frozenset[int] = frozenset()  # positions in the optimizer's state that are not stored
-    followers: frozenset[Path] = frozenset()  # arrays of that state that only follow the weights
+    unused: frozenset[int]  # positions in the optimizer's state that are not stored
+    followers: frozenset[Path]  # arrays of that state that only follow the weights
 
 
 def decide(
@@ -44,7 +43,6 @@ def decide(
     *,
     nodes: Nodes,
     axis_name: str,
-    is_compact: bool,
 ) -> Sharing:
     """Analyzes an optimizer.
 
@@ -55,7 +53,6 @@ def decide(
         state: the shapes of the state.
         nodes: the slow axis.
         axis_name: the name by which the optimizer knows that axis.
-        is_compact: whether the state has the compact layout.
     """
     names = frozen.list_names(params)
     as_a_whole = find_ownership(update, len(names), axis_name, weights_together=True)
@@ -79,9 +76,6 @@ def decide(
             frozen_names, is_frozen, offsets = frozenset(), [], as_a_whole.weights
 
     needs_gradient = [bool(read >> i & 1) for i in range(len(names))]
-    if not is_compact:
-        return Sharing(frozen_names, needs_gradient, own.weights, as_a_whole)
-
     weights, arrays = paths.flatten(params), paths.flatten(state)
     frozen_weights = set(itertools.compress(weights, is_frozen))
     of_frozen = [

@@ -1,6 +1,6 @@
 """Counts the non-finite gradients that each node skips, and warns about long runs of skips.
 
-The compact optimizer state holds three integers per node: the total number of skipped gradients,
+The optimizer state holds three integers per node: the total number of skipped gradients,
 the number of consecutive skips, and the index of the first non-finite gradient array. The warning
 is a host callback inside a conditional branch, which a step with finite gradients does not enter.
 """
@@ -23,12 +23,11 @@ from ..guards.texts import one_line
 from . import paths
 from .mapping import Nodes
 from .paths import Arrays, Path
-from .state import OPTIMIZER, SKIPS, STEPS, stack
+from .state import SKIPS, stack
 
 _TOTAL, _IN_A_ROW, _CULPRIT = range(3)
 # Skips in a row at which a node warns. A dynamic loss scale may overflow a few times at the start.
 _STREAKS = 20, 200, 2000, 20_000
-_MOMENTS = {"mu", "nu", "trace", "residual"}  # fields that any gradient leaves nonzero
 _ADVICE = "Check the gradient for NaNs, which can come from taking the norm or square root of zero."
 _LOG = logging.getLogger("gossamer")
 
@@ -39,8 +38,7 @@ def count_skipped(opt_state: Any) -> np.ndarray:
     In multi-host training, all processes must call this function.
 
     Args:
-        opt_state: the state of an `across_nodes` optimizer with `compact_state=True` (the default
-            for `diloco`), or the ``nnx.Optimizer`` that holds it.
+        opt_state: the state of an `across_nodes` optimizer, or the ``nnx.Optimizer`` that holds it.
 
     Returns:
         An integer array with one count per node. With ``optax.MultiSteps``, it counts microbatches.
@@ -54,9 +52,8 @@ def count_skipped(opt_state: Any) -> np.ndarray:
     found = [array for path, array in paths.arrays(opt_state).items() if SKIPS in path]
     if len(found) != 1:
         raise ValueError(
-            "`opt_state` must contain exactly one `across_nodes` state with the compact layout, "
-            f"got {len(found)}. Only this layout counts skipped gradients. For optimizers other "
-            "than `diloco`, pass `compact_state=True` to `across_nodes`."
+            "`opt_state` must contain the state of exactly one `across_nodes` optimizer, got "
+            f"{len(found)}. Skipped gradients are not counted under `pmap` or `shard_map`."
         )
     (counts,) = found
     if not getattr(counts, "is_fully_addressable", True):
@@ -121,26 +118,12 @@ def warn_on_host(arrays: Arrays, root: Path) -> None:
     state = {path[len(root) :]: x for path, x in arrays.items() if paths.starts_with(path, root)}
     if not all(isinstance(x, jax.Array) and not isinstance(x, Tracer) for x in state.values()):
         return
-    if counts := [array for path, array in state.items() if SKIPS in path]:
-        streak = max(np.asarray(x.data)[:, _IN_A_ROW].max() for x in counts[0].addressable_shards)
-        if streak >= _STREAKS[0]:
-            _LOG.warning(
-                "gossamer: a node has skipped its last %d gradients because they were not finite. "
-                "%s",
-                streak,
-                _ADVICE,
-            )
-        return
-
-    # The other layout has no counts, but shows if no gradient has ever arrived.
-    moments = [x for path, x in state.items() if OPTIMIZER in path and _MOMENTS.intersection(path)]
-    parts = (x.data for array in sorted(moments, key=jnp.size) for x in array.addressable_shards)
-    num_steps = int(state[STEPS,].addressable_data(0))
-    if moments and num_steps >= _STREAKS[0] and not any(np.asarray(x).any() for x in parts):
+    (counts,) = (array for path, array in state.items() if SKIPS in path)
+    streak = max(np.asarray(x.data)[:, _IN_A_ROW].max() for x in counts.addressable_shards)
+    if streak >= _STREAKS[0]:
         _LOG.warning(
-            "gossamer: all %d gradients were zero or skipped as non-finite, so the model is not "
-            "training. %s",
-            num_steps,
+            "gossamer: a node has skipped its last %d gradients because they were not finite. %s",
+            streak,
             _ADVICE,
         )
 

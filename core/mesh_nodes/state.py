@@ -22,8 +22,8 @@ from .. import annotations, learners
 from .paths import Path, as_path
 
 PER_NODE = "per_node"
-OPTIMIZER, STEPS, OFFSETS = "node_optimizer", "node_steps", "node_offsets"  # fields of both states
-SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"  # fields of `CompactState` alone
+OPTIMIZER, STEPS, OFFSETS = "node_optimizer", "node_steps", "node_offsets"  # fields of `State`
+SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -93,38 +93,20 @@ class _Marked(dict[str, Any]):
         return marked
 
 
-class NodesState(NamedTuple):
+class State(NamedTuple):
     """State of `across_nodes`. It also answers to the fields of the state inside."""
 
     node_optimizer: Any  # the state of the optimizer
     node_steps: jax.Array  # [] int32: number of updates so far
-    node_offsets: Any  # of each node's weights from the program's; None if they never differ
-
-    def __getattr__(self, name: str) -> Any:
-        return _read_inner_field(self, name)
-
-
-class CompactState(NamedTuple):
-    """State of `across_nodes` with `compact_state`; its first fields are those of `NodesState`."""
-
-    node_optimizer: Any
-    node_steps: jax.Array
-    node_offsets: Any  # only of the weights that differ
+    node_offsets: Any  # of each node's weights from the global ones; None for those that are equal
     node_skips: Any  # [nodes, 3] int32, see `skips`
-    node_fingerprint: jax.Array | None  # of the program's weights, see `reassignment`
+    node_fingerprint: jax.Array | None  # of the global weights, see `reassignment`
 
     def __getattr__(self, name: str) -> Any:
-        return _read_inner_field(self, name)
-
-
-State = NodesState | CompactState
-
-
-def _read_inner_field(state: State, name: str) -> Any:
-    # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
-    if name.startswith("_"):
-        raise AttributeError(name)
-    return _unmark(getattr(state.node_optimizer, name))
+        # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return _unmark(getattr(self.node_optimizer, name))
 
 
 def is_per_node(path: Path) -> bool:
@@ -137,13 +119,23 @@ def without_mark(path: Path) -> Path:
     return path[: path.index(PER_NODE)] if is_per_node(path) else path
 
 
+def plain_name(path: Path) -> Path:
+    """Returns a path without the keys of boxes, the same whether or not the nodes share it."""
+    # A named array of haliax has a key of its own, which release 0.6.0 stored before the mark.
+    after_mark = path[len(without_mark(path)) + 1 :]
+    path = *without_mark(path), *(key for key in after_mark if key != "value")
+    while path[-1:] == ("value",):
+        path = path[:-1]
+    return path
+
+
 def is_in_state(path: Path) -> bool:
-    """Returns whether an array belongs to a `NodesState`."""
-    return any(field in path for field in CompactState._fields)
+    """Returns whether an array belongs to a `State`."""
+    return any(field in path for field in State._fields)
 
 
 def find_roots(arrays: Iterable[Path]) -> list[Path]:
-    """Returns the paths of the `NodesState`s in a flattened tree."""
+    """Returns the paths of the `State`s in a flattened tree."""
     return [path[:-1] for path in arrays if path[-1:] == (STEPS,)]
 
 

@@ -74,7 +74,7 @@ def per_node(
             the average over the nodes. It applies to gossip, where the nodes never hold identical
             parameters. Early in training, refreshes are more frequent and also happen with local
             steps. None disables all these refreshes; call `mean_model` when you need the average.
-            It has no effect on `diloco`.
+            It has no effect on `diloco` and `muloco`.
         local_metrics: whether each node estimates scalar outputs, such as the loss or a token
             count, from its local examples. Local steps then need no communication between
             synchronizations. Each process sees the value of its node, so use these values for
@@ -87,10 +87,9 @@ def per_node(
             accumulates gradients across calls. These arrays need a leading axis with one entry per
             node. Inside the step, each node sees only its entry.
         warn_if_stalled: whether to log a warning when a node has skipped 20 consecutive non-finite
-            gradients. It applies only to the compact state layout of `across_nodes`. The warning
-            needs a host callback, which JAX can neither cache nor serialize. So None means True,
-            unless the persistent compilation cache is enabled, or the program has imported
-            ``jax.experimental.serialize_executable`` by the time the step is traced.
+            gradients. The warning needs a host callback, which JAX can neither cache nor serialize.
+            So None means True, unless the persistent compilation cache is enabled, or the program
+            has imported ``jax.experimental.serialize_executable`` by the time the step is traced.
 
     Returns:
         A function with the same arguments as `step`.
@@ -98,7 +97,7 @@ def per_node(
     Example:
         >>> mesh = gossamer.make_mesh((1,), ("data",))
         >>> sparse = gossamer.sparse_adamw(0.1)
-        >>> optimizer = gossamer.across_nodes(sparse, mesh, compact_state=True)
+        >>> optimizer = gossamer.across_nodes(sparse, mesh)
         >>> def step(weights, state, rows):
         ...     gradient = jax.grad(lambda w: jnp.mean(rows * w[None]))(weights)
         ...     updates, state = optimizer.update(gradient, state, weights)
@@ -119,7 +118,6 @@ def per_node(
             "generates its examples internally."
         )
     summed, accumulator_names = _as_set(summed), _as_set(accumulators)
-    tell_of_lag = functools.cache(findings.tell_of_lag)  # once, however often the step is traced
 
     # Without the attributes of `step`: if it is jitted, they would lead past this function.
     @functools.wraps(step, updated=())
@@ -151,9 +149,6 @@ def per_node(
         outputs |= findings.mark_averaged(divided, updates, outputs)
         if skips.callback_is_free(nodes) if warn_if_stalled is None else warn_if_stalled:
             outputs |= _watch_skips(outputs, updates, nodes)
-        # Who has chosen another `mean_every` knows of the lag.
-        if mean_every == USUAL_MEAN_EVERY and findings.has_lag(divided):
-            tell_of_lag()
 
         result, changed = traced.assemble(outputs)
         call.change_in_place(changed)

@@ -20,6 +20,7 @@ from ..runs.checkpoint_folder import is_in_bucket, locate
 from ..runs.orbax_access import for_orbax
 from .paths import Path, as_path
 
+Shapes = dict[Path, tuple[int, ...]]
 Shardings = Mapping[Path, jax.sharding.Sharding | None]  # None stands for the host
 
 # Files by which orbax marks the folder of a tree, of a whole checkpoint, and of one that v1 wrote.
@@ -33,7 +34,7 @@ _DICT_KEY = 2  # the `key_type` of a name in the metadata of a tree; that of an 
 class StoredArrays(NamedTuple):
     """A checkpoint, whose leaves go by their whole paths."""
 
-    shapes: dict[Path, tuple[int, ...]]  # see `stored_shape`
+    shapes: Shapes  # see `stored_shape`
     read: Callable[[Shardings], dict[Path, Any]]
 
 

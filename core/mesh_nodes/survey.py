@@ -34,19 +34,13 @@ class Survey(NamedTuple):
     axis_name: str  # by which it knows the nodes
     period: int  # updates from one exchange to the next
     is_uncompressed: bool  # whether all its exchanges have a rate of 1
-    is_diloco: bool  # whether it is `diloco`, or contains it
+    is_diloco: bool  # whether it is or contains `diloco`, or its preset `muloco`
     nonlinear_at: str | None  # where optax changes a node's own gradient, as by clipping it
     has_exposed_state: bool  # whether a state, such as Adam's, sums gradients unchecked for NaN
-    is_compact: bool  # the layout of its state
     sharing: Sharing
 
 
-def survey(
-    optimizer: optax.GradientTransformationExtraArgs,
-    params: Any,
-    nodes: Nodes,
-    compact_state: bool | None,
-) -> Survey:
+def survey(optimizer: optax.GradientTransformationExtraArgs, params: Any, nodes: Nodes) -> Survey:
     """Traces one update of an optimizer, for weights of these shapes.
 
     Raises:
@@ -99,12 +93,9 @@ def survey(
     shares = notes.find_shares(" ".join(scopes))
     of_optax = (jaxprs.locate(x) for x in nonlinear if jaxprs.comes_from(x, optax))
     axis_name = axis_names[0] if axis_names else DEFAULT_AXIS
-    is_compact = choose_layout(arguments[1], compact_state)
     retrace = functools.partial(trace_update, optimizer, params, nodes)
     with _without_mesh():
-        sharing = decide(
-            jaxpr, retrace, *arguments[:2], nodes=nodes, axis_name=axis_name, is_compact=is_compact
-        )
+        sharing = decide(jaxpr, retrace, *arguments[:2], nodes=nodes, axis_name=axis_name)
     return Survey(
         axis_name=axis_name,
         period=round(1 / min(filter(None, shares), default=1.0)),
@@ -112,14 +103,8 @@ def survey(
         is_diloco=bool(trees.find(arguments[1], DilocoState)),
         nonlinear_at=next(of_optax, None),
         has_exposed_state=bool(late_checks),
-        is_compact=is_compact,
         sharing=sharing,
     )
-
-
-def choose_layout(state: Any, compact_state: bool | None) -> bool:
-    """Tells whether an optimizer with this state gets the compact layout."""
-    return bool(trees.find(state, DilocoState)) if compact_state is None else compact_state
 
 
 def shapes_of(tree: Any) -> Any:

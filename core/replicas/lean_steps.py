@@ -54,7 +54,7 @@ class LeanState(NamedTuple):
 
 
 class DilocoState(LeanState):
-    """State of `diloco`. By this type, `across_nodes` recognizes it inside any optax wrapper."""
+    """State of `diloco` and `muloco`. By this type, `across_nodes` recognizes it in any wrapper."""
 
     __slots__ = ()
 

@@ -21,7 +21,7 @@ import numpy as np
 from jax.experimental import multihost_utils
 
 from .. import learners, processes
-from ..gradient_compression import error_feedback
+from ..gradient_compression import error_feedback, stored_states
 from ..guards.texts import show
 from . import divergence, host_values, manifest, orbax_errors
 from .checkpoint_folder import ORBAX_MARKS, Layout, Location, Owner
@@ -251,6 +251,7 @@ def _unflatten(template, leaves, entries, path):
     """The stored leaves in the tree of the template; raises if names, shapes or dtypes differ."""
     template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
+    leaves, entries = _convert_optimizer(leaves, entries, expected)
     stored = {
         name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in entries.items()
     }
@@ -277,6 +278,17 @@ def _unflatten(template, leaves, entries, path):
         for name, leaf in _flatten(template).items()
     ]
     return jax.tree.unflatten(jax.tree.structure(template), restored)
+
+
+def _convert_optimizer(
+    leaves: dict[str, np.ndarray], entries: dict[str, Any], expected: dict[str, Any]
+) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
+    """Returns the leaves and their entries, with an older optimizer state in today's structure."""
+    leaves = stored_states.convert_arrays(leaves, expected)
+    for name in leaves.keys() - entries.keys():
+        leaves[name] = leaves[name].astype(jnp.dtype(expected[name]["dtype"]))
+        entries = entries | {name: _describe(leaves[name]) | {"random_key": None}}
+    return leaves, {name: entries[name] for name in leaves}
 
 
 def _find_learner_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:

@@ -47,14 +47,8 @@ def step_costs():
 
 
 def overlap_on_h100():
-    results = read_results("learners/overlap_on_h100")
-    tied = results["4 nodes, 1 layers, overlap: with a profile"]
-    untied = results["4 nodes, 1 layers, overlap, untied: with a profile"]
-    assert tied["overlapped_matmuls"] == tied["matmuls"]
-    by_default = results["4 nodes, 1 layers, overlap: by default"]
-    yield "{overlapped_matmuls} of {matmuls} matmuls".format(**by_default)
-    yield f"all {tied['matmuls']} matmuls"
-    yield f"only {untied['overlapped_matmuls']} matmuls"
+    figures = read_results("learners/overlap_on_h100")["2 nodes, 1 layers, overlap: with a profile"]
+    yield "{overlapped_matmuls} of {matmuls} matmuls".format(**figures)
 
 
 def sharded_training():

@@ -18,6 +18,11 @@ ROUNDING = 1e-4  # of outputs near 1, after three steps on another processor
 # Another processor may give a change the next code of four bits. That moves one weight by a
 # seventh of the largest change, which is about 0.02, and an output by a fraction of that.
 ANOTHER_CODE = 2e-3
+# These continue under other rules. In three steps their outputs move by 0.99 and 0.48.
+OTHER_RULES = {
+    "nodes-muloco": 0.1,  # 0.074: the quantization error now stays in the local parameters
+    "nodes-frozen_muloco": 0.01,  # 0.0055: no further averages move the global parameters
+}
 
 
 @pytest.fixture(params=["0.5.0", "0.6.0", "0.7.0"])
@@ -33,12 +38,15 @@ def check_resumption(name, release):
             stored = reader.restore(folder / "checkpoint")
             with pytest.warns(UserWarning, match="0.5.0"):  # whose rules agree for this model
                 state = gossamer.core.quantization.upgrade_checkpoint(stored, program.first_state)
+        elif name.startswith(("nodes", "haliax")) and release != "0.8.0":  # in the older layout
+            state = gossamer.from_checkpoint(folder / "checkpoint", program.first_state)
         else:
             state = reader.restore(folder / "checkpoint", program.first_state)
     outputs = program.predict(state)
     np.testing.assert_allclose(outputs, np.load(folder / "outputs.npy"), atol=ROUNDING)
     outputs = program.predict(user_programs.advance(program, state))
     tolerance = ANOTHER_CODE if name.endswith(("muloco", "diloco")) else ROUNDING
+    tolerance = OTHER_RULES.get(name, tolerance)
     np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=tolerance)
 
 

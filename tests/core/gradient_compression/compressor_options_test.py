@@ -7,10 +7,17 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.gradient_compression import global_top_k, gtop_k, local_top_k, one_bit, random_k
+from gossamer.core.gradient_compression import (
+    four_bits,
+    global_top_k,
+    gtop_k,
+    local_top_k,
+    one_bit,
+    random_k,
+)
 from gossamer.core.gradient_compression.error_feedback import error_feedback, traffic
-from gossamer.core.gradient_compression.outer_steps import four_bit_outer_steps
 from gossamer.core.gradient_compression.selection import CHUNKWISE
+from gossamer.core.replicas.lean_steps import lean_steps
 
 from ...arrays import draw
 from ..replicas.simulation import simulate
@@ -136,6 +143,6 @@ def test_one_bit_sends_zero_as_positive():
 )
 def test_four_bit_outer_steps_are_nesterovs_where_nothing_is_rounded(overlap, expected):
     options = {"momentum": 0.5, "overlap": overlap, "axis_name": "learner"}
-    optimizer = four_bit_outer_steps(optax.sgd(1.0), 1, **options)
+    optimizer = lean_steps(optax.sgd(1.0), 1, four_bits.mean_of_vector, learning_rate=1, **options)
     updates, _ = simulate(optimizer, np.zeros(2, np.float32), np.full((2, 3), 7, np.float32))
     assert updates.tolist() == [expected] * 2

@@ -1,5 +1,7 @@
 """`diloco` against a loop over workers that run the optimizers of optax."""
 
+import functools
+
 import chex
 import jax
 import jax.numpy as jnp
@@ -110,6 +112,25 @@ def test_programs_learn_with_a_hundredth_of_the_bytes(build, sizes, kind):
     assert 100 < traffic.dense_bytes / traffic.num_bytes * 4 / element_bytes < 106
     _, history = program.train(range(60))
     assert history[-1]["loss"] < history[0]["loss"] / 2
+
+
+@pytest.mark.slow
+def test_with_overlap_each_step_synchronizes_one_chunk_under_pmap():
+    options = {"inner": "adamw_fine_tuning", "outer_momentum": 0.0, "weight_decay": 0.0}
+    optimizer = gossamer.diloco(1.0, sync_every=4, bits=32, overlap=True, **options)
+
+    @functools.partial(jax.pmap, axis_name="learner")
+    def step(weights, state):
+        updates, state = optimizer.update(jnp.zeros(8), state, weights)
+        return weights + updates, state
+
+    weights, state = step(*gossamer.replicate((jnp.zeros(8), optimizer.init(jnp.zeros(8))), 2))
+    apart = np.float32([[1] * 8, [3] * 8])  # as if local steps had moved the replicas
+    weights, state = step(weights + apart, state)
+    np.testing.assert_array_equal(weights, np.where([0, 0, 1, 1, 0, 0, 0, 0], 2, apart))
+    for _ in range(3):
+        weights, state = step(weights, state)
+    np.testing.assert_array_equal(weights, np.full((2, 8), 2))
 
 
 def test_all_engines_agree_with_injected_hyperparameters():

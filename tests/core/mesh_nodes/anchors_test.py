@@ -108,7 +108,7 @@ def test_a_clamp_acts_as_with_a_stored_anchor(microbatches):
 
 @pytest.mark.slow
 def test_weights_of_half_precision_keep_an_anchor():
-    optimizer = gossamer.across_nodes(gossamer.muloco(0.1, lean=True), make_mesh(2, 1))
+    optimizer = gossamer.across_nodes(gossamer.muloco(0.1), make_mesh(2, 1))
     for dtype, copies in (jnp.float32, 3), (jnp.bfloat16, 4):  # offsets, momentum and inertia
         state = jax.eval_shape(optimizer.init, jax.ShapeDtypeStruct((8, 8), dtype))
         assert sum(x.shape[-2:] == (8, 8) for x in jax.tree.leaves(state)) == copies
@@ -126,7 +126,7 @@ def test_weights_of_half_precision_keep_an_anchor():
     ],
 )
 def test_programs_learn_with_a_hundredth_of_the_bytes(build, sizes, kind, overlap):
-    optimizer = gossamer.muloco(1e-2, overlap=overlap, lean=True)
+    optimizer = gossamer.diloco(1e-2, overlap=overlap)
     program = build(optimizer, make_mesh(*sizes, kind=kind))
     traffic = program.traffic()
     element_bytes = jax.tree.leaves(program.weights(program.state))[0].dtype.itemsize
@@ -137,7 +137,7 @@ def test_programs_learn_with_a_hundredth_of_the_bytes(build, sizes, kind, overla
 
 @pytest.mark.release
 def test_a_checkpoint_of_nnx_resumes_bit_for_bit(tmp_path):
-    mesh, optimizer = make_mesh(2, 1, 2), gossamer.muloco(1e-2, rate=15, lean=True)
+    mesh, optimizer = make_mesh(2, 1, 2), gossamer.muloco(1e-2, rate=15)
     first, second = (programs.with_nnx(optimizer, mesh) for _ in range(2))
     first.train(range(3))
     restored = through_orbax(nnx.state(first.state), nnx.state(second.state), tmp_path)

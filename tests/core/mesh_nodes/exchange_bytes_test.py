@@ -52,10 +52,10 @@ def copies_needed(name, n):
         "groups": n / 2,
         "four_bit_gossip": neighbors / 8,
         "sparse_gossip": neighbors * 1.25 / 100,
-        **dict.fromkeys(["diloco", "muloco", "lean_muloco"], dense * 4.25 / 32 / 14),
+        **dict.fromkeys(["diloco", "muloco"], dense * 4.25 / 32 / 14),
         "diloco_1_bit": dense * 4.25 / 4 / 32 / 14,
         # Each of 8 / n devices pads its piece by up to n blocks of 34 bytes.
-        "muloco_overlap": dense * (4.25 / 32 / 14 + 8 * 34 / WEIGHT_BYTES),
+        "diloco_overlap": dense * (4.25 / 32 / 14 + 8 * 34 / WEIGHT_BYTES),
         "local_sparse": sparse / 10,
     }[name]
 

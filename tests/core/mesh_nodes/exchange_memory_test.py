@@ -29,7 +29,7 @@ SHARD_BYTES = 4 * sum(math.prod(shape) for shape, _ in WEIGHTS.values()) / 4  # 
 
 def count_bytes(name, mesh, shapes=WEIGHTS):
     """Of a transform on two nodes, or of dense AdamW for None."""
-    if name == "lean_muloco":
+    if name == "muloco":
         optimizer = stacked_step.list_optimizers(shapes)["muloco"]
     else:
         optimizer = None if name is None else OPTIMIZERS[name](2)
@@ -76,14 +76,14 @@ def test_own_weights_take_only_sharded_copies(name):
 
 @pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
-@pytest.mark.parametrize("name", ["muloco", "muloco_overlap"])
-def test_muloco_takes_only_sharded_copies_beyond_dense_muon(name):
-    copies = COPIES["local_steps"] + 1  # the residual
+@pytest.mark.parametrize("name", ["muloco", "diloco_overlap"])
+def test_outer_steps_take_only_sharded_copies_beyond_dense_muon(name):
+    copies = COPIES["local_steps"]
     assert device_bytes(name) <= device_bytes("dense_muon") + copies * SHARD_BYTES
 
 
 # The most memory, in that of dense AdamW.
-LEAN = {"diloco": 1.6, "lean_muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
+LEAN = {"diloco": 1.6, "muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
 LEAN["diloco_1_bit"] = LEAN["diloco"]
 
 
@@ -106,7 +106,7 @@ def check_on_h100s(devices_of_node, layers, width, *names):
 @pytest.mark.checkout
 @pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
 @pytest.mark.parametrize(
-    "case", [(4, 20, 2048, *LEAN), (32, 88, 8192, "lean_muloco")], ids=["1B", "71B"]
+    "case", [(4, 20, 2048, *LEAN), (32, 88, 8192, "muloco")], ids=["1B", "71B"]
 )
 def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
     # With the compiler's settings of a user, not those of the tests.
@@ -117,7 +117,7 @@ def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
 
 
 @pytest.mark.sampled(0, 1)
-@pytest.mark.parametrize("name", ["diloco", "muloco", "lean_muloco"])
+@pytest.mark.parametrize("name", ["diloco", "muloco"])
 def test_a_state_is_made_for_more_weights_than_32_bits_count(name):
     shapes = {key: shape for key, (shape, _) in transformer(88, 8192).items()}
     weights = {key: jax.ShapeDtypeStruct(shape, jnp.float32) for key, shape in shapes.items()}

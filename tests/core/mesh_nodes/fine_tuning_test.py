@@ -29,7 +29,7 @@ def loss(params, rows):
 def prepare(optimizer, mesh, on_nodes=True, **options):
     tx = optax.selective_transform(optax.chain(CLIP, optimizer), freeze_mask=FROZEN)
     tx = optax.MultiSteps(tx, 2)
-    tx = gossamer.across_nodes(tx, mesh, compact_state=True) if on_nodes else tx
+    tx = gossamer.across_nodes(tx, mesh) if on_nodes else tx
 
     def step(params, state, average, rows):
         value, gradient = jax.value_and_grad(loss)(params, rows)

@@ -70,10 +70,10 @@ RULES = {
 
 
 @pytest.mark.sampled(0, 1, newest=1)
-@pytest.mark.parametrize(("compact", "kind"), [(False, "Auto"), (True, "Explicit")])
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("step", RULES)
-def test_a_tree_in_the_step_follows_the_common_weights(step, compact, kind):
-    training = Training(LOCAL, step, START, compact=compact, kind=kind)
+def test_a_tree_in_the_step_follows_the_common_weights(step, kind):
+    training = Training(LOCAL, step, START, kind=kind)
     assert_follows(training.run(), RULES[step])
     assert_saves(training)
 
@@ -112,7 +112,7 @@ def test_several_steps_in_a_call_divide_the_move_evenly():
 @pytest.mark.release
 def test_a_module_of_nnx_follows_in_place():
     mesh = make_mesh(2, 2)
-    tx = gossamer.across_nodes(LOCAL, mesh, compact_state=True)
+    tx = gossamer.across_nodes(LOCAL, mesh)
 
     def step(model, average, optimizer, rows):
         optimizer.update(model, nnx.grad(lambda m: jnp.mean((m(rows) - rows) ** 2))(model))

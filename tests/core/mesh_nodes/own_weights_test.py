@@ -102,9 +102,7 @@ def test_two_trees_that_could_both_be_the_weights_are_refused():
         (gossamer.local_steps(optax.sgd(1.0), 100, learning_rate=1.0, momentum=0), None, 1),
     ],
 )
-def test_whenever_a_program_ends_its_weights_have_most_of_the_steps(
-    optimizer, mean_every, share, caplog
-):
+def test_whenever_a_program_ends_its_weights_have_most_of_the_steps(optimizer, mean_every, share):
     mesh = make_mesh(2, 1)
     optimizer = gossamer.across_nodes(optimizer, mesh)
 
@@ -120,7 +118,6 @@ def test_whenever_a_program_ends_its_weights_have_most_of_the_steps(
 
     first = jnp.zeros(2), optimizer.init(jnp.zeros(2))
     _, counted = jax.jit(lambda carry: jax.lax.scan(advance, carry, length=1200))(first)
-    assert ("take gossamer.mean_model" in caplog.text) == (mean_every is not None)
     steps = np.arange(1, 1201)
     lag = steps - np.round(np.asarray(counted))
     assert (lag <= np.minimum(share * steps, 99)).all()

@@ -7,7 +7,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.mesh_nodes import mean_weights, reassignment
+from gossamer.core.mesh_nodes import reassignment
 from gossamer.core.mesh_nodes.weight_trees import Weight
 
 from .small_steps import BATCHES, SGD, START, Training
@@ -42,13 +42,6 @@ def test_another_change_between_steps_shifts_the_nodes_and_a_reset_is_noted(capl
     assert "mean_model" not in caplog.text
     training.tx.init(params)
     assert "To reset the optimizer" in caplog.text
-
-
-@pytest.mark.slow
-def test_without_a_compact_state_the_mean_model_comes_with_a_note(caplog):
-    mean_weights._tell_not_to_continue.cache_clear()
-    gossamer.mean_model(*Training(OPTIMIZERS["gossip"], compact=False).first[:2])
-    assert "updates twice" in caplog.text
 
 
 @pytest.mark.sampled(0, 1, newest=1)

@@ -42,13 +42,10 @@ CASES += [("gossip", "masked"), *((x, "inside") for x in ("local_steps", "lean_s
 
 
 @pytest.mark.sampled(0, 3, newest=1)
-@pytest.mark.parametrize("compact", [False, True])
 @pytest.mark.parametrize(("method", "mask"), CASES)
-def test_a_frozen_array_is_shared(method, mask, compact):
+def test_a_frozen_array_is_shared(method, mask):
     build, share = METHODS[method]
-    if (method, mask, compact) == ("lean_steps", "around", False):
-        share += 1 / 100  # the mean of the trained array, which stored runs of 0.7.0 rely on
-    training = Training(MASKS[mask](build), compact=compact)
+    training = Training(MASKS[mask](build))
     traffic = training.traffic()
     assert traffic.num_bytes <= share * KERNEL_BYTES
     # In front of its mask, a dense optimizer keeps moments of the frozen gradient too.
@@ -56,14 +53,13 @@ def test_a_frozen_array_is_shared(method, mask, compact):
     params, opt_state, _ = training.run()[-1]
     np.testing.assert_array_equal(params["base"], START["base"])
     assert np.any(params["kernel"])
-    if compact:
-        assert not [x for x in paths.flatten(opt_state) if "base" in x and state.is_per_node(x)]
+    assert not [x for x in paths.flatten(opt_state) if "base" in x and state.is_per_node(x)]
 
 
 @pytest.mark.slow
 def test_beside_a_frozen_array_the_weights_follow_each_exchange():
     optimizer = MASKS["around"](METHODS["local_steps"][0])
-    params, opt_state, _ = Training(optimizer, compact=False, mean_every=None).run()[-1]
+    params, opt_state, _ = Training(optimizer, mean_every=None).run()[-1]
     assert np.any(params["kernel"])
     chex.assert_trees_all_close(params, gossamer.mean_model(params, opt_state), atol=1e-6)
 
@@ -92,17 +88,17 @@ def test_a_stopped_gradient_is_no_part_of_the_baseline():
 
 
 @pytest.mark.sampled(0, 1)
-@pytest.mark.parametrize("compact", [False, True])
 @pytest.mark.parametrize("name", ["local_steps", "muloco"])
-def test_under_a_mask_the_step_returns_the_weights_of_the_last_synchronization(name, compact):
+def test_under_a_mask_the_step_returns_the_weights_of_the_last_synchronization(name):
     local = {"local_steps": gossamer.local_steps(SGD, 5), "muloco": gossamer.muloco(0.01, rate=35)}
     masked = optax.selective_transform(local[name], freeze_mask={"base": True, "kernel": False})
-    history = Training(masked, compact=compact).run(BATCHES[:5])
+    history = Training(masked).run(BATCHES[:5])
 
-    # The oracle: two replicas of the bare optimizer, which the outer step makes equal.
+    # The oracle: the global parameters of two replicas of the bare optimizer.
     step = gossamer.parallelize(functools.partial(update, masked), 2, engine="vmap")
     params, states = gossamer.replicate((START, masked.init(START)), 2)
     for rows in BATCHES[:5]:
         params, states, _ = step(params, states, rows.reshape(2, 8, 64))
-    np.testing.assert_allclose(*params["kernel"], atol=1e-6)
-    np.testing.assert_allclose(history[-1][0]["kernel"], params["kernel"][0], atol=1e-6)
+    anchors = optax.tree.get(states, "anchor")["kernel"]
+    assert np.any(anchors)
+    np.testing.assert_allclose(history[-1][0]["kernel"], anchors[0], atol=1e-6)

@@ -44,20 +44,14 @@ def test_the_warning_adds_no_effect_and_leaves_a_step_exportable():
     assert "python_cpu_callback" not in exported.mlir_module()
 
 
-@pytest.mark.slow
-def test_without_counts_the_mean_model_tells_that_nothing_has_trained(caplog):
-    training = Training(OPTIMIZERS["gossip"], compact=False)
-    gossamer.mean_model(*training.run([GOOD] * 20)[-1][:2])
-    assert "skipped" not in caplog.text
-    gossamer.mean_model(*training.run([np.nan * GOOD] * 20)[-1][:2])
-    assert "all 20 gradients were zero or skipped" in caplog.text
-    with pytest.raises(ValueError, match="compact_state=True"):
-        gossamer.count_skipped(training.first[1])
+def test_only_a_state_of_across_nodes_has_counts():
+    with pytest.raises(ValueError, match="exactly one `across_nodes` optimizer, got 0"):
+        gossamer.count_skipped(OPTIMIZERS["gossip"].init(GOOD))
 
 
 @pytest.mark.slow
 def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
-    training = Training(optax.MultiSteps(OPTIMIZERS["sparse_sgd"], 2), compact=False)
+    training = Training(optax.MultiSteps(OPTIMIZERS["sparse_sgd"], 2))
     found = training.run([np.nan * GOOD] * 2 + [GOOD] * 2)[-1][0]
     assert np.isfinite(found["kernel"]).all()
     assert np.any(found["kernel"])

@@ -28,9 +28,9 @@ def update(tx, params, state, rows):
 class Training:
     """Runs ``step(tx, params, state, other, rows)``, which returns the three in the middle."""
 
-    def __init__(self, optimizer, step=None, other=None, *, compact=True, kind="Auto", **options):
+    def __init__(self, optimizer, step=None, other=None, *, kind="Auto", **options):
         self.mesh = make_mesh(2, 1, kind=kind)
-        self.tx = gossamer.across_nodes(optimizer, self.mesh, compact_state=compact)
+        self.tx = gossamer.across_nodes(optimizer, self.mesh)
 
         def run(params, state, other, rows):
             if step is None:

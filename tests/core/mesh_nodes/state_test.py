@@ -32,7 +32,7 @@ def own_variables(metadata, mesh):
         warnings.filterwarnings("ignore", "'sharding(_names)?' is deprecated")  # for any optimizer
         optimizer = nnx.eval_shape(lambda: nnx.Optimizer(model, transform, wrt=nnx.Param))
     variables = nnx.to_flat_state(nnx.state(optimizer))
-    return [variable.get_metadata() for path, variable in variables if state.PER_NODE in path]
+    return [x.get_metadata() for path, x in variables if {state.PER_NODE, "kernel"} <= set(path)]
 
 
 @pytest.mark.parametrize(

@@ -54,8 +54,7 @@ TRANSFORMS = {
     "local_sparse": lambda n: gossamer.local_steps(ADAMW, 10, gossamer.scalecom(100)),
     "diloco": lambda n: gossamer.diloco(1e-3),
     "muloco": lambda n: gossamer.muloco(1e-3),
-    "muloco_overlap": lambda n: gossamer.muloco(1e-3, overlap=True),
+    "diloco_overlap": lambda n: gossamer.diloco(1e-3, overlap=True),
     "lean_local_steps": lambda n: gossamer.local_steps(ADAMW, 10, lean=True),
-    "lean_muloco": lambda n: gossamer.muloco(1e-3, lean=True),
     "diloco_1_bit": lambda n: gossamer.diloco(1e-3, bits=1),
 }

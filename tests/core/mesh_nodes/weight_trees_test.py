@@ -19,7 +19,7 @@ def test_a_guard_sends_only_the_loss(local_batch):
         *new, value = update(tx, params, state, rows)
         return *optax.tree.where(jnp.isfinite(value), new, [params, state]), other
 
-    traffic = Training(LOCAL, step, compact=False, local_batch=local_batch).traffic()
+    traffic = Training(LOCAL, step, local_batch=local_batch).traffic()
     assert traffic.num_bytes == traffic.dense_bytes / 4 + 4
 
 

@@ -34,7 +34,7 @@ def test_a_fixed_chain_follows_its_reference(seed, fresh_log):
 
 def test_a_moving_average_leaves_masked_lean_steps_unchanged(fresh_log):
     options = parts.Options(3, chains.LEARNING_RATE, parts.adamw, parts.irregular, "awc", 2)
-    step = {"engine": "across_nodes", "extras": "ema", "is_compact": False}
+    step = {"engine": "across_nodes", "extras": "ema"}
     program = chains.Program(
         parts.lean_local_steps, options, False, (parts.dense_bias,), (), **step
     )
@@ -44,7 +44,7 @@ def test_a_moving_average_leaves_masked_lean_steps_unchanged(fresh_log):
 @pytest.mark.parametrize("exchange", [parts.all_reduce, parts.scalecom])
 def test_a_guard_after_a_mean_takes_an_injected_learning_rate(exchange, fresh_log):
     options = parts.Options(3, chains.LEARNING_RATE, parts.guarded, parts.ring, "awc", 2)
-    program = chains.Program(exchange, options, True, (), (), "shard_map", "nothing", False)
+    program = chains.Program(exchange, options, True, (), (), "shard_map", "nothing")
     assert chains.check(program, 0, lambda: fresh_log.text).startswith("right")
 
 

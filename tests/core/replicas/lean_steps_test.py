@@ -10,7 +10,34 @@ import gossamer
 from gossamer.core.gradient_compression import four_bits, one_bit
 from gossamer.core.replicas import lean_steps, pieces
 
-from ..gradient_compression.outer_steps_test import LEARNERS, PERIOD, SHAPES, diloco, draw_gradients
+PERIOD, LEARNERS = 4, 3
+SHAPES = (7, 11), (5,), ()  # the period divides none, and the last pieces of two are empty
+
+
+def draw_gradients(num_steps):
+    generator = np.random.default_rng(0)
+    return [generator.normal(size=(LEARNERS, num_steps, *x)).astype("f4") for x in SHAPES]
+
+
+def diloco(gradients, momentum, overlap):
+    """The learners' weights without rounding, for one array's gradients [learners, steps, size]."""
+    size = gradients.shape[2]
+    own, anchor, velocity = np.ones((LEARNERS, size)), np.ones(size), np.zeros(size)
+    piece = np.arange(size) // np.ceil(size / PERIOD)
+
+    def synchronize(where):
+        change = (anchor - own.mean(axis=0))[where]
+        velocity[where] = momentum * velocity[where] + change
+        anchor[where] -= change + momentum * velocity[where]
+        own[:, where] = anchor[where]
+
+    for step in range(gradients.shape[1]):
+        if overlap:
+            synchronize(piece == step % PERIOD)
+        own -= gradients[:, step]
+        if not overlap and (step + 1) % PERIOD == 0:
+            synchronize(slice(None))
+    return own
 
 
 def train(gradients, average, *, momentum, overlap=False, dtype=jnp.float32, engine="vmap"):
@@ -98,6 +125,14 @@ def test_the_rounding_of_half_precision_is_no_progress():
         assert (own == anchor[:1].astype(jnp.bfloat16)).all()
         # Nine more rounds add inertia / 2, inertia / 4, and so on.
         np.testing.assert_allclose(anchor, start + inertia * (1 - 0.5**9), atol=1e-5)
+
+
+@pytest.mark.slow
+def test_the_anchor_keeps_a_change_that_half_precision_weights_round_off():
+    gradients = [np.zeros_like(x) for x in draw_gradients(2 * PERIOD)]
+    gradients[0][0, 0] = -(2**-7)  # the spacing of bfloat16 above 1, for one replica in one step
+    _, state = train(gradients, lean_steps.exact_mean, momentum=0.0, dtype=jnp.bfloat16)
+    np.testing.assert_allclose(state.anchor[0] - 1, 2**-7 / LEARNERS, atol=1e-6)
 
 
 def test_lean_steps_take_no_exchange():

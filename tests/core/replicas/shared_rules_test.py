@@ -8,7 +8,6 @@ import pytest
 
 import gossamer
 from gossamer.core.gossip import bias_correction, gossip, local_sgd, push_sum
-from gossamer.core.gradient_compression.outer_steps import four_bit_outer_steps
 
 from .simulation import simulate
 
@@ -36,9 +35,6 @@ WRAPPERS = {
     "local_steps": lambda inner, **x: gossamer.local_steps(inner, 2, **x),
     "lean local_steps": lambda inner, **x: gossamer.local_steps(inner, 2, lean=True, **x),
     "local_steps on a graph": lambda inner, **x: gossamer.local_steps(inner, 2, PAIR, **x),
-    "four_bit_outer_steps": lambda inner, axis_name="learner": four_bit_outer_steps(
-        inner, 2, momentum=0.5, overlap=False, axis_name=axis_name
-    ),
 }
 
 
@@ -144,7 +140,7 @@ def test_local_steps_of_period_one_keep_the_weights_equal_and_may_be_rescaled():
     trace(optax.chain(gossamer.local_steps(SGD, 1), optax.scale(0.5)))
 
 
-@pytest.mark.parametrize("name", ["local_steps", "lean local_steps", "four_bit_outer_steps"])
+@pytest.mark.parametrize("name", ["local_steps", "lean local_steps"])
 def test_the_anchor_adopts_the_weights_in_the_first_step_only(name):
     optimizer = build(name)
 

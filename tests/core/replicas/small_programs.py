@@ -9,7 +9,7 @@ from .generated import chains, parts
 from .generated import references as ref
 
 OPTIONS = parts.Options(4, chains.LEARNING_RATE, parts.sgd, parts.ring, "awc", period=2)
-PLAIN = chains.Program(parts.dpsgd, OPTIONS, False, (), (), "vmap", "nothing", is_compact=True)
+PLAIN = chains.Program(parts.dpsgd, OPTIONS, False, (), (), "vmap", "nothing")
 ONE_NAN = ((2, 1, jnp.nan),)  # in step 2, on replica 1
 
 

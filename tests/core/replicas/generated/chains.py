@@ -39,7 +39,6 @@ class Program:
     overflows: tuple[tuple[int, int, float], ...]  # step, replica, and a value for the gradient
     engine: str
     extras: str
-    is_compact: bool
 
     def build(self) -> Chain:
         """Returns the optimizer, with a reference that has taken no step yet."""
@@ -65,7 +64,7 @@ class Program:
     def __str__(self) -> str:
         options = self.options
         wrappers = ["inject_hyperparams"] * self.is_injected + [x.__name__ for x in self.wrappers]
-        step = f"{self.extras}, compact={self.is_compact}" if self.engine == "across_nodes" else ""
+        step = self.extras if self.engine == "across_nodes" else ""
         return (
             f"{self.exchange.__name__}({options.local.__name__}, {options.topology.__name__}, "
             f"{options.order}, period {options.period}) in {wrappers} on {options.num_replicas} "
@@ -133,7 +132,6 @@ def draw_program(seed: int) -> Program:
         overflows=tuple(overflows),
         engine=engine,
         extras=pick(EXTRAS) if engine == "across_nodes" else "nothing",
-        is_compact=pick([True, False]),
     )
 
 
@@ -206,7 +204,7 @@ def mapped_training(program: Program, tx: Any) -> Callable[[ref.Tree, Batch], re
 
 def training_across_nodes(program: Program, tx: Any) -> Callable[[ref.Tree, Batch], ref.Tree]:
     mesh = jax.sharding.Mesh(jax.devices()[: program.options.num_replicas], ("data",))
-    tx = gossamer.across_nodes(tx, mesh, compact_state=program.is_compact)
+    tx = gossamer.across_nodes(tx, mesh)
     has_ema = "ema" in program.extras
 
     def step(carry, batch):
