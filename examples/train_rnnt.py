@@ -94,7 +94,7 @@ class Transducer(nn.Module):
 
 def create_model(words: list[str]) -> Any:
     """Returns the transducer with 4-bit weights and 8-bit activations."""
-    return gossamer.quantize(Transducer(len(words)), activation_bits=8, release="0.8.0")
+    return gossamer.quantize(Transducer(len(words)))
 
 
 def load_speakers(

@@ -41,7 +41,7 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
     Example:
         >>> from gossamer.core.quantization import save
         >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
-        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"], activation_bits=8)
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> clips = network.init(params, x)
         >>> save("network.safetensors", network.deploy(params, clips, x), clips)
     """
@@ -117,7 +117,7 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
     Example:
         >>> from gossamer.core.quantization import load, save
         >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
-        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"], activation_bits=8)
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> clips = network.init(params, x)
         >>> save("network.safetensors", network.deploy(params, clips, x), clips)
         >>> packed, clips = load("network.safetensors", like=params)
