@@ -65,7 +65,7 @@ class Checkpointer:
 
     Example:
         >>> from gossamer.core import training
-        >>> with training.Checkpointer("checkpoints", every_seconds=600) as checkpointer:
+        >>> with training.Checkpointer("checkpoints") as checkpointer:
         ...     first_step, state = checkpointer.restore({"weights": jnp.zeros(2)})
         ...     for step in range(first_step, 3):
         ...         state = {"weights": state["weights"] + 1}

@@ -279,7 +279,9 @@ def _open_results(options: Options, name: str) -> Iterator[TextIO]:
         except _INTERRUPTIONS:
             if file.tell() > head_size:
                 file.flush()
-                shutil.copyfile(draft, _name_unfinished(path, draft))
+                unfinished = _name_unfinished(path, draft)
+                unfinished.touch(draft.stat().st_mode)  # as private as the results
+                shutil.copyfile(draft, unfinished)
             raise
     unfinished = _name_unfinished(path, path)
     if os.path.isfile(unfinished):  # unlike `Path`, this accepts a name that is too long

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from ... import __version__
-from ...core.files import locks, whole_file
+from ...core.files import locks, permissions, whole_file
 from ..transcript import Transcript, Word
 from .engine import Piece, Result
 from .inputs import STANDARD_INPUT, Input
@@ -72,6 +72,7 @@ class BatchJournal:
                 ) from None
             if not self._read():
                 whole_file.write_bytes(self._path, self._head_line)
+            permissions.close_to_others(self._path)  # It may hold the text of private results.
             self._file = self._path.open("a+b")
             self._lock = stack.pop_all()
         return self

@@ -136,6 +136,16 @@ def test_half_a_line_costs_only_its_piece(interrupted):
     assert interrupted.run() == "0.6"
 
 
+def test_an_interruption_leaves_no_readable_copy_of_private_results(tmp_path):
+    command = Command(tmp_path)
+    command.run()
+    (command.output / "b.srt").chmod(0o600)
+    with pytest.raises(KeyboardInterrupt):
+        command.run(stop_at="0.6")
+    copies = [command.output / "b.srt.part", *command.output.glob(".*.journal")]
+    assert [path.stat().st_mode & 0o777 for path in copies] == [0o600, 0o600]
+
+
 def test_another_text_under_the_name_of_an_unfinished_file_stays(tmp_path):
     command = Command(tmp_path)
     command.output.mkdir()
