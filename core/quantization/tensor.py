@@ -112,7 +112,7 @@ def select(tensor: Tensor, index: int) -> Tensor:
 def take(weight: Tensor, indices: jax.Array, *, name: str = "") -> Tensor:
     """Rows [..., size] of an embedding [number, size]; if quantized, it has one scale for all."""
     if not isinstance(weight, Quantized):
-        return weight[indices]
+        return jnp.asarray(weight)[indices]  # a NumPy array cannot take traced indices
     if weight.scale.size != 1:
         raise ValueError(
             "`weight` must have one scale for the entire embedding table, got scales of shape "

@@ -26,6 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core import trees
 from .._sharding import on_automatic_axes, per_example
 from .random_subsets import draw_subset, draw_uniform
 
@@ -245,7 +246,8 @@ def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Arr
     valid = places[None] < ends[:, -1:]
     taken = jnp.take_along_axis(features, sources[:, :, None], axis=1)
     result = jnp.where((first & valid)[:, :, None], taken, 0)
-    return result, (~valid).astype(features.dtype)
+    # Not in half precision, in which a caller's sum of paddings would miscount the frames.
+    return result, (~valid).astype(trees.wide_dtype(features))
 
 
 def _check(fraction: float, run: int, name: str) -> None:

@@ -10,7 +10,8 @@ bits, since the floor ``epsilon`` presumes Kaldi's scale.
 
 Every function takes any number of leading axes and paddings (1 = padded, right padding only) over
 the axis of time, and returns zeros at padded frames: padding a recording further changes none of
-its frames.
+its frames.  Paddings may have any dtype.  Half-precision inputs are computed in float32, since
+energies and sums of squares overflow float16.
 
 References:
     Povey et al., The Kaldi speech recognition toolkit, ASRU 2011.
@@ -24,6 +25,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core import trees
 from . import filter_bank, running_moments
 from .filter_bank import (
     DELTA_FILTER,
@@ -54,7 +56,7 @@ def extract(
     """Computes a recognizer's input: log-mel, normalized, with deltas, stacked.
 
     Args:
-        waveform: samples in [-1, 1], ``[..., samples]``.
+        waveform: samples in [-1, 1], or int16, ``[..., samples]``.
         sample_rate: samples per second.
         waveform_paddings: ``[..., samples]``, 1 at padded samples; None if there are none.
         num_filters: mel filters.
@@ -100,7 +102,7 @@ def assemble(
         >>> inputs.shape  # half the frames, each with 40 filters and two deltas of two frames
         (49, 240)
     """
-    features = scale_deltas(add_deltas(features, paddings))
+    features = scale_deltas(add_deltas(trees.widen(features), paddings))
     return stack_frames(features, paddings, stack=stack, skip=skip)
 
 
@@ -125,7 +127,7 @@ def log_mel(
     """Computes Kaldi's log-mel filter bank energies.
 
     Args:
-        waveform: samples in [-1, 1], ``[..., samples]``.
+        waveform: samples in [-1, 1], or int16, ``[..., samples]``.
         sample_rate: samples per second.
         waveform_paddings: ``[..., samples]``, 1 at padded samples; None if there are none.
         num_filters: mel filters.
@@ -141,8 +143,8 @@ def log_mel(
         ``frames = 1 + (samples - window) // hop``.
 
     Raises:
-        ValueError: if the waveform is shorter than one frame, or if frames or filters do not fit
-            the sample rate.
+        ValueError: if the waveform is shorter than one frame or has other integers than int16, or
+            if frames or filters do not fit the sample rate.
 
     Example:
         >>> from gossamer.speech.features import log_mel
@@ -182,7 +184,10 @@ def log_mel(
         high_frequency=high_frequency,
     )
 
-    frames = _frames(FULL_SCALE * waveform, window, hop, num_frames)
+    samples = _scale_samples(waveform)
+    if waveform_paddings is not None:  # a NaN there would spoil the gradient of valid samples
+        samples = jnp.where(waveform_paddings == 0, samples, 0)
+    frames = _frames(samples, window, hop, num_frames)
     spectrum = _product(frames, analysis)  # [..., frames, 2 * bins]
     real, imaginary = jnp.split(spectrum, 2, axis=-1)
     energies = _product(real**2 + imaginary**2, filters)
@@ -192,7 +197,7 @@ def log_mel(
         return features, jnp.zeros_like(features[..., 0])
     # Right padding: a frame is valid when its last sample is.
     last_samples = slice(window - 1, window + (num_frames - 1) * hop, hop)
-    paddings = waveform_paddings[..., last_samples].astype(features.dtype)
+    paddings = jnp.asarray(waveform_paddings[..., last_samples] != 0, features.dtype)
     return _silence_padding(features, paddings), paddings
 
 
@@ -208,7 +213,8 @@ def normalize(
             see `running_moments`.
 
     Returns:
-        ``[..., frames, size]``; a feature that never changes tends to zero.
+        ``[..., frames, size]``, in the dtype of `features` if that is a float. A feature that never
+        changes tends to zero.
 
     Example:
         >>> from gossamer.speech.features import normalize
@@ -217,14 +223,16 @@ def normalize(
         >>> np.asarray(normalized).round(3).tolist()  # the padded frame does not count
         [[-1.0], [1.0], [0.0]]
     """
+    dtype = jnp.result_type(features, float)
+    features = trees.widen(features)
     if normalization == "running":
-        return running_moments.normalize(features, paddings)[0]
+        return running_moments.normalize(features, paddings)[0].astype(dtype)
     valid = jnp.expand_dims(paddings == 0, -1)
     num_valid = jnp.maximum(jnp.sum(valid, axis=-2, keepdims=True), 1)
     mean = jnp.sum(features, axis=-2, keepdims=True, where=valid) / num_valid
     centered = jnp.where(valid, features - mean, 0)
     variance = jnp.sum(centered**2, axis=-2, keepdims=True) / num_valid
-    return centered * jax.lax.rsqrt(variance + VARIANCE_FLOOR)
+    return (centered * jax.lax.rsqrt(variance + VARIANCE_FLOOR)).astype(dtype)
 
 
 def add_deltas(features: jax.Array, paddings: jax.Array | None = None) -> jax.Array:
@@ -291,6 +299,19 @@ def stack_frames(
     parts = [padded[..., offset : offset + num_frames : skip, :] for offset in range(stack)]
     stacked_paddings = paddings[..., ::skip]
     return _silence_padding(jnp.concatenate(parts, axis=-1), stacked_paddings), stacked_paddings
+
+
+def _scale_samples(waveform: jax.Array) -> jax.Array:
+    """Returns the samples on Kaldi's scale of 16-bit integers, in float32 or better."""
+    if jnp.issubdtype(waveform.dtype, jnp.floating):
+        return FULL_SCALE * trees.widen(waveform)
+    # Wider integers hold 16, 24 or 32 bits, depending on the reader, and JAX narrows int64.
+    if waveform.dtype != jnp.int16:
+        raise ValueError(
+            f"`waveform` must be floats in [-1, 1] or int16, got {waveform.dtype}; divide it by "
+            "its full scale, such as 2**15 for 16-bit samples."
+        )
+    return trees.widen(waveform)
 
 
 def _frames(waveform: jax.Array, window: int, hop: int, num_frames: int) -> jax.Array:

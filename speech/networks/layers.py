@@ -116,8 +116,8 @@ def check_paddings(features: jax.Array, paddings: jax.Array) -> None:
 
 def zero_padding(x: jax.Array, paddings: jax.Array) -> jax.Array:
     """Sets padded frames ``[batch, time, ...]`` to zero; `paddings` is ``[batch, time]``."""
-    keep = (1 - paddings).reshape(paddings.shape + (1,) * (x.ndim - 2))
-    return x * keep.astype(x.dtype)
+    is_valid = (paddings == 0).reshape(paddings.shape + (1,) * (x.ndim - 2))
+    return jnp.where(is_valid, x, jnp.zeros((), x.dtype))  # a product would keep NaN
 
 
 def draw_mask(key: jax.Array, probability: float, shape: tuple[int, ...]) -> jax.Array:

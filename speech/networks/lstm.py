@@ -40,7 +40,7 @@ def flip_sequences(inputs: jax.Array, paddings: jax.Array) -> jax.Array:
         ``[batch, time, ...]``; applying it twice gives the input back.
     """
     num_frames = inputs.shape[1]
-    lengths = jnp.sum(1 - paddings, axis=1).astype(jnp.int32)[:, None]
+    lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)[:, None]
     time = jnp.arange(num_frames, dtype=jnp.int32)[None, :]
     index = jnp.where(time < lengths, lengths - 1 - time, time)
     return jnp.take_along_axis(
@@ -185,7 +185,7 @@ def _scan(projected, recurrent, paddings, state, clips, *, quantizer, name):
 
 def _run_native(projected, recurrent, paddings, state, clips, *, quantizer):
     """The recurrence of `_scan` by the native CPU kernel, which takes lengths for paddings."""
-    lengths = jnp.sum(1 - paddings, axis=1).astype(jnp.int32)
+    lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
     return native_recurrence.run(projected, recurrent, lengths, state, clips, quantizer)
 
 

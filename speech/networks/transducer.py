@@ -189,7 +189,8 @@ class Transducer(nn.Module):
                 )
             return join_pairs(hidden, paddings)
 
-        hidden, last_states, waiting = features, [], []
+        # The last frame of an odd length is joined with a padded one.
+        hidden, last_states, waiting = layers.zero_padding(features, paddings), [], []
         if 0 in self.config.reduce_after:
             hidden, paddings = reduce(hidden, paddings)
         next_layers = [*self.encoder_layers[1:], self.encoder_projection]

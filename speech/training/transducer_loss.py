@@ -147,6 +147,10 @@ def joint_transducer_loss(
     """
     nodes = (*encoded.shape[:2], predicted.shape[1])
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)
+    # Padded nodes have a gradient of zero, but zero times NaN would reach the joiner's weights.
+    is_prefix = jnp.pad(label_paddings == 0, ((0, 0), (1, 0)), constant_values=True)
+    encoded = jnp.where((encoded_paddings == 0)[:, :, None], encoded, 0)
+    predicted = jnp.where(is_prefix[:, :, None], predicted, 0)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
     joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
     log_probs = read_tiles(
