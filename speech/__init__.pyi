@@ -21,6 +21,9 @@ from .features import log_mel as log_mel
 from .features import normalize as normalize
 from .features import spec_augment as spec_augment
 from .graphs.hmm.frame_alignment import FrameAlignment as FrameAlignment
+from .model_files import TrainableModel as TrainableModel
+from .model_files import load_trainable as load_trainable
+from .model_files import save as save
 from .networks.acoustic_model import AcousticModel as AcousticModel
 from .networks.language_model import LanguageModel as LanguageModel
 from .networks.transducer import Transducer as Transducer

@@ -72,16 +72,30 @@ def open_any(name: str | Path) -> ModelFiles:
 
 def _open_quantized(name: str, path: Path) -> QuantizedFiles:
     """Reads the notes of a file; its checksum is verified when its weights are read."""
+    has_only_weights = False
     try:
         with safetensors.safe_open(path, "numpy") as file:
-            (notes,) = json.loads(file.metadata()["contents"])["notes"].values()
+            contents = json.loads(file.metadata()["contents"])
+        has_only_weights = not any(map(_describes_model, contents["notes"].values()))
+        (notes,) = contents["notes"].values()
         is_whole = isinstance(notes["bits"], int) and "config.json" in notes["settings"]
         is_whole &= all(isinstance(settings, dict) for settings in notes["settings"].values())
     except (safetensors.SafetensorError, ValueError, LookupError, TypeError, AttributeError):
         notes, is_whole = {}, False
+    if has_only_weights:
+        raise ValueError(
+            f"{name}: holds the weights that `pack_model` saves, but no vocabulary and no "
+            "settings for the inputs. Open it with `gossamer.load_pretrained` and the model. For a "
+            "speech recognizer, save the model with `gossamer.speech.save` instead."
+        )
     if not is_whole:
         raise ValueError(
             f"{name}: is no model that `gossamer quantize` wrote, or is damaged; give such a "
             "file, or the folder of a model."
         )
     return QuantizedFiles(name, lambda _: None, path=path, notes=notes)
+
+
+def _describes_model(note: Any) -> bool:
+    """Whether a note of a file is one that `describe` makes."""
+    return isinstance(note, dict) and "settings" in note

@@ -17,7 +17,10 @@ FORMAT = "gossamer-recognizer-2"
 TRUNK_FORMAT = "gossamer-recognizer-3"  # stores a frozen encoder's digest, not its weights
 FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # supported for loading
 # For the missing-file error.
-REMEDY = "check the path, or rerun `gossamer train transducer` with its run folder to write it"
+REMEDY = (
+    "check the path, or rerun `gossamer train transducer` with its run folder to write it. In a "
+    "script, `gossamer.speech.save` writes a model with its vocabulary"
+)
 
 
 def run_file(folder: str | Path) -> Path:

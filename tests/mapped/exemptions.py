@@ -53,7 +53,7 @@ REASONS = {
         physics.excitons.read_map physics.excitons.read_spectra physics.spins.draw_spins
         physics.spins.write_spins speech.SpeechRecognizer speech.Transcription speech.load
         speech.scoring.paired_difference speech.scoring.score speech.telephone_prompts
-        speech.Corpus speech.batches speech.open_data
+        speech.Corpus speech.batches speech.load_trainable speech.open_data speech.save
         speech.word_error_rate vision.classify vision.load vision.open_data
         speech.WordDecoder speech.align_frames vision.batches vision.evaluation_batches
     """,

@@ -1,0 +1,172 @@
+"""From a script's model to a file that the commands open, and from such a file back to training.
+
+The files are those of `gossamer train`; see `decoding.recognizer` and `decoding.language_model`.
+"""
+
+import dataclasses
+import os
+from typing import Any
+
+import jax
+import numpy as np
+
+from ..core import quantization
+from ..core.quantization.files import packing
+from ..core.quantization.modules import marks
+from .config import private_paths
+from .config.run import DataConfig, SpeechConfig
+from .corpora.corpus import Corpus
+from .decoding import language_model, recognizer, recognizer_folder
+from .features.mel import Normalization
+from .networks.language_model import LanguageModel
+from .networks.policies import policy_name
+from .networks.transducer import Transducer
+from .runtime import shape_checks, trunk
+from .text import Vocabulary
+
+
+@dataclasses.dataclass(frozen=True)
+class TrainableModel:
+    """A stored recognizer as a Flax module with float variables, and the inputs that it expects."""
+
+    model: Any  # the module; for a quantized file, as `gossamer.quantize` returns it
+    variables: Any
+    vocabulary: Vocabulary  # for `open_data`
+    sample_rate: int  # Hz, for `open_data` and the features
+    normalization: str  # for the features and `save`
+
+
+def save(
+    path: str | os.PathLike[str],
+    model: Any,
+    variables: Any,
+    corpus: Corpus,
+    *,
+    normalization: Normalization = "recording",
+) -> None:
+    """Writes a trained model to one file, for `load`, `gossamer transcribe` and `evaluate`.
+
+    The recognizer will compute its inputs as `features.extract` does by default, at the corpus's
+    sample rate. Quantized weights are packed, and a float model is stored in half precision. The
+    file appears only when it is complete, and holds no path.
+
+    Args:
+        path: the file, in a folder that exists.
+        model: a `Transducer`, or a `LanguageModel` for the options `language_model` and
+            `source_model` of `load`. It is float, or quantized by a named policy, as in
+            ``gossamer.quantize(model, "int4_bac")``.
+        variables: the model's variables, of one replica; see `gossamer.average`.
+        corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
+            language, and the rule by which it was split.
+        normalization: how the features were normalized in training.
+
+    Raises:
+        ValueError: if the variables or the corpus do not fit the model.
+
+    Example:
+        >>> from gossamer import speech
+        >>> trained, corpus = speech.load_trainable("prompts"), speech.open_data("prompts")
+        >>> speech.save("mine.safetensors", trained.model, trained.variables, corpus)
+        >>> speech.load("mine.safetensors").transcribe(corpus.dev[0].waveform, 8000).text
+        'all circuits are busy now'
+    """
+    if not isinstance(model, Transducer | LanguageModel):
+        raise TypeError(
+            f"`model` must be a Transducer or a LanguageModel, got {type(model).__name__}; save "
+            "other models with `gossamer.pack_model`."
+        )
+    if getattr(model, marks.MARK, None) is not None:
+        raise ValueError(
+            '`model` must be float, or quantized by a named policy such as "int4_bac"; save a '
+            "model with any other policy by `gossamer.pack_model`."
+        )
+    if normalization not in ("recording", "running"):
+        raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
+    vocabulary = corpus.vocabulary
+    if model.vocabulary_size != len(vocabulary):
+        raise ValueError(
+            f"`corpus` has {len(vocabulary)} labels, but `model` has {model.vocabulary_size}; pass "
+            "the corpus that the model was trained on."
+        )
+    policy = policy_name(model.policy)
+    _check_shapes(model, variables)
+    if policy is None:
+        _check_fits_half_precision(variables)
+    else:
+        variables = quantization.pack_model(model, variables).params
+    if isinstance(model, LanguageModel):
+        trained = language_model.TrainedLanguageModel(model.config, vocabulary, variables, policy)
+        language_model.save(path, trained)
+        return
+    data = dataclasses.replace(_describe_data(corpus), normalization=normalization)
+    config = SpeechConfig(data=data, model=model.config, quantize=policy)
+    shared = private_paths.hide_transducer(config)
+    recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables))
+
+
+def _describe_data(corpus: Corpus) -> DataConfig:
+    """Returns the data options that the file of a model holds."""
+    unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
+    return corpus.data_config or unknown
+
+
+def load_trainable(model: str | os.PathLike[str]) -> TrainableModel:
+    """Loads a transducer to train it further in your own loop.
+
+    A quantized file gives a quantized module, whose float weights start at the stored values. SAWB
+    derives its clipping thresholds from these again, so the outputs change by a few percent.
+
+    Args:
+        model: a bundled transducer ("prompts", "english-transducer"), a run folder of `gossamer
+            train transducer`, or a file of `save`.
+
+    Returns:
+        The `model` and its `variables`, with the `vocabulary`, `sample_rate` and `normalization`
+        of its training. Pass ``model.config.trunk`` to `batches` as the `frozen_encoder`.
+
+    Raises:
+        ValueError: if there is no such transducer.
+
+    Example:
+        >>> trained = gossamer.speech.load_trainable("prompts")
+        >>> corpus = gossamer.speech.open_data("prompts", vocabulary=trained.vocabulary)
+        >>> state = optax.adamw(1e-4).init(trained.variables)
+    """
+    stored = recognizer_folder.find_recognizer(os.fspath(model))
+    module, variables, config = stored.model.copy(policy=None), stored.params, stored.config
+    if config.quantize is not None:
+        module = quantization.quantize(module, config.quantize)
+        variables = jax.jit(module.from_float)(variables)
+    data = config.data
+    return TrainableModel(
+        module, variables, stored.vocabulary, data.sample_rate, data.normalization
+    )
+
+
+def _check_shapes(model: Transducer | LanguageModel, variables: Any) -> None:
+    """Refuses variables whose file no recognizer could open."""
+    if isinstance(model, LanguageModel):
+        expected = shape_checks.of_language_model(model.config, model.vocabulary_size)
+    else:
+        name = model.config.trunk
+        trunk_size = None if name is None else trunk.find(name).size
+        expected = shape_checks.of_transducer(model.config, model.vocabulary_size, trunk_size)
+    found = packing.leaves_by_name(variables)
+    for name, shape in expected:
+        actual = getattr(found.get(f"params/{name}"), "shape", None)
+        if actual != shape:
+            raise ValueError(
+                f"`variables` must hold params/{name} with the shape {shape}, got {actual}. Pass "
+                "all variables of one replica (see `gossamer.average`), for a model that reads "
+                "the default features of `features.extract`."
+            )
+
+
+def _check_fits_half_precision(variables: Any) -> None:
+    """Keeps the result of a diverged run from replacing a sound file."""
+    for name, array in packing.leaves_by_name(variables).items():
+        if not (np.abs(array) <= np.finfo(np.float16).max).all():
+            raise ValueError(
+                f"{name} is not finite in half precision, so training has probably diverged. Train "
+                "again with a lower learning rate."
+            )
