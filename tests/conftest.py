@@ -29,6 +29,8 @@ from gossamer import testing
 from gossamer.core.guards import diagnostics, outside
 from gossamer.testing.fixtures import session_mesh as session_mesh
 from gossamer.testing.fixtures import simulated_mesh as simulated_mesh
+from gossamer.testing.fixtures import speech_batch as speech_batch
+from gossamer.testing.fixtures import tiny_transducer as tiny_transducer
 
 from . import memory, program_cache, time_limits
 from .language.fixtures import phrases as phrases
@@ -41,8 +43,8 @@ from .speech.fixtures import ldc as ldc
 from .speech.fixtures import make_recognizer as make_recognizer
 from .tiers import sampling
 
-# Tests of the default model must not get the one that the developer has chosen.
-os.environ.pop("GOSSAMER_MODEL", None)
+# No test may download Parakeet, or get the developer's choice; tests of the default unset this.
+os.environ["GOSSAMER_MODEL"] = "english"
 os.environ["XDG_CONFIG_HOME"] = str(Path(__file__).parent / "no-settings")
 os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(program_cache.find_folder()))
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")

@@ -7,9 +7,10 @@ import sys
 from pathlib import Path
 
 import jax
+import numpy as np
 import pytest
 
-from gossamer import testing
+from gossamer import speech, testing
 
 PLUGIN = 'pytest_plugins = ["gossamer.testing.fixtures"]\n'
 
@@ -51,3 +52,23 @@ def test_asking_too_late_names_the_remedy():
     testing.simulate_devices(len(jax.devices("cpu")))
     with pytest.raises(ValueError, match="JAX_NUM_CPU_DEVICES=99"):
         testing.simulate_devices(99)
+
+
+@pytest.mark.slow
+def test_the_tiny_transducer_reads_the_spoken_digits(speech_batch, tiny_transducer):
+    model, variables = tiny_transducer
+
+    @jax.jit
+    def losses(batch):
+        net, paddings = model.bind(variables), batch["waveform_paddings"]
+        inputs = speech.features.extract(batch["waveform"], waveform_paddings=paddings)
+        encoded, paddings = net.encode(*inputs)
+        targets = batch["labels"], batch["label_paddings"]
+        predicted = net.predict(batch["labels"])
+        return speech.joint_transducer_loss(net.join, encoded, predicted, paddings, *targets)
+
+    words = ["one", "two", "three", "four", "five", "six", "seven", "eight"]
+    assert (1 - speech_batch["label_paddings"]).sum(axis=1).tolist() == [*map(len, words)]
+    assert speech_batch["waveform_paddings"].any()
+    found = np.asarray(losses(speech_batch))
+    assert len({*found[np.isfinite(found)]}) == len(words)
