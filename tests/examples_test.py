@@ -21,7 +21,8 @@ NODES = FOLDER / "four_bits_on_nodes.py"
 LORA = FOLDER / "lora_qat_to_gguf.py"  # see lora_example_test.py
 VLLM = FOLDER / "llama_for_vllm.py"  # likewise
 RNNT = FOLDER / "train_rnnt.py"
-EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, VLLM, RNNT, NODES})
+SYSTEM = FOLDER / "speech_system.py"  # see speech_system_test.py
+EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, VLLM, RNNT, NODES, SYSTEM})
 
 
 def test_there_are_examples():

@@ -34,21 +34,21 @@ def apply_diff(program, diff):
     return program
 
 
-LOOP, DATASET, RESNET, UTTERANCES, DBLSTM, RNNT = find_blocks("python")
+LOOP, DATASET, RESNET = find_blocks("python")
 LOOPS = {"shard_map": LOOP, "pmap": apply_diff(LOOP, *find_blocks("diff"))}
 PROMISED = read_percentages("".join(find_blocks("text")))
 # The choice of sparse coordinates amplifies the rounding differences between processors.
 TOLERANCE_POINTS = 3
 
-# Each of the library's requests to its bucket begins with `exists`. The test starts with the
-# bucket enabled, as some of its releases do, so that only the tour's own lines can disable it.
+# Each of the library's requests to its bucket begins with `exists`. Its release 4.9.10 makes
+# none, so the tour passes no option against them; these tests fail if a later release does.
 FORBID_THE_BUCKET = """
 from tensorflow_datasets.core.utils import gcs_utils
 
 def refuse(path):
     raise SystemExit(f"tensorflow-datasets asked for {path}")
 
-gcs_utils.exists, gcs_utils._is_gcs_disabled = refuse, False
+gcs_utils.exists = refuse
 """
 # The real builder of CIFAR-10, which takes a few dark or bright images in place of its download.
 CIFAR_WITHOUT_DOWNLOAD = """
@@ -105,19 +105,3 @@ def test_another_name_gives_a_public_dataset(tmp_path):
     show = "print(images.shape, test_images.shape, sorted(test_labels.tolist()))"
     blocks = "import numpy as np", FORBID_THE_BUCKET, CIFAR_WITHOUT_DOWNLOAD, cifar, show
     assert run(tmp_path, *blocks).endswith("(6, 32, 32, 3) (2, 32, 32, 3) [0, 1]\n")
-
-
-@pytest.mark.parametrize(
-    ("loop", "program", "measure"),
-    [
-        pytest.param(
-            "shard_map", DBLSTM, "frame", marks=pytest.mark.release, id="shard_map-DBLSTM"
-        ),
-        pytest.param("shard_map", RNNT, "utterance", marks=pytest.mark.slow, id="shard_map-RNN-T"),
-        pytest.param("pmap", DBLSTM, "frame", marks=pytest.mark.slow, id="pmap-DBLSTM"),
-        pytest.param("pmap", RNNT, "utterance", marks=pytest.mark.release, id="pmap-RNN-T"),
-    ],
-)
-def test_a_speech_model_reaches_the_printed_accuracy(loop, program, measure, tmp_path):
-    printed = read_percentages(run(tmp_path, LOOPS[loop], UTTERANCES, program))
-    assert printed[measure] == pytest.approx(PROMISED[measure], abs=TOLERANCE_POINTS)
