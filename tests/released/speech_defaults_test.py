@@ -56,6 +56,7 @@ def test_earlier_transcripts_stay_and_the_other_recordings_are_transcribed(name,
 
 
 @pytest.mark.release
+@pytest.mark.filterwarnings("ignore:the run in .* continues under other versions")
 def test_a_run_keeps_its_letters_and_an_option_gives_them_to_a_new_one():
     def train(command):
         assert main(command.split()) == 0
