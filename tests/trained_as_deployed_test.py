@@ -229,55 +229,81 @@ def test_a_speech_model(name, policy_name, kernels):
         assert all(map(np.any, gradients.values()))
 
 
-@table(itertools.product(CATALOG, ["W4A4", "learned"]), in_ci=["resnet6-learned-native"])
+def create_image_model(name):
+    """Returns a narrow model. Of the blocks that a stage only repeats, it has one."""
+    model = vision.create(name, 5, width=1 / 8)
+    fields = [field for field in ("blocks", "layers") if hasattr(model, field)]
+    return model.clone(**{x: tuple(min(n, 1) for n in getattr(model, x)) for x in fields})
+
+
+def is_product(layer, method):
+    return method == "__call__" and type(layer).__name__ in ("Conv", "Dense")
+
+
+def compare_layers(intermediates, run_layer):
+    """Returns a context in which each layer notes its distance from the training pass's outputs.
+
+    The next layer gets those outputs. Otherwise one value that is rounded the other way, for its
+    last digit, would change all later layers.
+    """
+
+    def intercept(call, inputs, keywords, context):
+        layer = context.module
+        if not is_product(layer, context.method_name):
+            return call(*inputs, **keywords)
+        y = run_layer(layer, call, *inputs)
+        (trained,) = functools.reduce(dict.get, layer.path, intermediates)["__call__"]
+        distance = jnp.linalg.norm(stop_gradient(y) - trained) / jnp.linalg.norm(trained)
+        layer.sow("errors", "distance", distance)
+        return trained + (y - stop_gradient(y))
+
+    return nn.intercept_methods(intercept)
+
+
+def assert_same_layers(errors, max_error):
+    errors = np.array(jax.tree.leaves(errors))
+    assert np.median(errors) < 1e-5  # float32 sums of hundreds of terms
+    assert errors.max() < max_error
+
+
+@table(itertools.product(CATALOG, TRACED), in_ci=["resnet6-learned-native"])
 def test_an_image_model(name, policy_name, kernels):
     side = 64 if name == "alexnet" else 32 if name.startswith("vgg") else 16
-    in_float, images = vision.create(name, 5, width=1 / 8), draw(4, side, side, 3)
+    in_float, images = create_image_model(name), draw(4, side, side, 3)
     model = gossamer.quantize(in_float, TRACED[policy_name])
     calibrate = jax.jit(functools.partial(model.from_float, train=True, rngs=KEY))
     variables = narrow_clips(calibrate(draw_variables(in_float, images), images))
 
-    def is_product(layer, method):
-        return method == "__call__" and type(layer).__name__ in ("Conv", "Dense")
-
     def train(model, variables):
-        options = {"mutable": ["batch_stats"], "capture_intermediates": is_product}
+        options = {"mutable": ["batch_stats", "errors"], "capture_intermediates": is_product}
         return model.apply(variables, images, train=True, rngs=KEY, **options)
 
     outputs, noted, gradients = differentiate(functools.partial(train, model), variables)
+    # One activation that is rounded the other way stays below this. Float activations exceed it.
+    max_error = 1e-3 if policy_name == "W4A8" else 1e-2
+
     small = gossamer.pack_model(model, variables)
     assert 4 in small.report.bits.values()
-    assert_close(outputs, jax.jit(functools.partial(train, small))(small.params)[0], 1e-5)
+    with compare_layers(noted["intermediates"], lambda layer, call, x: call(x)):
+        deployed, compared = jax.jit(functools.partial(train, small))(small.params)
+    assert_close(outputs, deployed, 1e-5)
+    assert_same_layers(compared["errors"], max_error)
     if policy_name != "learned":
         return
 
     rounded = gossamer.round_weights(model, variables)
 
     def reference(variables):
-        errors = []
+        def run_layer(layer, call, x):
+            x = quantize_site(LEARNED, variables, layer, "input", x)
+            if type(layer).__name__ == "Dense":
+                return reference_layers.dense(layer.variables["params"], x)
+            return reference_layers.convolution(layer, layer.variables["params"], x)
 
-        def intercept(call, inputs, keywords, context):
-            layer = context.module
-            if not is_product(layer, context.method_name):
-                return call(*inputs, **keywords)
-            x = quantize_site(LEARNED, variables, layer, "input", inputs[0])
-            params = layer.variables["params"]
-            is_dense = type(layer).__name__ == "Dense"
-            y = (
-                reference_layers.dense(params, x)
-                if is_dense
-                else reference_layers.convolution(layer, params, x)
-            )
-            # The next layer gets the tested model's outputs. Otherwise one value that is rounded
-            # the other way would change all later layers.
-            (actual,) = functools.reduce(dict.get, layer.path, noted["intermediates"])["__call__"]
-            errors.append(jnp.linalg.norm(stop_gradient(y) - actual) / jnp.linalg.norm(actual))
-            return actual + (y - stop_gradient(y))
+        with compare_layers(noted["intermediates"], run_layer):
+            return train(in_float, rounded)
 
-        with nn.intercept_methods(intercept):
-            return train(in_float, rounded)[0], errors
-
-    _, errors, expected_gradients = differentiate(reference, variables)
-    assert max(errors) < 1e-2  # which allows for one such value
+    _, compared, expected_gradients = differentiate(reference, variables)
+    assert_same_layers(compared["errors"], max_error)
     assert_same_gradients(gradients, expected_gradients)
     assert all(np.any(x) for name, x in gradients.items() if name.endswith("clip_high"))

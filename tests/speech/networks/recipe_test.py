@@ -14,7 +14,8 @@ from jax.sharding import PartitionSpec as P
 
 import gossamer
 from gossamer import speech
-from gossamer.core.quantization import clip_labels
+from gossamer.core.quantization import CHANNEL, clip_labels, pact_plus, sawb_plus
+from gossamer.core.trees import named_leaves
 from gossamer.speech.networks.policies import named_policy, policy_name
 
 KEY = jax.random.key(0)
@@ -27,6 +28,9 @@ RNNT = speech.Transducer(
     dataclasses.replace(speech.TransducerConfig.preset("2108.12074"), **SIZES), 7
 )
 DBLSTM = speech.AcousticModel(speech.AcousticModelConfig(1, 4, bottleneck=4), 5)
+TRACED = gossamer.Policy(
+    weights=((".*/(kernel|recurrent)", sawb_plus(4, CHANNEL)),), activations=((".*", pact_plus(4)),)
+)
 
 
 def draw(model, *inputs):
@@ -131,8 +135,9 @@ def test_replicas_and_diverged_weights_are_not_packed(trained):
 
 @pytest.mark.release
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
-def test_the_transducer_trains_on_devices_as_on_the_whole_batch(engine):
-    model = gossamer.quantize(RNNT, "int4_bac")
+@pytest.mark.parametrize("policy", ["int4_bac", TRACED], ids=["named", "traced"])
+def test_the_transducer_trains_on_devices_as_on_the_whole_batch(policy, engine):
+    model = gossamer.quantize(RNNT, policy)
     variables = jax.jit(model.from_float)(draw(RNNT, *BATCH), *BATCH)
 
     def loss(variables, features, paddings, labels):
@@ -160,4 +165,4 @@ def test_the_transducer_trains_on_devices_as_on_the_whole_batch(engine):
             variables, *BATCH
         )
     chex.assert_trees_all_close(stepped, expected, atol=1e-5)  # sums over frames and labels
-    assert any(map(np.any, jax.tree.leaves(first["params"]["clips"])))
+    assert any(np.any(x) for name, x in named_leaves(first) if "clip" in name)
