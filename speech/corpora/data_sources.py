@@ -30,7 +30,8 @@ def read(
             f"the keys of `source` must be among {', '.join(records.SPLITS)}, got {[*sources]}; "
             "rename the splits."
         )
-    splits, skipped = dict.fromkeys(records.SPLITS, Utterances.of(())), []
+    splits: dict[str, Utterances] = dict.fromkeys(records.SPLITS, Utterances.of(()))
+    skipped: list[str] = []
     for split, source in sources.items():
         rate = source_rate or _find_rate(source, columns[0])
         reader = _Reader(source, range(len(source)), split, columns, rate, config)

@@ -117,7 +117,8 @@ def open_tracks(
     if path != STANDARD_INPUT:
         return tracks.stream_all(path, sample_rate, audio_stream)
     if raw:
-        return [(samples[:, None] for samples in terminal.raw_samples(_open_input()))]
+        blocks: Iterator[np.ndarray] = (x[:, None] for x in terminal.raw_samples(_open_input()))
+        return [blocks]
     if stream:
         return [_follow(_open_input(), sample_rate, audio_stream)]
     try:

@@ -22,7 +22,7 @@ def spell_as_heard(written: str, hypothesis: str) -> str:
 
     def count_errors(position: int, reading: str) -> int:
         reference = " ".join([*chosen[:position], reading, *chosen[position + 1 :]])
-        return kaldialign.edit_distance(reference.split(), heard)["total"]
+        return int(kaldialign.edit_distance(reference.split(), heard)["total"])
 
     for position, (label, readings) in enumerate(units):
         # Training spells every digit, so a model may have learned that for prices too.
