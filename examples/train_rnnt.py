@@ -172,7 +172,8 @@ def search(model: Any, params: Any, features: jax.Array, paddings: jax.Array) ->
     frames, _ = bound.encode(features, paddings)
     networks = {"predictor_step": bound.predict, "joiner": bound.join, "initial_state": ()}
     # A word lasts longer than a frame, which bounds the length of a hypothesis.
-    found = speech.beam_search(frames, paddings, **networks, beam=4)
+    limits = {"limit_to_frames": True, "max_symbols_per_frame": 4}
+    found = speech.beam_search(frames, paddings, **networks, **limits, beam=4)
     return found.labels[:, 0]
 
 
