@@ -93,14 +93,14 @@ class LookAhead(nn.Module):
 
 
 def check_policy(policy: Policy | None) -> None:
-    """Raises `ValueError` for a policy that only `quantize` can apply, such as `low_bits()`."""
+    """Raises `ValueError` for a policy that only `quantize` can apply, like `low_bits(4, 4)`."""
     quantizers = [quantizer for _, quantizer in policy.activations] if policy else []
     # These quantizers need the padded and transposed operands that `quantize` prepares.
     if any(quantizer is not None and quantizer.chooses_weights for quantizer in quantizers):
         raise ValueError(
-            "a speech model's `policy` cannot quantize activations in groups, as `low_bits()` "
+            "a speech model's `policy` cannot quantize activations in groups, as `low_bits(4, 4)` "
             "does. Create the model without `policy`, and wrap it: "
-            "`gossamer.quantize(model, gossamer.low_bits())`."
+            "`gossamer.quantize(model, policy)`."
         )
 
 
