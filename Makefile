@@ -43,7 +43,7 @@ test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
 test-transforms: .venv/.develop
 	@$(PYTEST) -m "" tests/core/conventions_test.py tests/core/gossip tests/core/gradient_compression \
 	  tests/core/replicas tests/core/mesh_nodes/exchange_bytes_test.py \
-	  tests/core/quantization/rounded_updates_test.py $(ARGS)
+	  tests/core/quantization/qat_transform_test.py $(ARGS)
 
 check: .venv/.develop
 	$(BIN)/ruff check .

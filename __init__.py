@@ -9,7 +9,7 @@ import os as _os
 
 import lazy_loader
 
-from gossamer.core.installation import warn_of_faults as _warn_of_faults
+from gossamer.core.guards.installation import warn_of_faults as _warn_of_faults
 
 __version__ = "0.11.0.dev0"
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -7,7 +7,7 @@ import sys
 from ..core.files import cache_entries, caching, locks
 from ..core.files.cache_entries import Entry
 from ..core.guards.texts import show
-from ..core.hub_names import SHORT_NAMES
+from ..core.models.hub_names import SHORT_NAMES
 from ._parsing import parse
 
 DESCRIPTION = """List or remove entries in gossamer's cache. Removed entries are rebuilt when

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import tyro
 
-from ..core import installation
 from ..core.files import own_files, whole_file
+from ..core.guards import installation
 from ..core.guards.texts import show
 from ._devices import comparison, report
 from ._devices.check import Check, Devices

@@ -10,8 +10,8 @@ from typing import Any
 
 from ..core.asynchrony import _ray_cluster, _ray_nodes
 from ..core.asynchrony.peers import roster
+from ..core.guards.interruption import exit_on_sigterm
 from ..core.guards.texts import show
-from ..core.interruption import exit_on_sigterm
 from ._parsing import parse
 
 DESCRIPTION = """Start a Ray head node, through which peers that call `gossamer.join` discover each

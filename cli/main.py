@@ -11,8 +11,8 @@ import sys
 import warnings
 
 from ..core.guards import gpu_memory
+from ..core.guards.interruption import closed_pipe
 from ..core.guards.texts import show
-from ..core.interruption import closed_pipe
 from ..core.training.host_memory import keep_freed_memory
 from . import _messages, train
 

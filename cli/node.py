@@ -6,8 +6,8 @@ import tyro
 
 from ..core.asynchrony import _ray_nodes
 from ..core.guards import resources
+from ..core.guards.interruption import exit_on_sigterm
 from ..core.guards.texts import show
-from ..core.interruption import exit_on_sigterm
 from ._parsing import parse
 
 DESCRIPTION = """Add this machine to a cluster started by `gossamer head`, until you press Ctrl-C.

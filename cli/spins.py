@@ -141,7 +141,7 @@ def _simulate(
     magnet: "Magnet", settings: "Settings", folder: Path, arguments: Arguments, command: str
 ) -> int:
     """Runs the parts that a folder lacks, and writes the report; returns the exit status."""
-    from ..core import interruption
+    from ..core.guards import interruption
     from ..core.runs import progress, run_folder
     from ..physics.spins.model.applicability import as_scale
     from ..physics.spins.observables import estimates

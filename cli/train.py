@@ -73,7 +73,7 @@ def offer_devices(config: Any, *engines: str) -> None:
     """Makes a CPU device for each learner where the engine, or one of `engines`, asks for it."""
     import jax
 
-    from ..core import simulated_devices
+    from ..core.jax_tools import simulated_devices
 
     asked = config.learners.engine in ("shard_map", "pmap", *engines)
     if asked and not jax.distributed.is_initialized():

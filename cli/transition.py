@@ -307,7 +307,7 @@ def _simulate(crystal: "Crystal", arguments: Arguments, folder: Path | None) -> 
     import jax
     from rich.console import Console
 
-    from ..core import interruption
+    from ..core.guards import interruption
     from ..physics.spins import crystals
 
     console = Console(stderr=True)

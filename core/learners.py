@@ -29,9 +29,11 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from . import annotations, processes, shared_devices
+from . import processes
 from .guards import user_warnings
+from .jax_tools import annotations
 from .programs.cluster_programs import keep_programs
+from .replicas import shared_devices
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
 AxisName = str | tuple[str, ...]  # Several axes number the learners in row-major order.

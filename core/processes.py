@@ -23,9 +23,9 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
-from . import jax_cache, simulated_devices
 from .guards import gloo_address
 from .guards.texts import show
+from .jax_tools import jax_cache, simulated_devices
 
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
 PACKAGES = {"mpi4py": "mpi4py", "k8s": "kubernetes"}  # that JAX asks about the processes

@@ -15,8 +15,8 @@ import numpy as np
 from safetensors.numpy import load_file
 from tokenizers import Tokenizer
 
-from gossamer.core import hub
 from gossamer.core.files.text_file import read_text
+from gossamer.core.models import hub
 
 Tree = dict[str, Any]
 

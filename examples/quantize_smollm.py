@@ -17,8 +17,8 @@ from safetensors.flax import load_file
 from tokenizers import Tokenizer
 
 import gossamer
-from gossamer.core import hub
 from gossamer.core.files.text_file import read_text
+from gossamer.core.models import hub
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 HEADS, SHARED_HEADS, HEAD, THETA, EPSILON = 9, 3, 64, 100_000.0, 1e-5  # of its config.json

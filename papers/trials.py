@@ -18,8 +18,8 @@ import numpy as np
 import safetensors
 import safetensors.numpy
 
-from ..core import trees
 from ..core.files import whole_file
+from ..core.jax_tools import trees
 from ..core.runs import data_digest
 from ..core.runs.progress import Amount
 from . import code_digest

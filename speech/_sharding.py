@@ -2,7 +2,7 @@
 
 JAX records in an array's type how it is sharded over explicit mesh axes. New arrays are not
 sharded, but a loop's carry must keep its type, and `jax.vmap` needs equally sharded arguments. On
-one device the casts here do nothing. For the axes of `jax.shard_map`, see `core.varying`.
+one device the casts here do nothing. For the axes of `jax.shard_map`, see `core.jax_tools.varying`.
 """
 
 import functools

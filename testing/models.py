@@ -9,12 +9,12 @@ from typing import Any
 
 import jax
 
+from ..core.jax_tools.trees import join, named_leaves
 from ..core.quantization._tracing.plan import find_matrices
 from ..core.quantization._tracing.reader import is_stored
 from ..core.quantization._tracing.stored import Stored, all_numbers
 from ..core.quantization._tracing.traced import is_weight
 from ..core.quantization._tracing.trainable import is_trainable
-from ..core.quantization.any_network import QuantizedNetwork
 from ..core.quantization.modules import linen_variables
 from ..core.quantization.modules.frameworks import (
     ModuleFunction,
@@ -23,8 +23,8 @@ from ..core.quantization.modules.frameworks import (
     for_inference,
 )
 from ..core.quantization.pretrained.network import PretrainedNetwork, deployed, load_pretrained
-from ..core.quantization.pretrained.training import attach_roundings, pack_model
-from ..core.trees import join, named_leaves
+from ..core.quantization.pretrained.packing import attach_roundings, pack_model
+from ..core.quantization.qat import QuantizedNetwork
 from . import results
 
 _TOLERANCE = results.Default(2e-4)

@@ -10,7 +10,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..core.trees import named_leaves
+from ..core.jax_tools.trees import named_leaves
 
 Results = dict[str, np.ndarray]
 

@@ -2,7 +2,7 @@
 
 import jax
 
-from ..core import simulated_devices
+from ..core.jax_tools import simulated_devices
 
 
 def simulate_devices(number: int = 8) -> None:

@@ -17,7 +17,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core import hub
+from gossamer.core.models import hub
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.deployment.export import export
 

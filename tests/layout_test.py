@@ -74,7 +74,11 @@ def test_continuous_integration_names_tests_that_exist():
 def test_root_imports_two_small_modules_alone():
     code = "import sys, gossamer; print(*(name for name in sys.modules if 'gossamer.' in name))"
     run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert sorted(run.stdout.split()) == ["gossamer.core", "gossamer.core.installation"]
+    assert sorted(run.stdout.split()) == [
+        "gossamer.core",
+        "gossamer.core.guards",
+        "gossamer.core.guards.installation",
+    ]
 
 
 def test_every_folder_of_code_is_a_listed_package():

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from gossamer.core import hub
+from gossamer.core.models import hub
 
 pytestmark = pytest.mark.checkout
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import jax
 import pytest
 
-from gossamer.core import hub
+from gossamer.core.models import hub
 
 pytestmark = pytest.mark.checkout
 

@@ -18,9 +18,9 @@ from jax.lax import stop_gradient
 
 import gossamer
 from gossamer import speech, vision
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
-from gossamer.core.trees import named_leaves
 from gossamer.speech.networks.bound_aware import LayerwisePolicy
 from gossamer.vision.models.catalog import CATALOG
 

@@ -14,7 +14,7 @@ import torch
 from compressed_tensors.quantization import dequantize, preset_name_to_scheme, quantize
 from compressed_tensors.quantization.utils import calculate_qparams, generate_gparam
 
-FOLDER = Path(__file__).parents[1] / "tests/core/quantization"
+FOLDER = Path(__file__).parents[1] / "tests/core/quantization/formats"
 SCHEMES = {"int4": "W4A16", "mxfp4": "MXFP4A16", "nvfp4": "NVFP4A16"}
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...core.interruption import exit_on_sigterm
+from ...core.guards.interruption import exit_on_sigterm
 from .._links import network
 from .._links.job import Job, Run
 from . import elastic_training, fleet, machine

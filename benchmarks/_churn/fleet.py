@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...core.interruption import exit_on_sigterm
+from ...core.guards.interruption import exit_on_sigterm
 from .._links import jax_model, network, task
 from .._links.job import Job
 from .._links.worker import Link

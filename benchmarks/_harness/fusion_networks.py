@@ -16,7 +16,7 @@ import numpy as np
 import onnx
 from onnxruntime import quantization
 
-from ...core import trees
+from ...core.jax_tools import trees
 from ...core.quantization.files.packed_file import Coded
 from ...core.quantization.files.packing import leaves_by_name
 from ...core.quantization.policy import is_quantized

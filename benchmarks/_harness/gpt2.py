@@ -15,7 +15,7 @@ import jax
 import numpy as np
 from safetensors.numpy import load_file
 
-from ...core import hub
+from ...core.models import hub
 from ...core.quantization import ScaledWeight
 from .llm_methods import example
 

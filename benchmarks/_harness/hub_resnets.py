@@ -8,7 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 from safetensors.numpy import load_file
 
-from ...core import hub
+from ...core.models import hub
 
 Params = dict[str, Any]
 

@@ -23,7 +23,7 @@ import safetensors.numpy
 from tokenizers import Tokenizer
 
 import gossamer
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 
 from .llama_cpp_programs import Programs, cpu_seconds, run
 

@@ -56,7 +56,7 @@ def read(folder: str, split: str) -> Batch:
 
 def fetch() -> Path:
     """The folder of the pretrained encoder, for hosts without a way to the hub."""
-    from ...core import hub
+    from ...core.models import hub
     from ...language.hub import minilm
 
     minilm.load_minilm(WIDTH)

@@ -16,7 +16,7 @@ import numpy as np
 import optax
 from jax.tree_util import Partial
 
-from ...core import trees
+from ...core.jax_tools import trees
 from . import jax_model, simulation, task, transformer
 from .scratch_tasks import Splits, Task
 from .tunable import Hyperparameters

@@ -24,7 +24,7 @@ from gossamer.benchmarks._links.scratch_study import Study
 from gossamer.benchmarks._links.simulation import Run
 from gossamer.benchmarks._links.timed_run import NUM_HOSTS, Job
 from gossamer.benchmarks._links.tunable import EMBEDDING_GAIN, METHODS, Hyperparameters
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 from gossamer.core.training import host_memory
 
 TASK = "medium"

@@ -31,7 +31,7 @@ from gossamer.benchmarks._harness import onnx_peers, plain_errors
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.cli.benchmark_scripts import describe_host
-from gossamer.core import hub
+from gossamer.core.models import hub
 from gossamer.core.quantization import load_pretrained
 from gossamer.core.quantization.standalone import _samples, _sources
 from gossamer.core.quantization.standalone._texts import Batch, TextReader

@@ -129,7 +129,7 @@ def make_step(name, options):
     import jax.numpy as jnp
     import optax
 
-    from gossamer.core import trees
+    from gossamer.core.jax_tools import trees
     from gossamer.vision import models
 
     network = models.create(name, 1000)

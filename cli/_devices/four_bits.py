@@ -7,11 +7,11 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core.quantization.any_network import quantize
 from ...core.quantization.pretrained.network import deployed
+from ...core.quantization.pretrained.packing import pack_model
 from ...core.quantization.pretrained.post_training import quantize_pretrained
-from ...core.quantization.pretrained.training import pack_model
-from ...core.quantization.rounded_updates import straight_through
+from ...core.quantization.qat import quantize
+from ...core.quantization.qat_transform import straight_through
 from . import networks
 from .check import Devices, Trial, draw_normal
 

@@ -19,8 +19,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from .. import interruption
-from ..guards import outside
+from ..guards import interruption, outside
 
 LOOPBACK = "127.0.0.1"
 SAVE_SECONDS = 120.0  # for workers to save after SIGTERM; the notice that AWS gives a spot machine

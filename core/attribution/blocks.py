@@ -22,7 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..files import whole_file
-from ..trees import is_traced
+from ..jax_tools.trees import is_traced
 
 
 class Padding(NamedTuple):

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .. import varying
+from ..jax_tools import varying
 from .derivatives import jacobian_products
 from .directional import Loss
 

@@ -11,7 +11,7 @@ from typing import Any
 import jax
 import optax
 
-from .. import jaxprs
+from ..jax_tools import jaxprs
 
 Function = Callable[[Any], Any]
 

@@ -28,8 +28,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import varying
-from ..accelerators import precise
+from ..jax_tools import varying
+from ..jax_tools.accelerators import precise
 from .blocks import Blocks, count, describe, is_traced, take
 from .derivatives import has_custom_vjp
 from .parameters import check_params

@@ -21,7 +21,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import varying
+from ..jax_tools import varying
 from . import blocks as block_layout
 from .blocks import Blocks, is_traced
 from .curvature import Curvature, Hessian, System

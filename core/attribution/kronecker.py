@@ -32,9 +32,9 @@ import jax.numpy as jnp
 import optax
 from jax.flatten_util import ravel_pytree
 
-from .. import varying
-from ..accelerators import precise
-from ..trees import join, named_leaves
+from ..jax_tools import varying
+from ..jax_tools.accelerators import precise
+from ..jax_tools.trees import join, named_leaves
 from . import tapping
 from .blocks import Blocks
 from .curvature import Curvature, Fisher, GaussNewton, Hessian, System

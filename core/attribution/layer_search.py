@@ -16,8 +16,8 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn, Var, jaxprs_in_params
 
-from .. import jaxprs
-from ..trees import named_leaves
+from ..jax_tools import jaxprs
+from ..jax_tools.trees import named_leaves
 from .linear_layers import Layer, Layout, Product, rearrange
 
 # A Kronecker factor of this many features takes 1 GiB. Wider layers are usually vocabularies.

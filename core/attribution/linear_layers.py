@@ -16,7 +16,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import varying
+from ..jax_tools import varying
 
 Axes = tuple[int, ...]
 Layout = tuple[tuple[Axes, tuple[int, ...]], ...]  # steps, each a transpose and then a reshape

@@ -6,7 +6,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .. import trees
+from ..jax_tools import trees
 
 MODULE = (
     "hand over its parameters and put it together again in `loss`: `equinox.partition(model, "

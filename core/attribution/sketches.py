@@ -23,7 +23,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.flatten_util import ravel_pytree
 
-from .. import varying
+from ..jax_tools import varying
 from .blocks import Blocks, describe
 from .directional import Loss, check_finite, fit_blocks
 from .parameters import check_params

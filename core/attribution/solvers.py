@@ -23,8 +23,8 @@ import jax.numpy as jnp
 import optax
 from jax.scipy.sparse.linalg import cg
 
-from .. import varying
-from ..accelerators import precise
+from ..jax_tools import varying
+from ..jax_tools.accelerators import precise
 from .curvature import System
 from .directional import sum_products
 from .spectrum import largest_eigenvalue, leading_eigenpairs

@@ -16,8 +16,8 @@ import jax.numpy as jnp
 import optax
 from jax.flatten_util import ravel_pytree
 
-from .. import varying
-from ..accelerators import precise
+from ..jax_tools import varying
+from ..jax_tools.accelerators import precise
 from .curvature import Product, System
 
 SHARE = 1e-2  # the default damping, as a share of the largest eigenvalue

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .. import jaxprs
 from ..guards import user_warnings
-from ..trees import named_leaves
+from ..jax_tools import jaxprs
+from ..jax_tools.trees import named_leaves
 from .directional import Loss
 from .layer_search import MAX_FEATURES, find_layers
 from .linear_layers import Layer

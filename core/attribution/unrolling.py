@@ -22,7 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .. import varying
+from ..jax_tools import varying
 from .blocks import count, is_traced
 from .directional import Loss
 

@@ -15,7 +15,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import varying
+from ..jax_tools import varying
 
 
 def stepped_variants(

@@ -32,7 +32,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import non_finite, reductions, savings, surroundings, unmapped
 from . import gossip, mixing, mixing_analysis
 from .topology import Topology

@@ -41,7 +41,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import (
     branches,
     buckets,

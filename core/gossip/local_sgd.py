@@ -28,6 +28,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ..jax_tools.trees import widen
 from ..replicas import (
     chain_order,
     collectives,
@@ -38,7 +39,6 @@ from ..replicas import (
     surroundings,
     unmapped,
 )
-from ..trees import widen
 from ..wire import notes
 from . import gossip
 from .mixing_matrix import Topology, check_positive

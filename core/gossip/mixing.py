@@ -25,7 +25,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import trees
+from ..jax_tools import trees
 from ..programs import collective_order
 from ..replicas import collectives, savings, surroundings
 from ..replicas.buckets import map_once, map_packed

@@ -12,7 +12,7 @@ from typing import Any
 
 import jax
 
-from ..trees import find
+from ..jax_tools.trees import find
 from . import gossip, mixing
 from .mixing_matrix import Topology
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import jax
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import savings
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes

@@ -26,10 +26,11 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import integers, trees
 from ..gossip import mixing
 from ..gossip.messages import Message, find_messages
 from ..gossip.mixing_matrix import Topology
+from ..jax_tools import trees
+from ..kernels import integers
 from ..replicas import (
     buckets,
     collectives,

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 import jax
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import frozen, lean_steps, surroundings
 from . import four_bits, matrices, muon, one_bit
 

@@ -23,7 +23,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import buckets, collectives, shards, surroundings
 
 BLOCK = 64  # Elements per scale. A 16-bit scale then costs a quarter of a bit per element.

@@ -20,8 +20,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
-from ..accelerators import precise
+from ..jax_tools import trees
+from ..jax_tools.accelerators import precise
 from ..replicas import buckets, reductions, shards
 from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
 

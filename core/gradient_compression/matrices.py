@@ -20,9 +20,9 @@ import jax
 import optax
 from optax.contrib import MuonDimensionNumbers
 
-from .. import annotations, trees
 from ..guards import user_warnings
 from ..guards.texts import one_line
+from ..jax_tools import annotations, trees
 from . import matrix_uses, muon, stacked_layers
 from .matrix_uses import Role, Use
 

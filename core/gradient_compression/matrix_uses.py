@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from jax.extend.core import JaxprEqn, Literal, Primitive
 from optax.contrib import MuonDimensionNumbers
 
-from .. import jaxprs
+from ..jax_tools import jaxprs
 
 Axes = frozenset[int]  # of a weight
 _NONE: frozenset[int] = frozenset()

@@ -18,7 +18,7 @@ import jax.numpy as jnp
 import optax
 from optax.contrib import MuonDimensionNumbers
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import surroundings
 from ..wire import notes
 from . import whole_matrices

@@ -22,7 +22,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import collectives, shards, surroundings
 
 BLOCK = 256  # elements that share a scale, which adds 1/16 of a bit to each, a quarter of 4 bits'

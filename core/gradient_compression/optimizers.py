@@ -25,7 +25,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import annotations, trees
+from ..jax_tools import annotations, trees
 from ..replicas import frozen
 from . import subspaces
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates

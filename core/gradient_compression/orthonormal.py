@@ -25,7 +25,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..accelerators import precise
+from ..jax_tools.accelerators import precise
 from ..replicas import buckets, shards
 
 # Zeros that a stack may hold: a megabyte, which costs less than the kernels of a further stack.

@@ -15,8 +15,8 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from .. import trees
-from ..accelerators import precise
+from ..jax_tools import trees
+from ..jax_tools.accelerators import precise
 from ..replicas import buckets, collectives
 from .compressor import Compressor, Reduced
 

@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from optax.contrib import MuonDimensionNumbers
 
-from ..annotations import as_axes
+from ..jax_tools.annotations import as_axes
 from ..replicas import in_place, shards
 from . import newton_schulz
 from .newton_schulz import Arithmetic

@@ -1,1 +1,1 @@
-"""Guards: size limits, unusual paths, control characters in text, and reports of dependencies."""
+"""Guards against large inputs, odd paths and text, interruptions, and faults of dependencies."""

@@ -1,1 +1,4 @@
-"""Native CPU kernels for products, attention and LSTMs: `library` for NumPy, `calls` for JAX."""
+"""Fast arithmetic: integer matmuls, depthwise convolutions, and the native CPU kernels.
+
+Those are for matmuls, attention and LSTMs; `library` runs them from NumPy, and `calls` from JAX.
+"""

@@ -21,7 +21,7 @@ from jax.extend.core import JaxprEqn, Primitive, jaxpr_as_fun
 from jax.interpreters import batching, mlir
 from jax.tree_util import Partial
 
-from ..jaxprs import KERNEL_CHOICE, is_for_export
+from ..jax_tools.jaxprs import KERNEL_CHOICE, is_for_export
 
 Branch = Callable[..., Any]
 Axes = tuple[int | None, ...]  # one of each operand; None for an operand that all examples share

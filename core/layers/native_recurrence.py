@@ -10,8 +10,8 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from ..integers import max_contraction
 from ..kernels import calls
+from ..kernels.integers import max_contraction
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.tensor import Quantized, Tensor, dequantize

@@ -25,8 +25,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .. import varying
-from ..jaxprs import REFERENCE
+from ..jax_tools import varying
+from ..jax_tools.jaxprs import REFERENCE
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.quantizers import DYNAMIC

@@ -17,7 +17,7 @@ from typing import Any
 
 import jax
 
-from .. import annotations, trees
+from ..jax_tools import annotations, trees
 from ..replicas.lean_steps import LeanState
 from . import paths
 from .paths import Arrays, Path

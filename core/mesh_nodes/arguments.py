@@ -11,7 +11,7 @@ from typing import Any
 
 import jax
 
-from .. import annotations
+from ..jax_tools import annotations
 from . import paths
 from .paths import Path
 

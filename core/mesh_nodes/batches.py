@@ -10,8 +10,8 @@ from typing import Any
 import jax
 from jax.extend.core import JaxprEqn, Literal
 
-from .. import jaxprs
 from ..guards import user_warnings
+from ..jax_tools import jaxprs
 from . import paths, state
 from .mapping import Nodes
 from .partitioning.distributions import (

@@ -11,7 +11,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import annotations
+from ..jax_tools import annotations
 from . import paths
 from .paths import Path
 from .state import is_per_node

@@ -9,7 +9,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from .. import jaxprs
+from ..jax_tools import jaxprs
 
 Labels = frozenset[Any]
 NO_LABELS: Labels = frozenset()

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .. import annotations
+from ..jax_tools import annotations
 from . import followers, own_sums, own_weights, paths, reassignment, state, weight_trees
 from .local_batch.results import plan_local_step
 from .mapping import Nodes, keep_own

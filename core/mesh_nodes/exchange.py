@@ -15,9 +15,9 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import annotations, trees
 from ..gradient_compression.matrices import Evidence
 from ..gradient_compression.matrix_uses import Use
+from ..jax_tools import annotations, trees
 from ..replicas import frozen, in_place, non_finite, reductions, shards, surroundings
 from . import paths, step_shardings
 from .mapping import Nodes, on_each_node

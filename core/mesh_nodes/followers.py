@@ -17,7 +17,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, Literal
 
-from .. import jaxprs
+from ..jax_tools import jaxprs
 from . import partial_evaluation, paths, state
 from .local_batch import alignment
 from .mapping import Nodes

@@ -10,8 +10,8 @@ from typing import Any
 
 import jax
 
-from .. import annotations
 from ..guards import diagnostics, user_warnings
+from ..jax_tools import annotations
 from ..replicas import chain_order
 from . import paths
 from .mapping import Nodes

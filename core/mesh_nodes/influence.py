@@ -11,7 +11,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal
 
-from .. import jaxprs
+from ..jax_tools import jaxprs
 
 # From an equation without a body and the union of its operands' bits to the bits of its results.
 Rule = Callable[[JaxprEqn, int], int]

@@ -6,7 +6,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .. import trees
+from ..jax_tools import trees
 from . import node_means, paths, reassignment, skips
 from .jit_arguments import find_shardings
 from .node_means import Layout

@@ -9,8 +9,8 @@ import jax
 import numpy as np
 from jax.experimental import mesh_utils
 
-from .. import simulated_devices
 from ..guards import user_warnings
+from ..jax_tools import simulated_devices
 
 DEFAULT_AXIS = "learner"  # of all transforms; in a mesh without it, it stands for the slow axis
 _DATA_AXES = ("replica", "data", "batch", "dp")  # what programs call their data-parallel axis

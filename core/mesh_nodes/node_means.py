@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .. import annotations
+from ..jax_tools import annotations
 from ..replicas import shards
 from .partitioning.conversions import mean_of_nodes
 

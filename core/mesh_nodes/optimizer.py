@@ -16,10 +16,10 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .. import annotations, trees
 from ..gossip.local_sgd import OuterState
 from ..gradient_compression.matrix_uses import Use
 from ..guards import user_warnings
+from ..jax_tools import annotations, trees
 from ..replicas import chain_order, frozen, surroundings
 from ..replicas.lean_steps import LeanState
 from ..wire import notes

@@ -23,7 +23,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from ..replicas import in_place
 from ..wire import notes, volume
 from . import paths

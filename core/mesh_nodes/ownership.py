@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from .. import annotations, jaxprs
+from ..jax_tools import annotations, jaxprs
 from . import influence
 
 _SHARING = {"psum", "pmax", "pmin", "all_gather"}  # give all nodes one result

@@ -12,7 +12,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from .. import annotations
+from ..jax_tools import annotations
 
 Path = tuple[str, ...]
 Arrays = dict[Path, jax.Array]

@@ -16,7 +16,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .. import annotations
+from ..jax_tools import annotations
 
 PATH = ("_gossamer_replica_axes",)  # of the sizes, among the host values of a checkpoint
 

@@ -10,8 +10,8 @@ from typing import Any
 import jax
 import numpy as np
 
-from .. import annotations
 from ..guards.texts import one_line
+from ..jax_tools import annotations
 from ..wire import hlo, notes, volume
 from . import paths
 from .exchange import SCOPE

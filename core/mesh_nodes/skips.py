@@ -18,8 +18,8 @@ from jax.core import Tracer
 from jax.extend.core import Primitive
 from jax.interpreters import mlir
 
-from .. import annotations, jaxprs
 from ..guards.texts import one_line
+from ..jax_tools import annotations, jaxprs
 from . import paths
 from .mapping import Nodes
 from .paths import Arrays, Path

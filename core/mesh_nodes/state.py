@@ -18,7 +18,8 @@ from typing import Any, NamedTuple
 import jax
 from jax.core import Tracer
 
-from .. import annotations, learners
+from .. import learners
+from ..jax_tools import annotations
 from .paths import Path, as_path
 
 PER_NODE = "per_node"

@@ -24,7 +24,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import annotations, processes
+from .. import processes
+from ..jax_tools import annotations
 from ..runs import host_values
 from ..runs.orbax_access import can_store
 from . import paths

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import jax
 
-from .. import annotations
+from ..jax_tools import annotations
 from . import paths
 from .jit_arguments import find_shardings
 from .mapping import Nodes

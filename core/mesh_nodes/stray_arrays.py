@@ -12,7 +12,8 @@ from typing import Any
 import jax
 from jax.core import Tracer
 
-from .. import annotations, processes
+from .. import processes
+from ..jax_tools import annotations
 from . import paths
 from .state import is_per_node
 

@@ -12,7 +12,7 @@ import jax
 import optax
 from jax.extend.core import JaxprEqn
 
-from .. import annotations, jaxprs, trees
+from ..jax_tools import annotations, jaxprs, trees
 from ..replicas import non_finite, surroundings
 from ..replicas.lean_steps import DilocoState
 from ..wire import notes

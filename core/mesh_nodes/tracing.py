@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import jax
 
-from .. import annotations
+from ..jax_tools import annotations
 from . import paths, weight_uses
 from .arguments import Call
 from .mapping import MAPPED, Nodes

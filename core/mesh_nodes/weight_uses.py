@@ -13,8 +13,8 @@ from typing import Any
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from .. import jaxprs
 from ..gradient_compression import matrix_uses
+from ..jax_tools import jaxprs
 from . import paths, state
 from .partitioning.update_call import UpdateCall, find_calls, update_p
 from .paths import Path

@@ -10,10 +10,9 @@ from typing import Any
 import numpy as np
 import tokenizers
 
-from .. import hub, hub_names
 from ..files import caching
 from ..guards import user_warnings
-from . import lora, tensor_files
+from . import hub, hub_names, lora, tensor_files
 
 WEIGHTS = "model.safetensors"
 QUANTIZED = "quantized.safetensors"  # of `gossamer quantize`, which holds the settings too

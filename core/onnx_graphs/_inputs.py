@@ -8,7 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from .. import trees
+from ..jax_tools import trees
 from . import _precision
 from ._guards import Check
 from .graph import DTYPE_NUMBERS, Graph, Input

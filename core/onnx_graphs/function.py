@@ -11,8 +11,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import trees
 from ..guards import user_warnings
+from ..jax_tools import trees
 from . import _guards, _inputs, _interpreter, _precision
 from ._masking import fuse_masked_softmax
 from ._reading import read_graph

@@ -6,7 +6,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ..jaxprs import open_jaxpr
+from ..jax_tools.jaxprs import open_jaxpr
 
 
 @jax.custom_jvp

@@ -7,7 +7,7 @@ collectives in different orders: they hang, or silently receive the array of ano
 
 import jax
 
-from .. import jax_cache
+from ..jax_tools import jax_cache
 from ..wire import hlo, volume
 
 # Programs that fail so with jax 0.10.2 are right with 0.12.1; releases in between are not trusted.

@@ -1,8 +1,6 @@
 from . import audit as audit
 from . import bit_allocation as bit_allocation
 from . import gptq as gptq
-from .any_network import QuantizedNetwork as QuantizedNetwork
-from .any_network import quantize as quantize
 from .files.network_file import load as load
 from .files.network_file import save as save
 from .granularity import CHANNEL as CHANNEL
@@ -26,11 +24,14 @@ from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
 from .pretrained.network import PretrainedNetwork as PretrainedNetwork
 from .pretrained.network import deployed as deployed
+from .pretrained.packing import pack_model as pack_model
+from .pretrained.packing import quantized_weights as quantized_weights
+from .pretrained.packing import round_weights as round_weights
+from .pretrained.packing import trainable as trainable
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
-from .pretrained.training import pack_model as pack_model
-from .pretrained.training import quantized_weights as quantized_weights
-from .pretrained.training import round_weights as round_weights
-from .pretrained.training import trainable as trainable
+from .qat import QuantizedNetwork as QuantizedNetwork
+from .qat import quantize as quantize
+from .qat_transform import straight_through as straight_through
 from .quantizer import Quantizer as Quantizer
 from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
@@ -40,7 +41,6 @@ from .quantizers import pact as pact
 from .quantizers import pact_plus as pact_plus
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
-from .rounded_updates import straight_through as straight_through
 from .scaled_weights import ScaledWeight as ScaledWeight
 from .sites import deploy_variables as deploy_variables
 from .standalone.model import StandaloneModel as StandaloneModel

@@ -28,7 +28,7 @@ from typing import Any, Literal, NamedTuple, get_args
 import jax
 import jax.numpy as jnp
 
-from ..trees import join
+from ..jax_tools.trees import join
 from .policy import Policy
 from .quantizer import Quantizer
 from .quantizers import SAWB_COEFFICIENTS, Sawb, max_abs

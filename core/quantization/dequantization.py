@@ -8,12 +8,12 @@ import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ..guards import user_warnings
-from ..trees import named_leaves
-from ._q4_0 import Q4Zero
+from ..jax_tools.trees import named_leaves
 from ._tracing.recipes import abridge
 from ._tracing.stored import all_numbers
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
+from .formats._q4_0 import Q4Zero
 
 
 @jax.jit

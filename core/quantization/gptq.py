@@ -19,8 +19,8 @@ import numpy as np
 from jax.core import Tracer
 from jax.scipy.linalg import solve
 
-from .. import varying
-from ..accelerators import precise
+from ..jax_tools import varying
+from ..jax_tools.accelerators import precise
 from .quantizer import Quantizer, positive
 from .tensor import Quantized, dequantize
 

@@ -16,9 +16,9 @@ from ..guards import user_warnings
 from ..guards.texts import show
 from ..kernels import calls
 from ..models.quantized_files import QuantizedFiles
-from ._stepped import Stepped
 from ._tracing.stored import Stored
 from .files import weight_file
+from .formats._stepped import Stepped
 from .granularity import CHANNEL
 from .pretrained.network import PretrainedNetwork, deployed
 

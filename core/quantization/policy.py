@@ -27,11 +27,11 @@ from typing import Any, Literal, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ..trees import join, named_leaves
+from ..jax_tools.trees import join, named_leaves
 from . import quantizers
-from ._gpu_formats import Int4, Mxfp4, Nvfp4
-from ._q4_0 import Q4Zero
-from ._stepped import SingleStep, Stepped
+from .formats._gpu_formats import Int4, Mxfp4, Nvfp4
+from .formats._q4_0 import Q4Zero
+from .formats._stepped import SingleStep, Stepped
 from .granularity import CHANNEL, Granularity, groups
 from .quantizer import Quantizer, widen_float16
 from .tensor import Quantized, dequantize

@@ -27,8 +27,8 @@ import jax
 import jax.numpy as jnp
 from jax.typing import ArrayLike
 
-from .. import varying
-from ..accelerators import unfused
+from ..jax_tools import varying
+from ..jax_tools.accelerators import unfused
 from .granularity import TENSOR, Granularity, Kind
 from .tensor import Quantized, dequantize
 

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ._gpu_formats import GpuFormat, Nvfp4
-from ._q4_0 import Q4Zero
 from ._tracing import sharding
 from ._tracing.layouts import Layout
 from ._tracing.stored import StoredInFormat
 from ._tracing.traced import as_stored, is_weight
 from ._tracing.trainable import Grid, Recipe, Trainable
+from .formats._gpu_formats import GpuFormat, Nvfp4
+from .formats._q4_0 import Q4Zero
 
 # Matrices whose largest weights differ more are not parts of one layer. Under one global scale, the
 # smaller one would use up over half of the range of NVFP4's 8-bit scales, a factor of 28,672.

@@ -19,8 +19,8 @@ import jax
 import jax.numpy as jnp
 from jax.tree_util import Partial
 
-from ..integers import exact_sums
 from ..kernels import library
+from ..kernels.integers import exact_sums
 from .native.packed_codes import PackedCodes
 from .precision import in_model_dtype
 

@@ -20,8 +20,8 @@ import jax.numpy as jnp
 import optax
 from jax.interpreters import partial_eval
 
-from .. import jaxprs
 from ..guards import diagnostics
+from ..jax_tools import jaxprs
 from . import chain_order
 
 ShouldSkip = Callable[..., tuple[jax.Array, Any]]  # (gradients, step, params) -> (skips, report)

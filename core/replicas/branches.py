@@ -10,8 +10,8 @@ from typing import Any
 import jax
 import optax
 
-from .. import trees, varying
 from ..guards import diagnostics
+from ..jax_tools import trees, varying
 from . import accumulation, chain_order
 
 _CONDITIONALS = "conditionally_mask", "conditionally_transform"

@@ -16,8 +16,7 @@ Simulated learners, devices of one process, GPUs and TPUs get the collectives of
 import jax
 import jax.numpy as jnp
 
-from .. import shared_devices
-from . import surroundings
+from . import shared_devices, surroundings
 
 # About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
 # waiting for as much to arrive, is worth a round trip there, and takes 4 ms at 1 Gbit/s.

@@ -13,7 +13,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import annotations, trees
+from ..jax_tools import annotations, trees
 
 _NAMES = contextvars.ContextVar[frozenset[str]]("frozen_arrays", default=frozenset())
 

@@ -18,8 +18,8 @@ from typing import Any
 import jax
 from jax.extend.core import jaxprs_in_params
 
-from .. import annotations, jaxprs
 from ..guards import diagnostics, user_warnings
+from ..jax_tools import annotations, jaxprs
 from .chain_order import callers
 
 # The operations that move values between devices; `axis_index` and `pvary` also name an axis.

@@ -27,7 +27,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..trees import widen
+from ..jax_tools.trees import widen
 from ..wire import notes
 from . import (
     buckets,

@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees
+from ..jax_tools import trees
 from . import (
     branches,
     chain_order,

@@ -8,8 +8,8 @@ from typing import Any
 
 import jax
 
-from .. import trees
 from ..guards import user_warnings
+from ..jax_tools import trees
 from ..wire import notes
 from ..wire.volume import all_reduce_bytes
 from . import surroundings

@@ -10,8 +10,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .. import annotations, trees
-from ..annotations import as_axes
+from ..jax_tools import annotations, trees
+from ..jax_tools.annotations import as_axes
 
 # Elements below which arrays, such as biases, are joined before they are divided: dividing each
 # would take a message inside the learner for a few hundred bytes.

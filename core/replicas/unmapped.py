@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .. import annotations, trees
 from ..guards import diagnostics, user_warnings
+from ..jax_tools import annotations, trees
 from . import chain_order, surroundings
 
 

@@ -34,8 +34,9 @@ from ray.train.v2._internal.execution.worker_group import WorkerGroup
 from ray.train.v2.api.config import FailureConfig, RunConfig, ScalingConfig
 from ray.train.v2.jax import JaxConfig, JaxTrainer
 
-from .. import interruption, processes
+from .. import processes
 from ..asynchrony import _ray_cluster
+from ..guards import interruption
 from ..guards.texts import show
 from ..runs.host_values import ProcessCountError
 from ..runs.shared_folder import NotSharedError

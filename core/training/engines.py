@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import jax
 import optax
 
-from .. import learners, processes, trees
+from .. import learners, processes
 from ..asynchrony import simulation, with_statistics
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.rounds import Rounds
@@ -24,6 +24,7 @@ from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
 from ..guards import resources
 from ..guards.texts import show
+from ..jax_tools import trees
 from ..learners_config import LearnersConfig
 from . import asynchronous, distribute, host_memory, loop
 from .numbered_batches import LearnerRows

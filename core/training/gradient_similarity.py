@@ -24,8 +24,8 @@ import optax
 
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..gradient_compression.selection import CHUNKWISE, Selection
+from ..jax_tools.trees import find
 from ..replicas import collectives
-from ..trees import find
 from .diagnostics import Diagnostics, periodic
 
 

@@ -30,8 +30,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .. import trees, varying
 from ..gossip import gossip
+from ..jax_tools import trees, varying
 from .diagnostics import Diagnostics, periodic
 from .step import Loss
 

@@ -21,9 +21,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import interruption, processes
+from .. import processes
 from ..files.locks import InUseError
-from ..guards import user_warnings
+from ..guards import interruption, user_warnings
 from ..guards.texts import show
 from ..runs import checkpoint, folder_lock, metrics, progress, run_start, shared_folder
 from ..runs.failed_saves import FailedSaves

@@ -16,7 +16,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..trees import find
+from ..jax_tools.trees import find
 
 
 class AverageState(NamedTuple):

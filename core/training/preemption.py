@@ -8,8 +8,8 @@ from collections.abc import Callable
 import jax
 from jax.experimental import multihost_utils
 
-from .. import interruption, processes
-from ..guards import user_warnings
+from .. import processes
+from ..guards import interruption, user_warnings
 
 _POLL_SECONDS = 1.0
 # After a signal, the loop has this long to come to its next step and save there. It is a tenth of

@@ -26,8 +26,7 @@ import cloudpickle
 import grain
 import jax
 
-from .. import interruption
-from ..guards import resources
+from ..guards import interruption, resources
 from ..guards.resources import count_cores
 from ..guards.texts import show
 

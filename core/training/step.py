@@ -20,9 +20,10 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .. import learners, processes, trees, varying
+from .. import learners, processes
 from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
+from ..jax_tools import trees, varying
 from ..replicas import collectives, surroundings
 from .diagnostics import Diagnostics, measure_if
 

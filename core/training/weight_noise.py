@@ -26,7 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..trees import normal_like
+from ..jax_tools.trees import normal_like
 from .step import Loss
 
 

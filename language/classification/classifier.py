@@ -18,8 +18,8 @@ import numpy as np
 
 from ...core.attribution.blocks import Blocks
 from ...core.files import whole_file
+from ...core.jax_tools.trees import named_leaves, nest
 from ...core.quantization.files import packed_file, packing
-from ...core.trees import named_leaves, nest
 from ..config import Columns, EncoderConfig
 from ..networks import Classifier
 from ..texts import stored_columns

@@ -19,7 +19,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ...core.trees import nest
+from ...core.jax_tools.trees import nest
 from ..networks import Classifier
 
 Example = dict[str, Any]

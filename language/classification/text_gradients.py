@@ -20,12 +20,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import varying
 from ...core.attribution import Blocks
 from ...core.attribution.blocks import describe
 from ...core.attribution.directional import check_finite, fit_blocks
 from ...core.attribution.sketches import TOGETHER, draw_projections
-from ...core.trees import named_leaves
+from ...core.jax_tools import varying
+from ...core.jax_tools.trees import named_leaves
 from .losses import Example, Margin, Nll, tapped_logits
 
 TOKENS, POSITIONS = "encoder/tokens", "encoder/positions"

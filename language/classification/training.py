@@ -17,11 +17,12 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ...core import hub, learners
+from ...core import learners
 from ...core.attribution import Blocks
 from ...core.attribution.variants import continued_variants
 from ...core.gossip.gossip import MixState
 from ...core.guards.texts import visible
+from ...core.models import hub
 from ...core.runs import checkpoint, data_digest, data_paths, folder_lock, progress, run_folder
 from ...core.training import distribute, loop, runner
 from ...core.training.numbered_batches import NumberedBatches

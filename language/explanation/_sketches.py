@@ -30,8 +30,8 @@ import jax.numpy as jnp
 import numpy as np
 import scipy.linalg
 
-from ...core import varying
-from ...core.accelerators import precise
+from ...core.jax_tools import varying
+from ...core.jax_tools.accelerators import precise
 from ..hub import bert, text_packing
 from ..hub.bert import PretrainedClassifier
 from . import _odds

@@ -16,7 +16,7 @@ import jax
 import numpy as np
 from scipy.special import expit
 
-from ...core.trees import named_leaves
+from ...core.jax_tools.trees import named_leaves
 from ..hub.bert import PretrainedClassifier
 from . import _index, _sketches
 from ._sketches import LayerPairs

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from ...core.trees import named_leaves, nest
+from ...core.jax_tools.trees import named_leaves, nest
 from ..config import EncoderConfig
 from ..networks import FirstTokenClassifier
 

@@ -23,10 +23,10 @@ import jax.numpy as jnp
 import numpy as np
 import safetensors.numpy
 
+from ...core.jax_tools.trees import join, named_leaves, nest
 from ...core.models import lora, onnx_files
 from ...core.models.model_files import WEIGHTS, ModelFiles, open_model
 from ...core.onnx_graphs.positions import limit_length
-from ...core.trees import join, named_leaves, nest
 from ..networks import FirstTokenClassifier
 from . import _families, graph_classifier, text_packing
 from ._tokenizer import RECORD as RECORD

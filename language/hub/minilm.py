@@ -19,8 +19,8 @@ import jax.numpy as jnp
 import numpy as np
 from safetensors.numpy import load_file
 
-from ...core import hub
-from ...core.trees import join
+from ...core.jax_tools.trees import join
+from ...core.models import hub
 from ..config import MINILM
 from ..networks import Encoder, pool
 from ..texts.tokens import Tokenizer

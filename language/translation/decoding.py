@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .byte_pairs import END, PAD, START
 from .transformer import Cache, Transformer, empty_cache
 

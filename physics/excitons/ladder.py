@@ -17,7 +17,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import varying
+from ...core.jax_tools import varying
 from ..tracing import array_module
 
 KEPT = 0.8  # least squared overlap of each state with itself, from one rung to the next

@@ -30,7 +30,7 @@ import jax.numpy as jnp
 import numpy as np
 from scipy.special import gammaln
 
-from ...core import varying
+from ...core.jax_tools import varying
 
 # A trapezoid in t with s = exp(sinh t): good to 1e-12 for a screening times decay from 0 to 100.
 _STEP = 0.07

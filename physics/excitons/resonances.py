@@ -19,7 +19,7 @@ import jax
 import jax.numpy as jnp
 from jax.experimental.compute_on import compute_on
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .hamiltonian import Hamiltonian
 
 

@@ -26,8 +26,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.typing import ArrayLike
 
-from ...core.accelerators import precise
 from ...core.guards import user_warnings
+from ...core.jax_tools.accelerators import precise
 from ..tracing import is_traced
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances

@@ -18,7 +18,7 @@ import jax
 import jax.numpy as jnp
 from jax.typing import ArrayLike
 
-from ...core.accelerators import precise
+from ...core.jax_tools.accelerators import precise
 from ..units import scales
 from . import hamiltonian, resonances
 from .hamiltonian import Basis

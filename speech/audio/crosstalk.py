@@ -25,7 +25,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from ...core import blas
+from ...core.kernels import blas
 from . import excerpts
 
 _EXCERPT_SECONDS = 20  # share one filter

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from ...core import blas
+from ...core.kernels import blas
 from . import excerpts
 from .excerpts import Excerpt
 

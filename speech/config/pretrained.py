@@ -5,7 +5,7 @@ import os
 import re
 from pathlib import Path
 
-from ...core import hub_names
+from ...core.models import hub_names
 from ...core.quantization.files import packed_file
 from .fine_tuning_folder import find_network
 

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ...core import hub_names
+from ...core.models import hub_names
 from .run import SpeechConfig
 
 Data = TypeVar("Data")

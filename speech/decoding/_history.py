@@ -11,7 +11,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .._sharding import per_example, shard_like, take
 
 # Two independent halves, since JAX has no 64-bit integers by default. Any odd numbers will do.

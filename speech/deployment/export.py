@@ -25,9 +25,6 @@ from .arithmetic import Arithmetic
 CODE = (
     "__init__.py",
     "core/__init__.py",
-    "core/blas.py",
-    "core/installation.py",
-    "core/interruption.py",
     "core/files/__init__.py",
     "core/files/folder_walk.py",
     "core/files/locks.py",
@@ -35,6 +32,8 @@ CODE = (
     "core/files/permissions.py",
     "core/files/whole_file.py",
     "core/guards",
+    "core/kernels/__init__.py",
+    "core/kernels/blas.py",
     "speech/__init__.py",
     "speech/audio",
     "speech/pipeline",

@@ -26,7 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import trees
+from ...core.jax_tools import trees
 from .._sharding import on_automatic_axes, per_example
 from .random_subsets import draw_subset, draw_uniform
 

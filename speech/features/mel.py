@@ -25,7 +25,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import trees
+from ...core.jax_tools import trees
 from . import filter_bank, running_moments
 from .filter_bank import (
     DELTA_FILTER,

@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from ...core import hub
 from ...core.guards import resources
 from ...core.guards.texts import show
+from ...core.models import hub
 from ...core.models.model_files import ModelFiles
 from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import PretrainedNetwork, model_cache

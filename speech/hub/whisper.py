@@ -19,7 +19,7 @@ import jax
 import jax.numpy as jnp
 from jax.typing import DTypeLike
 
-from ...core.accelerators import unfused
+from ...core.jax_tools.accelerators import unfused
 from ...core.layers.attention import attend
 from .whisper_constants import EPSILON, HEAD
 from .whisper_encoder import DENSE, NORMS, encoder_layers

@@ -29,8 +29,8 @@ import jax
 import optax
 from rich.console import Console
 
-from ...core import hub
 from ...core.files import whole_file
+from ...core.models import hub
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import data_paths, folder_lock, run_folder
 from ...core.training import runner

@@ -4,7 +4,7 @@ from typing import Any
 
 import jax
 
-from ...core import trees
+from ...core.jax_tools import trees
 from ..config.hybrid import AcousticModelConfig
 from ..config.run import PolicyName
 from ..features.front_end import KALDI, WHISPER, FrontEnd

@@ -11,7 +11,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ...core import trees
+from ...core.jax_tools import trees
 from ...core.quantization.policy import Policy, fake_quantize
 from ...core.quantization.sites import CLIPS, WEIGHTS, choose_clips
 from .acoustic_model import AcousticModel

@@ -18,7 +18,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
-from ...core import varying
+from ...core.jax_tools import varying
 from ...core.layers import native_recurrence
 from ...core.layers.recurrence import LSTMState, lstm_scan, quantize_frames
 from ...core.quantization.native.packed_codes import PackedCodes

@@ -22,7 +22,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
-from ...core.accelerators import unfused
+from ...core.jax_tools.accelerators import unfused
 from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, map_codes

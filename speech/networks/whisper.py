@@ -20,8 +20,8 @@ import jax.numpy as jnp
 import numpy as np
 from safetensors.numpy import load_file
 
-from ...core import hub
 from ...core.layers import attention, torch_layers
+from ...core.models import hub
 from ...core.quantization.policy import Policy
 from ..config.hybrid import AcousticModelConfig, Encoder
 from ..features.whisper_mel import FILTERS

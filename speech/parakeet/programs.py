@@ -13,8 +13,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import blas
-from ...core.kernels import calls
+from ...core.kernels import blas, calls
 from ...core.programs import compiled
 from ...core.quantization.pretrained.network import for_inference
 from ..decoding.beam import split_logits

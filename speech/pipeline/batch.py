@@ -17,7 +17,7 @@ from typing import TextIO
 
 from ...core.files import locks, own_files, whole_file
 from ...core.guards import texts
-from ...core.interruption import exit_on_sigterm
+from ...core.guards.interruption import exit_on_sigterm
 from ..audio import channel_choice
 from . import _live, _sides, formats, inputs, terminal
 from .engine import Engine, Result

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 from typing import Any, get_args
 
+from ...core.guards.interruption import closed_pipe
 from ...core.guards.texts import show
-from ...core.interruption import closed_pipe
 from ..transcriber.transcriber import Search, Transcriber
 from . import batch, transducer
 from .options import Format, Options

@@ -9,10 +9,10 @@ from typing import Any
 import jax
 import numpy as np
 
+from ...core.jax_tools.trees import named_leaves
 from ...core.quantization.bit_allocation import Sensitivity
 from ...core.quantization.policy import Policy, weight_paths
 from ...core.quantization.tensor import dequantize
-from ...core.trees import named_leaves
 from .figures import read_series
 
 _WEIGHTS, _LEVELS, _CLIP = "#7f8c96", "#d9dee2", "#c2410c"

@@ -2,7 +2,7 @@
 
 import dataclasses
 
-from ...core import hub_names
+from ...core.models import hub_names
 from .errors import ApiError
 
 # `AudioModel` of the package `openai`, which calls all but the first deprecated.

@@ -16,7 +16,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 from ..text import resolve_blank_id
 from .lattice import DEAD, FLOOR, Arcs

@@ -8,7 +8,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 from ..text import resolve_blank_id
 

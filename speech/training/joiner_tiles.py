@@ -15,7 +15,7 @@ import jax.numpy as jnp
 from jax.core import Tracer
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ...core import jaxprs
+from ...core.jax_tools import jaxprs
 from .joiner_modules import Joiner
 
 NORMALIZER = "transducer_normalizer"  # checkpoint name of the only array that a tile saves

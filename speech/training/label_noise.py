@@ -41,7 +41,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .. import _sharding
 from .._sharding import on_automatic_axes, shard_like, take
 from ..config.run import Ramp

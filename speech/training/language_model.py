@@ -14,7 +14,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core import trees
+from ...core.jax_tools import trees
 from ...core.quantization.sites import quantize_variables
 from ...core.training import runner
 from ...core.training.runner import Task

@@ -30,7 +30,7 @@ from typing import NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ...core import varying
+from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 
 FLOOR = -1e5  # least log-probability of an arc: an impossible label costs 1e5, not infinity

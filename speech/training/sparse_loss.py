@@ -15,7 +15,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ...core import trees, varying
+from ...core.jax_tools import trees, varying
 from .lattice import FLOOR, Arcs, count_lengths
 from .transducer_loss import sum_alignments
 

@@ -32,7 +32,7 @@ import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
 from jax.core import Tracer
 
-from ...core import trees, varying
+from ...core.jax_tools import trees, varying
 from .._sharding import on_automatic_axes, per_example
 from ..text import resolve_blank_id
 from .duration_lattice import duration_loss

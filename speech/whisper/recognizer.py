@@ -24,7 +24,7 @@ from pathlib import Path
 import jax
 import numpy as np
 
-from ...core import blas
+from ...core.kernels import blas
 from ...core.quantization import model_cache
 from ..audio import pauses
 from ..decoding import biasing

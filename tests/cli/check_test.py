@@ -9,7 +9,7 @@ import pytest
 from gossamer.cli._devices import catalog, comparison
 from gossamer.cli._devices.check import Check, Trial
 from gossamer.cli.main import main
-from gossamer.core import installation
+from gossamer.core.guards import installation
 
 from ._devices import stand_ins
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.core import hub
+from gossamer.core.models import hub
 
 with tarfile.open(Path(__file__).with_name("guides.tar.xz")) as archive:
     SCRIPTS = {member.name: archive.extractfile(member).read().decode() for member in archive}

@@ -11,8 +11,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core import hub
 from gossamer.core.files import locks
+from gossamer.core.models import hub
 from gossamer.speech import audio, word_error_rate
 from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
 from gossamer.speech.text import normalize

@@ -69,7 +69,7 @@ HEADLINE_TESTS = {
     "gradient_compression/diloco_recipe_test.py::test_all_engines_agree_with_injected_hyperparameters": 1,  # noqa: E501
     "gradient_compression/error_feedback_test.py::test_battery": 2,
     "mesh_nodes/exchange_bytes_test.py::test_a_node_sends_what_the_algorithm_needs": 3,
-    "quantization/rounded_updates_test.py::test_sparse_gradients_and_gossip_act_on_the_float_weights": 1,  # noqa: E501
+    "quantization/qat_transform_test.py::test_sparse_gradients_and_gossip_act_on_the_float_weights": 1,  # noqa: E501
 }
 
 

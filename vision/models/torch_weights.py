@@ -14,8 +14,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core.jax_tools.trees import named_leaves
 from ...core.layers import torch_layers
-from ...core.trees import named_leaves
 
 _NAMES = {
     "kernel": "weight",

@@ -11,7 +11,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal, Var
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ..partitioning.plans import FlatJaxpr, Site
 
 Shape = tuple[int, ...]

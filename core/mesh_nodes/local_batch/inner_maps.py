@@ -17,7 +17,7 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 from jax.interpreters import batching
 
-from ... import annotations, jaxprs
+from ...jax_tools import annotations, jaxprs
 from ..mapping import MAPPED, Nodes
 from ..partitioning import conversions, shardings
 from ..partitioning.distributions import Distribution, Kind, shape_of, type_of

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from jax.extend.core import JaxprEqn, Literal
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ..partitioning import operations
 from ..partitioning.dimensions import EXTREMES
 from ..partitioning.distributions import shape_of

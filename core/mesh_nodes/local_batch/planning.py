@@ -13,7 +13,7 @@ from typing import Any
 import jax
 from jax.extend.core import JaxprEqn
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ..mapping import MAPPED, Nodes
 from ..partitioning import control_flow, conversions, shardings
 from ..partitioning.distributions import REPLICATED, VARYING, Distribution, is_float, join, shape_of

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 
 from jax.extend.core import JaxprEqn
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ..dependence import NO_LABELS, Labels, propagate
 from ..mapping import Nodes
 from .dimensions import Split

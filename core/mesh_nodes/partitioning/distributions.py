@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ... import annotations
+from ...jax_tools import annotations
 from ..mapping import Nodes
 
 

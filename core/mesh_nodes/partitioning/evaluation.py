@@ -13,7 +13,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ..mapping import Nodes
 from . import conversions, dimensions, shardings
 from .distributions import REPLICATED

@@ -10,7 +10,7 @@ from typing import Any
 
 import jax
 
-from ... import jaxprs
+from ...jax_tools import jaxprs
 from ...wire import notes, volume
 from ..mapping import Nodes
 from .distributions import PARTIAL, REPLICATED, Kind, read_sharding, shape_of

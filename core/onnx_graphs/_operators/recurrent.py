@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ... import varying
+from ...jax_tools import varying
 from .._guards import require
 from .signature import Array, Operator
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import jax.numpy as jnp
 
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from . import constants, convolutions, routers, weights
 from .layouts import Layout
 from .products import Use

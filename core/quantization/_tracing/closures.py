@@ -7,8 +7,8 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ... import jaxprs
 from ...guards import user_warnings
+from ...jax_tools import jaxprs
 from . import candidates, constants, products, recipes
 from .program import Program
 from .survey import REARRANGING

@@ -21,9 +21,9 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ... import varying
 from ...guards import user_warnings
-from ...jaxprs import PLAIN_CALLS, REFERENCE, called_jaxpr, interpret, open_jaxpr
+from ...jax_tools import varying
+from ...jax_tools.jaxprs import PLAIN_CALLS, REFERENCE, called_jaxpr, interpret, open_jaxpr
 from ..granularity import TENSOR
 from ..quantizer import Params
 from . import products

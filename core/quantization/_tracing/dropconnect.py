@@ -20,7 +20,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.extend.core import JaxprEqn
 
-from ...jaxprs import PLAIN_CALLS, called_jaxpr, open_jaxpr
+from ...jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, open_jaxpr
 from .operands import Dropout, WeightView, is_matrix, is_tracked
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal
 
-from ...jaxprs import CALLS, called_jaxpr, open_jaxpr, split_scan
+from ...jax_tools.jaxprs import CALLS, called_jaxpr, open_jaxpr, split_scan
 
 
 def find_forwarded(equation: JaxprEqn) -> dict[int, int]:

@@ -17,7 +17,7 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 from jax.sharding import auto_axes
 
-from ...jaxprs import WEIGHT_BASIS, bind
+from ...jax_tools.jaxprs import WEIGHT_BASIS, bind
 from . import sharding
 from .layouts import Layout
 

@@ -20,7 +20,7 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn, Var
 
-from ...jaxprs import called_jaxpr, open_jaxpr, split_scan, split_while
+from ...jax_tools.jaxprs import called_jaxpr, open_jaxpr, split_scan, split_while
 from . import products, views
 
 _SUMS = ("add", "add_any", "sub", "scatter-add")

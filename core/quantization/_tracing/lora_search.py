@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from jax.extend.core import JaxprEqn
 
-from ...jaxprs import CALLS, CHECKPOINTS
+from ...jax_tools.jaxprs import CALLS, CHECKPOINTS
 from . import views
 from .layouts import Axes, Layout, elements
 from .lora import Adapter

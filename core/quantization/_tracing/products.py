@@ -10,9 +10,9 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn
 
-from ... import depthwise
 from ...guards import user_warnings
-from ...jaxprs import bind
+from ...jax_tools.jaxprs import bind
+from ...kernels import depthwise
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
 from ..native.packed_codes import PackedCodes

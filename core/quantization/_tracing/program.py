@@ -9,7 +9,7 @@ from typing import Any
 import jax
 from jax.sharding import PartitionSpec
 
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from . import all_gathers, sharding, shards
 from .editions import CURRENT_EDITION, Edition
 from .layer_slices import FloatWeights

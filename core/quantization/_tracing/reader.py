@@ -16,9 +16,9 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 from jax.sharding import PartitionSpec
 
-from ... import depthwise, varying
 from ...guards import user_warnings
-from ...jaxprs import (
+from ...jax_tools import varying
+from ...jax_tools.jaxprs import (
     CALLS,
     CHECKPOINTS,
     CUSTOM_DERIVATIVES,
@@ -31,6 +31,7 @@ from ...jaxprs import (
     split_scan,
     split_while,
 )
+from ...kernels import depthwise
 from ..quantizer import Params
 from . import (
     all_gathers,

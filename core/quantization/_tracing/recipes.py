@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...guards import user_warnings
-from .._gpu_formats import GpuFormat
-from .._q4_0 import Q4Zero
-from .._stepped import SingleStep, Stepped
+from ..formats._gpu_formats import GpuFormat
+from ..formats._q4_0 import Q4Zero
+from ..formats._stepped import SingleStep, Stepped
 from ..granularity import CHANNEL
 from ..native.convolution import MAX_BYTE_CODE
 from ..policy import Policy, quantize_rows

@@ -9,8 +9,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...jaxprs import WEIGHT_BASIS, mark_matrices
-from .._stepped import Stepped
+from ...jax_tools.jaxprs import WEIGHT_BASIS, mark_matrices
+from ..formats._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize

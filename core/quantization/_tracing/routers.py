@@ -22,7 +22,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from ...jaxprs import called_jaxpr, interpret, open_jaxpr, split_while
+from ...jax_tools.jaxprs import called_jaxpr, interpret, open_jaxpr, split_while
 from . import products
 
 _SELECTIONS = ("top_k", "approx_top_k", "argmax", "argmin", "sort")

@@ -8,7 +8,7 @@ from typing import Any
 import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
-from ... import varying
+from ...jax_tools import varying
 from ..native.packed_codes import PackedCodes
 from .layouts import Layout
 from .stored import Stored, input_clips

@@ -17,10 +17,10 @@ import jax.numpy as jnp
 import numpy as np
 from jax.tree_util import Partial
 
-from ...jaxprs import WEIGHT_BASIS
+from ...jax_tools.jaxprs import WEIGHT_BASIS
 from ...kernels import library
-from .._runtime_format import RuntimeFormat
-from .._stepped import Stepped
+from ..formats._runtime_format import RuntimeFormat
+from ..formats._stepped import Stepped
 from ..granularity import CHANNEL
 from ..native import few_rows
 from ..native.operands import Source

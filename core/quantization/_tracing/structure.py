@@ -13,7 +13,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...guards import user_warnings
-from .._stepped import Stepped
+from ..formats._stepped import Stepped
 from . import constants, recipes, rotation
 from .trainable import Recipe
 

@@ -11,7 +11,7 @@ import jax
 import jax.numpy as jnp
 from jax.core import Tracer
 
-from ...jaxprs import open_jaxpr
+from ...jax_tools.jaxprs import open_jaxpr
 from ..native.packed_codes import PackedCodes
 from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer

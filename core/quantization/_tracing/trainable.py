@@ -17,8 +17,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...jaxprs import mark_matrices
-from .._stepped import Stepped
+from ...jax_tools.jaxprs import mark_matrices
+from ..formats._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize

@@ -12,7 +12,7 @@ import numpy as np
 from jax.core import Tracer
 
 from ...guards import user_warnings
-from ...jaxprs import mark_matrices
+from ...jax_tools.jaxprs import mark_matrices
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
 from ..policy import deploy

@@ -8,9 +8,9 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ... import integers
 from ...files import text_table
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
+from ...kernels import integers
 from ..policy import is_quantized
 from ..tensor import FLOAT, Quantized
 

@@ -15,7 +15,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ... import processes
-from ...trees import join, named_leaves
+from ...jax_tools.trees import join, named_leaves
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored, attach_clips, input_clips
 from .._tracing.traced import Clips, as_stored, is_weight

@@ -2,7 +2,7 @@
 
 Float tensors are stored under their tree path, in float16, or in float32 if the tree has codes,
 whose results must be bit-exact. A quantized tensor becomes ``path.codes``, packed into bytes along
-the input axis (``core.integers``), and ``path.scale``, float32. Its metadata go into a JSON table,
+the input axis (`kernels.integers`), and ``path.scale``, float32. Its metadata go into a JSON table,
 
     {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
 """
@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 import jax.numpy as jnp
 import numpy as np
 
-from ... import integers, processes
+from ... import processes
 from ...files import whole_file
-from ...trees import named_leaves, nest
+from ...jax_tools.trees import named_leaves, nest
+from ...kernels import integers
 from ..policy import is_quantized
 from ..tensor import Quantized
 from . import packed_file

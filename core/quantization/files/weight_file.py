@@ -24,14 +24,14 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ... import integers
 from ...files import whole_file
-from .._runtime_format import RuntimeFormat
+from ...kernels import integers
 from .._tracing import convolutions
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored, StoredInFormat
+from ..formats._runtime_format import RuntimeFormat
 from ..native.packed_codes import PackedCodes
 from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
 from ..tensor import Quantized, pack_leaf

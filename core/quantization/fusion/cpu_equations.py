@@ -5,7 +5,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from ...jaxprs import called_jaxpr
+from ...jax_tools.jaxprs import called_jaxpr
 from ...kernels.choice import native_branch
 from .._tracing.cpu_rewrites.inlining import FlatProgram, inline_calls
 

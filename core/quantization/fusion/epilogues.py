@@ -15,7 +15,7 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn
 
-from ...jaxprs import bind
+from ...jax_tools.jaxprs import bind
 from ...kernels import calls, library
 from .._tracing.cpu_rewrites import labels
 from .._tracing.cpu_rewrites.inlining import FlatProgram, variables_among

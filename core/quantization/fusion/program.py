@@ -5,7 +5,7 @@ from typing import Any
 
 import jax
 
-from ...jaxprs import bind, interpret
+from ...jax_tools.jaxprs import bind, interpret
 from ...kernels import calls
 from .cpu_equations import list_equations
 from .epilogues import fuse_epilogues

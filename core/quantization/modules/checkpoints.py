@@ -10,7 +10,7 @@ import jax
 import numpy as np
 
 from ...guards import user_warnings
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from .._tracing.arguments import is_array
 from .equinox_modules import CLIPS
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import jax
 
-from ...trees import join, named_leaves
+from ...jax_tools.trees import join, named_leaves
 from .._tracing import objects
 from .._tracing.arguments import is_array, is_key
 from .._tracing.call import Call

@@ -8,7 +8,7 @@ from typing import Any
 
 import jax
 
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from .._tracing import plan as plans
 from .._tracing.plan import Plan
 from .._tracing.traced import has_weights, is_weight

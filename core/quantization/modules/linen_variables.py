@@ -11,7 +11,7 @@ from typing import Any
 
 import jax
 
-from ...trees import join
+from ...jax_tools.trees import join
 from .._tracing.arguments import is_array
 from .._tracing.plan import Parameter, Plan
 from .._tracing.traced import is_weight

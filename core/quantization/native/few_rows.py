@@ -17,8 +17,8 @@ import jax.numpy as jnp
 from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
-from ...integers import exact_sums
-from ...jaxprs import is_for_export
+from ...jax_tools.jaxprs import is_for_export
+from ...kernels.integers import exact_sums
 from ...kernels.library import MAX_INPUTS
 from .operands import Format, Operands, Product, Rounding, Source
 from .packed_codes import GROUP, PackedCodes

@@ -17,9 +17,9 @@ import numpy as np
 from jax.tree_util import Partial
 from jax.typing import DTypeLike
 
-from ...integers import exact_sums
 from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
+from ...kernels.integers import exact_sums
 from ...kernels.library import MAX_INPUTS, WIDE
 
 GROUP = 32  # inputs that share a step

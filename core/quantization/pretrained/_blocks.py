@@ -17,8 +17,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...jax_tools.trees import named_leaves
 from ...training.host_memory import release_freed_memory
-from ...trees import named_leaves
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
 from .._tracing.program import Program

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ...trees import count_bytes
+from ...jax_tools.trees import count_bytes
 
 # Without `max_bytes`, 8 bits go to weights whose cost per byte is this many times the mean.
 _SENSITIVE_RATIO = 3.0

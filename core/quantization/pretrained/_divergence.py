@@ -5,7 +5,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 
 
 def compared(outputs: Any, *, logits: bool) -> list[Any]:

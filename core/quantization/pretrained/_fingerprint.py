@@ -15,7 +15,7 @@ import numpy as np
 from jax.extend.core import Literal
 
 from ... import processes
-from ...jaxprs import open_jaxpr, walk
+from ...jax_tools.jaxprs import open_jaxpr, walk
 
 _ADDRESS = re.compile(r"0x[0-9a-f]+")
 

@@ -7,9 +7,7 @@ from typing import Any
 
 import jax.numpy as jnp
 
-from ...trees import named_leaves
-from .._gpu_formats import Nvfp4
-from .._runtime_format import RuntimeFormat
+from ...jax_tools.trees import named_leaves
 from .._tracing import candidates, fused_scales, recipes
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
@@ -18,6 +16,8 @@ from .._tracing.stored import Stored
 from .._tracing.survey import Survey
 from .._tracing.traced import Traced
 from .._tracing.trainable import Recipe
+from ..formats._gpu_formats import Nvfp4
+from ..formats._runtime_format import RuntimeFormat
 from ..policy import Policy
 from . import _passes
 from ._blocks import CutFunction

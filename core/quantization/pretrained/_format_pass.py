@@ -11,11 +11,11 @@ from collections.abc import Collection, Mapping, Sequence
 
 import jax
 
-from .._runtime_format import RuntimeFormat
 from .._tracing import sharding
 from .._tracing.candidates import Batch
 from .._tracing.stored import Stored
 from ..dequantization import as_floats
+from ..formats._runtime_format import RuntimeFormat
 from . import _format_rounding, _grams, _passes, _refit_statistics
 from ._blocks import Block, CutFunction
 from ._graph import Part

@@ -18,9 +18,9 @@ import jax
 import jax.numpy as jnp
 from jax.scipy.linalg import solve
 
-from .._runtime_format import RuntimeFormat
 from .._tracing.layouts import Layout
 from .._tracing.stored import StoredInFormat
+from ..formats._runtime_format import RuntimeFormat
 from ..quantizer import positive
 from ..tensor import Quantized, pack_leaf
 from . import _group_gptq

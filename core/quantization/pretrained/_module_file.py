@@ -8,7 +8,7 @@ from typing import Any
 import jax
 
 from ...guards import user_warnings
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from .._tracing.traced import is_weight
 from ..files import network_file
 from ..modules import equinox_modules

@@ -11,7 +11,7 @@ import jax.numpy as jnp
 import numpy as np
 from rich.console import Console
 
-from ... import trees
+from ...jax_tools import trees
 from ...runs.progress import Amount
 from .._tracing import sharding
 from .._tracing.candidates import Batch

@@ -9,7 +9,7 @@ from typing import Any
 import jax.numpy as jnp
 
 from ...guards import user_warnings
-from ...trees import named_leaves
+from ...jax_tools.trees import named_leaves
 from .._tracing.recipes import abridge
 from .._tracing.traced import is_weight
 

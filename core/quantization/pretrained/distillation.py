@@ -21,12 +21,12 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
+from ...jax_tools.trees import named_leaves
 from ...learners_config import CompressionConfig, LearnersConfig
 from ...runs import folder_lock
 from ...runs.data_digest import digest
 from ...training import distribute, runner
 from ...training.numbered_batches import NumberedBatches
-from ...trees import named_leaves
 from .._tracing.candidates import Batch
 from .._tracing.reader import is_stored
 from .._tracing.trainable import apply_gains, no_gains

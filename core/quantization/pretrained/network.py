@@ -12,19 +12,19 @@ import jax
 import jax.numpy as jnp
 
 from ...guards import user_warnings
-from ...trees import count_bytes, join, named_leaves
+from ...jax_tools.trees import count_bytes, join, named_leaves
 from .. import _serialization
 from .._tracing import convolutions, eager
 from .._tracing.call import run_call
 from .._tracing.reader import is_stored
 from .._tracing.stored import StoredInFormat
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
-from ..any_network import QuantizedNetwork, find_function, quantize
 from ..files import network_file
 from ..fusion.inference import Inference
 from ..fusion.program import fuse
 from ..modules import equinox_modules, linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
+from ..qat import QuantizedNetwork, find_function, quantize
 from ..sites import is_deployed_by_layers
 from . import _module_file
 

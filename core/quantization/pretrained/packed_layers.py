@@ -13,8 +13,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ...jax_tools.trees import named_leaves
 from ...replicas.copies import average_copies
-from ...trees import named_leaves
 from ..files import model_size, packing
 from ..fusion.inference import Inference
 from ..modules import frameworks, named_policies

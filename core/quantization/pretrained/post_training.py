@@ -27,7 +27,7 @@ from rich.console import Console
 
 from ...files import locks
 from ...guards.texts import visible
-from ...trees import count_bytes, named_leaves
+from ...jax_tools.trees import count_bytes, named_leaves
 from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
 from .._tracing.reader import is_stored

@@ -46,7 +46,6 @@ _SOURCES = (
     "core/kernels",
     "core/layers",
     "core/programs/compiled.py",
-    "core/depthwise.py",
 )
 _READERS = {"texts": TextReader, "images": ImageReader, "sounds": SoundReader}
 

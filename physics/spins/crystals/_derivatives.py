@@ -14,7 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.accelerators import precise
+from ....core.jax_tools.accelerators import precise
 from ...tracing import as_floats, is_traced
 from ._fourier import transform_dipoles
 from .crystal import Bond, Crystal

@@ -23,8 +23,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core import varying
-from ....core.accelerators import precise
+from ....core.jax_tools import varying
+from ....core.jax_tools.accelerators import precise
 from ....core.kernels.choice import native_on_cpu
 from ...units import BOLTZMANN
 from ..samplers.sampler import direction_in_field, dot, three_uniforms, threefry, words

@@ -39,7 +39,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.accelerators import precise
+from ....core.jax_tools.accelerators import precise
 from ...tracing import array_module, is_traced, require_concrete
 from ...units import BOHR_MAGNETON, BOLTZMANN
 from ..model.fields import energy

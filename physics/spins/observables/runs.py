@@ -8,7 +8,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.trees import run_once
+from ....core.jax_tools.trees import run_once
 from ..model.model import SpinModel
 from ..model.pattern import stagger
 from ..samplers.sampler import Sampler, State, require_ergodic

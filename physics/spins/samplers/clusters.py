@@ -27,7 +27,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core import varying
+from ....core.jax_tools import varying
 from ..model.halo import exists, look, surround
 from ..model.lattice import Bond, Lattice
 from ..model.model import SpinModel, is_zero

@@ -25,7 +25,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from ....core import varying
+from ....core.jax_tools import varying
 from ...units import BOLTZMANN
 from ..model.fields import occupancy
 from ..model.model import SpinModel

@@ -19,7 +19,7 @@ import numpy as np
 
 from ....core.files import whole_file
 from ....core.guards import user_warnings
-from ....core.trees import run_once
+from ....core.jax_tools.trees import run_once
 from ..model.applicability import as_scale
 from ..model.materials import LAWS, Law, Magnet
 from ..model.model import SpinModel

@@ -24,9 +24,8 @@ from typing import Any, NamedTuple
 import numpy as np
 import soundfile
 
-from ....core import interruption
 from ....core.files import locks, whole_file
-from ....core.guards import resources
+from ....core.guards import interruption, resources
 from ....core.guards.paths import as_bytes
 from ....core.guards.texts import format_tsv
 from . import synthesis, telephone

@@ -15,7 +15,7 @@ References:
 import jax
 import jax.numpy as jnp
 
-from ....core import varying
+from ....core.jax_tools import varying
 from ...networks.acoustic_model import unroll
 from .frame_batches import NO_TARGET
 from .phone_graph import PhoneGraph, move

@@ -10,7 +10,7 @@ import pytest
 from gossamer.benchmarks import _programs
 from gossamer.benchmarks._programs.program import Budget, Program
 from gossamer.benchmarks.devices import compile_ahead
-from gossamer.core.accelerators import precise
+from gossamer.core.jax_tools.accelerators import precise
 
 pytestmark = pytest.mark.checkout
 

@@ -11,7 +11,7 @@ import pytest
 
 import gossamer
 from gossamer.benchmarks._links import timed_jax, timed_torchft, transformer
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 
 pytestmark = pytest.mark.checkout
 

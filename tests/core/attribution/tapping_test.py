@@ -11,8 +11,8 @@ from flax import nnx
 
 from gossamer.core import attribution
 from gossamer.core.attribution import layer_search, tapping
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization import convolution, tensor
-from gossamer.core.trees import named_leaves
 
 from ...logs import logs
 

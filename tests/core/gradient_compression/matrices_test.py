@@ -11,8 +11,8 @@ import pytest
 from flax import nnx
 
 import gossamer
-from gossamer.core import trees
 from gossamer.core.gradient_compression import whole_matrices
+from gossamer.core.jax_tools import trees
 
 from ...logs import logs
 from ..mesh_nodes import programs

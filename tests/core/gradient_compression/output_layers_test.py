@@ -6,7 +6,7 @@ import pytest
 
 import gossamer
 from gossamer import speech, vision
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 from gossamer.language.config import EncoderConfig
 from gossamer.language.networks import Classifier
 from gossamer.language.translation.config import TransformerConfig

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[3]
 DOWNLOAD = """
 import contextlib, sys
 import huggingface_hub.constants  # as a program may have, before gossamer sets anything
-from gossamer.core import hub
+from gossamer.core.models import hub
 with contextlib.suppress(ValueError):  # the stand-in has no contents for hf_xet
     hub.download("lab/model", "weights")
 """

@@ -8,7 +8,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core import annotations
+from gossamer.core.jax_tools import annotations
 
 from .programs import make_mesh
 

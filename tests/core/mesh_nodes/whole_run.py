@@ -23,7 +23,8 @@ import optax
 from jax.experimental import multihost_utils
 
 import gossamer
-from gossamer.core import processes, training, trees
+from gossamer.core import processes, training
+from gossamer.core.jax_tools import trees
 
 README = Path(__file__).parents[3] / "README.md"
 STEPS, EVALUATE_EVERY, WIDTH = 1000, 100, 256

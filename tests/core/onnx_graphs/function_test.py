@@ -10,7 +10,7 @@ import pytest
 from onnx import TensorProto, helper
 
 import gossamer
-from gossamer.core import hub
+from gossamer.core.models import hub
 from gossamer.core.onnx_graphs import storage
 
 from ... import onnx_models

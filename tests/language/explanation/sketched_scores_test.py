@@ -7,7 +7,7 @@ import pytest
 from jax.flatten_util import ravel_pytree
 
 from gossamer.core.attribution.variants import noisy_variants
-from gossamer.core.trees import named_leaves
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.language.explanation import sketched_scores, spans
 from gossamer.language.hub import bert
 

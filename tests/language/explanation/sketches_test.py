@@ -5,7 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.trees import named_leaves
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.language.explanation import _index, _odds, _sketches
 from gossamer.language.hub import bert
 

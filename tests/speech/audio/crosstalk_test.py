@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from gossamer.core import blas
+from gossamer.core.kernels import blas
 from gossamer.speech.audio import crosstalk
 
 

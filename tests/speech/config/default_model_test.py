@@ -6,7 +6,7 @@ import pytest
 from gossamer import speech
 from gossamer.cli import serve, transcribe
 from gossamer.cli.main import main
-from gossamer.core import hub_names
+from gossamer.core.models import hub_names
 from gossamer.speech.config import bundled, default_model
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.parakeet import cached

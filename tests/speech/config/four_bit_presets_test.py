@@ -6,9 +6,9 @@ import jax
 import numpy as np
 import pytest
 
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization import weight_paths
 from gossamer.core.training import init_state, train_step
-from gossamer.core.trees import named_leaves
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import LearnersConfig
 from gossamer.speech.jobs.transducer import initial_parameters

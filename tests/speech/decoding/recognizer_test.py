@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization.sites import deploy_variables
-from gossamer.core.trees import named_leaves
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.decoding import recognizer

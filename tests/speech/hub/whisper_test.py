@@ -10,7 +10,7 @@ import pytest
 from safetensors.numpy import save_file
 
 import gossamer
-from gossamer.core import hub
+from gossamer.core.models import hub
 from gossamer.speech.features import whisper_mel
 from gossamer.speech.hub import whisper, whisper_files
 

@@ -11,7 +11,7 @@ import soundfile
 from rich.console import Console
 
 from gossamer.cli.main import main
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 from gossamer.core.quantization.policy import fake_quantize
 from gossamer.core.quantization.tensor import dequantize
 from gossamer.core.runs import metrics

@@ -10,10 +10,10 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization.audit import audit, float_share
 from gossamer.core.quantization.files import packing
 from gossamer.core.quantization.policy import is_quantized
-from gossamer.core.trees import named_leaves
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.language_model_run import LanguageModelRun
 from gossamer.speech.config.run import LearnersConfig, OptimizerConfig

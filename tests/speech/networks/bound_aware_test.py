@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 from scipy.special import expit
 
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization.sites import quantize_variables
-from gossamer.core.trees import named_leaves
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.networks import layers

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from gossamer.core import learners
+from gossamer.core.jax_tools.trees import join, named_leaves
 from gossamer.core.quantization.audit import audit
 from gossamer.core.quantization.policy import fake_quantize, is_quantized
 from gossamer.core.quantization.sites import deploy_variables, quantize_variables
 from gossamer.core.training import loop
-from gossamer.core.trees import join, named_leaves
 from gossamer.speech.config.run import (
     AugmentationConfig,
     LearnersConfig,

@@ -14,8 +14,8 @@ from jax.sharding import PartitionSpec as P
 
 import gossamer
 from gossamer import speech
+from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization import CHANNEL, clip_labels, pact_plus, sawb_plus
-from gossamer.core.trees import named_leaves
 from gossamer.speech.networks.policies import named_policy, policy_name
 
 KEY = jax.random.key(0)

@@ -6,7 +6,8 @@ import numpy as np
 import onnxruntime
 import pytest
 
-from gossamer.core import hub, trees
+from gossamer.core.jax_tools import trees
+from gossamer.core.models import hub
 from gossamer.speech import audio
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.corpora import corpus

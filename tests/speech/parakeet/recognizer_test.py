@@ -12,10 +12,10 @@ import soundfile
 
 from gossamer import speech
 from gossamer.cli.main import main
-from gossamer.core import hub_names
 from gossamer.core.guards import resources
+from gossamer.core.models import hub_names
 from gossamer.core.quantization import model_cache
-from gossamer.core.quantization.any_network import Stored
+from gossamer.core.quantization.qat import Stored
 from gossamer.speech.parakeet import _calibration, cached, quantized_weights
 from gossamer.speech.parakeet.checkpoint import open_checkpoint
 from gossamer.speech.parakeet.programs import ParakeetPrograms

@@ -4,7 +4,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core import trees
+from gossamer.core.jax_tools import trees
 from gossamer.core.quantization import deploy_variables
 from gossamer.speech import audio
 from gossamer.speech.config.hybrid import AcousticModelConfig

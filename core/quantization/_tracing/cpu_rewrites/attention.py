@@ -18,7 +18,7 @@ import numpy as np
 from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
-from ....jaxprs import called_jaxpr, context_of, open_jaxpr
+from ....jax_tools.jaxprs import called_jaxpr, context_of, open_jaxpr
 from ....kernels import calls
 from ....kernels.choice import native_on_cpu
 from ....onnx_graphs.guarded_softmax import is_guarded_softmax

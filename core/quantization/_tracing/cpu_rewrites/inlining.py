@@ -9,7 +9,7 @@ from jax.extend import source_info_util
 from jax.extend.core import JaxprEqn, Literal, Var
 from jax.sharding import Sharding
 
-from ....jaxprs import PLAIN_CALLS, called_jaxpr, interpret, open_jaxpr
+from ....jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, interpret, open_jaxpr
 from . import recurrence
 
 

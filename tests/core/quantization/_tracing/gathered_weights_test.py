@@ -10,7 +10,7 @@ from jax import lax
 import gossamer
 
 from ....arrays import draw
-from ..q4_0_cases import by_gguf
+from ..formats.q4_0_cases import by_gguf
 
 X, EXPERTS = draw(4, 32, seed=1), {"experts": draw(3, 32, 32) / 6}
 IDS = np.array([0, 3, 2, -4])  # two are out of bounds

@@ -11,7 +11,7 @@ import gossamer
 
 from .... import logs
 from ....arrays import draw
-from ..q4_0_cases import by_gguf
+from ..formats.q4_0_cases import by_gguf
 
 X = draw(4, 64, seed=3)
 LAYER = {"w": draw(64, 64) / 8, "a": draw(64, 16, seed=1) / 8, "b": draw(16, 64, seed=2) / 8}

@@ -10,11 +10,11 @@ import pytest
 from flax import nnx
 
 import gossamer
-from gossamer.core.quantization._q4_0 import Q4Zero
+from gossamer.core.quantization.formats._q4_0 import Q4Zero
 
 from ....arrays import draw
 from ....logs import logs, logs_nothing
-from ..q4_0_cases import by_gguf
+from ..formats.q4_0_cases import by_gguf
 
 X = draw(5, 64, seed=3)
 PARAMS = {"w": draw(64, 64) / 8, "a": draw(64, 16, seed=1) / 8, "b": draw(16, 64, seed=2) / 8}

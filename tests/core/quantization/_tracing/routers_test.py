@@ -15,7 +15,7 @@ from gossamer.core.quantization._tracing.routers import find_routers
 
 from ....arrays import draw
 from ....logs import logs_nothing
-from ..q4_0_cases import by_gguf
+from ..formats.q4_0_cases import by_gguf
 
 WIDTH, EXPERTS, VOCABULARY = 256, 4, 8
 SHAPES = {

@@ -7,7 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core import integers
+from gossamer.core.kernels import integers
 from gossamer.core.quantization.files.model_size import compression_report, table
 from gossamer.core.quantization.granularity import CHANNEL, gates
 from gossamer.core.quantization.policy import deploy

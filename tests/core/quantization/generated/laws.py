@@ -17,7 +17,7 @@ import optax
 
 import gossamer
 
-from ..q4_0_cases import by_gguf
+from ..formats.q4_0_cases import by_gguf
 from . import models, weights
 from .frameworks import FRAMEWORKS
 

@@ -18,8 +18,8 @@ from flax import nnx
 
 import gossamer
 from gossamer import testing
+from gossamer.core.jax_tools.trees import join, named_leaves
 from gossamer.core.quantization._tracing.rotation import draw_signs
-from gossamer.core.trees import join, named_leaves
 
 from . import idioms
 from .idioms import ROWS, WIDTH

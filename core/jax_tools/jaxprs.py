@@ -1,0 +1,192 @@
+"""The loop of our interpreters of jaxprs, and what they must know of JAX in all its versions."""
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+from jax.extend import source_info_util
+from jax.extend.core import JaxprEqn, Literal, jaxprs_in_params
+from jax.interpreters import mlir
+
+from ..guards import diagnostics
+
+# The primitives that call one jaxpr, by what is lost if its equations take their place.
+PLAIN_CALLS = frozenset({"jit", "closed_call", "eval_jaxpr"})  # only the shardings of `jit`
+CHECKPOINTS = frozenset({"remat2", "remat_opt"})  # what the derivative saves and recomputes
+CUSTOM_DERIVATIVES = frozenset({"custom_jvp_call", "custom_vjp_call"})
+CUSTOM_VMAP = "custom_vmap_call"
+CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP}
+# Their names for that jaxpr.
+_BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
+KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
+# The scope of a call whose custom derivative equals that of its body. As the default of a choice by
+# platform, it also computes the same as the other branches. Those and the rule are only faster.
+REFERENCE = "reference_implementation"
+WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
+WEIGHT_MATRICES = "weight_matrices"  # the scope of the copy that `mark_matrices` makes
+
+
+def mark_matrices(matrices: jax.Array) -> jax.Array:
+    """Shows in a jaxpr that a weight is multiplied as these matrices [..., in, out]; at no cost."""
+    with jax.named_scope(WEIGHT_MATRICES):
+        return jnp.copy(matrices)
+
+
+def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
+    """Evaluates one equation unchanged."""
+    options = equation.primitive.get_bind_params(equation.params)
+    results = equation.primitive.bind(*operands, **options)
+    return results if equation.primitive.multiple_results else [results]
+
+
+def interpret(
+    jaxpr: Any,
+    arguments: Sequence[Any],
+    rule: Callable[[Any, list[Any]], Sequence[Any]] = bind,
+    of_constant: Callable[[Any, Any], Any] = lambda variable, value: value,
+) -> list[Any]:
+    """Runs the equations of a jaxpr in order, each in its own context, and returns the outputs.
+
+    Args:
+        jaxpr: closed or not. Among its equations may be other steps with `invars` and `outvars`.
+        arguments: of any kind that `rule` takes, such as arrays or labels.
+        rule: returns the results of an equation for its operands.
+        of_constant: makes an operand of a constant or a literal, given its variable and its value.
+    """
+    jaxpr, constants = open_jaxpr(jaxpr)
+    values = {x: of_constant(x, value) for x, value in zip(jaxpr.constvars, constants, strict=True)}
+    values |= zip(jaxpr.invars, arguments, strict=True)
+
+    def read(variable: Any) -> Any:
+        is_literal = isinstance(variable, Literal)
+        return of_constant(variable, variable.val) if is_literal else values[variable]
+
+    for equation in jaxpr.eqns:
+        is_of_jax = isinstance(equation, JaxprEqn)
+        with context_of(equation) if is_of_jax else contextlib.nullcontext():
+            results = rule(equation, [*map(read, equation.invars)])
+        values |= zip(equation.outvars, results, strict=True)
+    return [*map(read, jaxpr.outvars)]
+
+
+@contextlib.contextmanager
+def context_of(equation: JaxprEqn) -> Iterator[None]:
+    """Gives new operations the named scopes, the source line and the mesh that an equation had.
+
+    Errors and profiles then show the user's own names and lines, and not those of an interpreter.
+    """
+    source = equation.source_info
+    scopes = source_info_util.current_name_stack() + source.name_stack
+    with source_info_util.user_context(source.traceback, name_stack=scopes), equation.ctx.manager:
+        yield
+
+
+def walk(jaxpr: Any) -> Iterator[JaxprEqn]:
+    """Yields the equations of a jaxpr and of all jaxprs nested in it; a shared jaxpr only once."""
+    pending, seen = [open_jaxpr(jaxpr)[0]], set()
+    while pending:
+        if (current := pending.pop()) in seen:
+            continue
+        seen.add(current)
+        for equation in current.eqns:
+            yield equation
+            pending.extend(jaxprs_in_params(equation.params))
+
+
+def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
+    """Applies `rule` to every equation of a jaxpr and of its nested jaxprs, innermost first.
+
+    JAX's own traversal decides which parameters of an equation contain jaxprs.
+    """
+
+    def of_parameter(value: Any) -> Any:
+        if not list(jaxprs_in_params({"value": value})):
+            return value
+        if isinstance(value, tuple):  # the branches of `cond`; a named tuple for linear solvers
+            return getattr(value, "_make", tuple)(map(of_parameter, value))
+        return of_jaxpr(value)
+
+    @functools.cache  # A function that is called twice is still compiled once.
+    def of_jaxpr(jaxpr: Any) -> Any:
+        inner, _ = open_jaxpr(jaxpr)
+        if inner is not jaxpr:
+            return jaxpr.replace(jaxpr=of_jaxpr(inner))
+        return jaxpr.replace(eqns=list(map(of_equation, jaxpr.eqns)))
+
+    def of_equation(equation: JaxprEqn) -> JaxprEqn:
+        parameters = {key: of_parameter(value) for key, value in equation.params.items()}
+        return rule(equation.replace(params=parameters))
+
+    return of_jaxpr(jaxpr)
+
+
+def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
+    """Parts the operands of a scan into its constants, its carry and its scanned inputs."""
+    if "ft_in" in options:  # jax from 0.11 on
+        return [*map(list, options["ft_in"].update(operands).unpack())]
+    first, last = options["num_consts"], options["num_consts"] + options["num_carry"]
+    return [operands[:first], operands[first:last], operands[last:]]
+
+
+def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
+    """Parts the operands of a while loop: constants of its condition and body, and the carry."""
+    first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
+    return [operands[:first], operands[first:last], operands[last:]]
+
+
+def called_jaxpr(equation: JaxprEqn) -> Any:
+    """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
+    if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
+        return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
+    if equation.primitive.name not in CALLS:
+        return None
+    return next(equation.params[key] for key in _BODIES if key in equation.params)
+
+
+def open_jaxpr(jaxpr: Any) -> tuple[Any, list[Any]]:
+    """Returns a jaxpr, closed or not, and the values of its constants."""
+    return getattr(jaxpr, "jaxpr", jaxpr), list(getattr(jaxpr, "consts", ()))
+
+
+def names_an_axis(equation: JaxprEqn) -> bool:
+    """Tells whether an equation needs a mapped axis, as collectives and ``axis_index`` do."""
+    if equation.primitive.name == "pvary":  # only changes a type
+        return False
+    axes = equation.params.get("axes") or ()  # Local reductions list positions here.
+    return "axis_name" in equation.params or any(isinstance(axis, str) for axis in axes)
+
+
+def locate(equation: JaxprEqn) -> str:
+    """Returns the file, line and function from which an equation comes, outside JAX itself."""
+    return Path(source_info_util.summarize(equation.source_info)).name
+
+
+def comes_from(equation: JaxprEqn, package: ModuleType) -> bool:
+    """Tells whether the line that `locate` names belongs to a package."""
+    return source_info_util.summarize(equation.source_info).startswith(package.__path__[0])
+
+
+@diagnostics.optional(True)  # An exportable program has no native kernel and no host callback.
+def is_for_export(context: mlir.LoweringRuleContext) -> bool:
+    """Tells a lowering rule whether ``jax.export`` calls it, for which JAX has no public way."""
+    return context.module_context.lowering_parameters.for_export
+
+
+@diagnostics.optional(False)
+def can_call_host(context: mlir.LoweringRuleContext) -> bool:
+    """Tells a lowering rule whether its program may have a host callback.
+
+    JAX refuses one in an export, and when it lowers for another platform than the devices'. At run
+    time, a callback needs the CPU backend, which ``JAX_PLATFORMS`` may have left out.
+    """
+    has_cpu = "cpu" in (jax.config.values["jax_platforms"] or "cpu")
+    try:
+        backend = context.module_context.get_backend(optional=True)
+    except RuntimeError:  # This machine lacks the platform.
+        return False
+    return has_cpu and backend is not None and not is_for_export(context)

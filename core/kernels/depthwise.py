@@ -1,0 +1,210 @@
+"""Depthwise convolutions, in which each output sees a single channel of the input.
+
+XLA's CPU convolves them group by group, which takes 20 to 100 times as long as their arithmetic.
+Here they are a primitive with the parameters of `conv_general_dilated`, so whatever reads a jaxpr
+can take them as convolutions. Their form is chosen when a program is lowered:
+
+    on a CPU                       the native kernel of kernels/depthwise.cpp
+    there, if it cannot be used    a sum of shifted copies of the input, one for each tap
+    on other platforms             XLA's convolution
+"""
+
+import functools
+import math
+import operator
+from collections.abc import Callable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import eval_jaxpr
+from jax.extend.core import JaxprEqn, Primitive
+from jax.interpreters import ad, batching, mlir
+
+from . import calls
+from .choice import can_call_kernels
+
+CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"  # primitives with equal parameters
+
+_MAX_TAPS = 81  # each is a term of the sum, which makes a larger kernel slow to compile
+_NATIVE_AXES = 2  # spatial ones; a sequence is an image of height 1
+
+_in_xla = jax.lax.conv_general_dilated_p.bind
+
+
+def convolve(x: jax.Array, kernel: jax.Array, **options: Any) -> jax.Array:
+    """Computes `jax.lax.conv_general_dilated` with named options; fast if it is depthwise."""
+    return _run_specialized(functools.partial(jax.lax.conv_general_dilated, **options), x, kernel)
+
+
+def bind(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
+    """Convolves as `convolve` does, with the parameters that an equation of a jaxpr holds."""
+    return _run_specialized(functools.partial(_in_xla, **options), x, kernel)
+
+
+def specialize(equation: JaxprEqn) -> JaxprEqn:
+    """Gives a depthwise convolution in float32 its own primitive; other equations stay."""
+    if equation.primitive is not jax.lax.conv_general_dilated_p:
+        return equation
+    x, kernel = (variable.aval for variable in equation.invars)
+    suits = _suits(x, kernel, equation.params)
+    return equation.replace(primitive=_depthwise) if suits else equation
+
+
+def _run_specialized(function: Callable[..., jax.Array], *arrays: jax.Array) -> jax.Array:
+    """Calls a function with its depthwise convolutions replaced by the primitive."""
+    traced = jax.make_jaxpr(function)(*arrays)
+    jaxpr = traced.jaxpr.replace(eqns=[*map(specialize, traced.eqns)])
+    (result,) = eval_jaxpr(jaxpr, traced.consts, *arrays)
+    return result
+
+
+def _suits(x: Any, kernel: Any, options: Any) -> bool:
+    """Tells whether a convolution of arrays of these abstract types can be a sum over its taps."""
+    _, inputs_axis, *tap_axes = options["dimension_numbers"].rhs_spec
+    sizes = *x.shape[1:], *kernel.shape
+    return (
+        all(isinstance(size, int) for size in sizes)  # else it may be a symbol
+        and kernel.shape[inputs_axis] == 1 == options["batch_group_count"]
+        and options["feature_group_count"] > 1
+        and 0 < math.prod(kernel.shape[axis] for axis in tap_axes) <= _MAX_TAPS
+        and x.dtype == kernel.dtype == jnp.float32
+        and options["preferred_element_type"] in (None, jnp.float32)
+        and not x.sharding.mesh.explicit_axes
+    )
+
+
+def _with_channels_last(
+    form: Callable[..., jax.Array], x: jax.Array, kernel: jax.Array, **options: Any
+) -> jax.Array:
+    """Runs a form that takes ``[batch, ..., in]`` and ``[..., out]``, for any order of axes."""
+    image_axes, (outputs_axis, inputs_axis, *tap_axes), result_axes = options["dimension_numbers"]
+    x = x.transpose(image_axes[0], *image_axes[2:], image_axes[1])
+    kernel = kernel.transpose(*tap_axes, inputs_axis, outputs_axis).squeeze(-2)
+    y = form(x, kernel, options)
+    # [batch, ..., out] -> [batch, out, ...] -> the order that was asked for.
+    return jnp.moveaxis(y, -1, 1).transpose(np.argsort(result_axes))
+
+
+def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
+    """Returns the spatial shape of the result, for operands with channels last."""
+    spread = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
+    padded = spread + np.sum(options["padding"], axis=1)
+    reach = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1  # of the dilated kernel
+    return np.maximum((padded - reach) // options["window_strides"] + 1, 0)
+
+
+def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
+    """Returns the convolution as a sum over its taps."""
+    sizes = _count_patches(x, kernel, options)
+    strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
+    edges = zip(options["padding"], options["lhs_dilation"], strict=True)
+    # (before, after, between) for each axis; zeros between the elements dilate the input.
+    padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
+    padded = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
+
+    def multiply(tap: tuple[int, ...]) -> jax.Array:
+        starts = np.array(tap) * dilations
+        window = map(slice, starts.tolist(), (starts + sizes * strides).tolist(), strides.tolist())
+        shifted = padded[:, *window, :, None]  # [batch, ..., in, 1]
+        # Times [1, ..., in, out / in]: each channel has its own outputs.
+        return shifted * kernel[tap].reshape(*[1] * (x.ndim - 1), x.shape[-1], -1)
+
+    y = functools.reduce(operator.add, map(multiply, np.ndindex(kernel.shape[:-1])))
+    return y.reshape(*y.shape[:-2], kernel.shape[-1])
+
+
+def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
+    """Returns the convolution by the native kernel, for one or two spatial axes."""
+    sizes, channels = _count_patches(x, kernel, options).tolist(), kernel.shape[-1]
+    x = jnp.repeat(x, channels // x.shape[-1], axis=-1)  # one input for each output
+    fronts = [front for front, _ in options["padding"]]
+    # The kernel takes (stride, front padding, dilation, input's dilation) for each spatial axis.
+    columns = options["window_strides"], fronts, options["rhs_dilation"], options["lhs_dilation"]
+    axes = [*zip(*columns, strict=True)]
+    is_sequence = len(sizes) == 1
+    if is_sequence:
+        x, kernel, sizes, axes = x[:, None], kernel[None], [1, *sizes], [(1, 0, 1, 1), *axes]
+    result = jax.ShapeDtypeStruct((len(x), *sizes, channels), x.dtype)
+    y = jax.ffi.ffi_call(calls.DEPTHWISE, result)(x, kernel, axes=np.array(axes, np.int32).ravel())
+    return y[:, 0] if is_sequence else y
+
+
+def _lower_for_cpu(context: mlir.LoweringRuleContext, *operands: Any, **options: Any) -> Any:
+    """Lowers to the native kernel where that can serve, else to the sum."""
+    arrays: list[Any] = [*context.avals_in, *context.avals_out]
+    is_native = (
+        can_call_kernels(context)
+        and len(options["window_strides"]) <= _NATIVE_AXES
+        and all(array.size for array in arrays)
+        and calls.register()
+    )
+
+    def as_sum(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
+        # Fused with the padding, whatever computes `x` would run element by element.
+        return _add_shifted(jax.lax.optimization_barrier(x), kernel, options)
+
+    form = functools.partial(_with_channels_last, _call_kernel if is_native else as_sum)
+    return mlir.lower_fun(form, multiple_results=False)(context, *operands, **options)
+
+
+def _run_eagerly(x: jax.Array, kernel: jax.Array, **options: Any) -> jax.Array:
+    with jax.disable_jit(False):  # only a lowering chooses the form
+        return _run_compiled(x, kernel, tuple(options.items()))
+
+
+@functools.partial(jax.jit, static_argnums=2)
+def _run_compiled(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
+    return _depthwise.bind(x, kernel, **dict(options))
+
+
+def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
+    """Maps as XLA's convolution does, by more images or channels; on a CPU, kernel by kernel."""
+    in_xla = jax.vmap(functools.partial(_in_xla, **options), tuple(axes))
+    if axes[1] is None:
+        return _run_specialized(in_xla, *operands), 0
+
+    # More channels would have to be transposed, which takes longer than the convolution.
+    def one_by_one(x: jax.Array, kernel: jax.Array) -> jax.Array:
+        convolve_one = functools.partial(_depthwise.bind, **options)
+        kernels = jnp.moveaxis(kernel, axes[1], 0)
+        if axes[0] is None:
+            return jax.lax.map(functools.partial(convolve_one, x), kernels)
+        return jax.lax.map(lambda pair: convolve_one(*pair), (jnp.moveaxis(x, axes[0], 0), kernels))
+
+    return jax.lax.platform_dependent(*operands, cpu=one_by_one, default=in_xla), 0
+
+
+def _transpose(cotangent: Any, x: Any, kernel: Any, **options: Any) -> tuple[Any, Any]:
+    """Returns the cotangent of whichever operand the convolution is linear in."""
+    cotangent = ad.instantiate_zeros(cotangent)
+    in_xla = functools.partial(_in_xla, **options)
+    as_sum = functools.partial(_with_channels_last, _add_shifted, **options)
+
+    def transpose(form: Callable[..., jax.Array], cotangent: jax.Array) -> jax.Array:
+        if ad.is_undefined_primal(x):
+            return jax.linear_transpose(lambda x: form(x, kernel), x.aval)(cotangent)[0]
+        return jax.linear_transpose(lambda kernel: form(x, kernel), kernel.aval)(cotangent)[0]
+
+    outputs_axis, groups = options["dimension_numbers"].rhs_spec[0], options["feature_group_count"]
+    if ad.is_undefined_primal(x) and kernel.shape[outputs_axis] == groups:
+        # With one output for each channel, this is a depthwise convolution again.
+        return _run_specialized(functools.partial(transpose, in_xla), cotangent), None
+    on_cpu, elsewhere = (functools.partial(transpose, form) for form in (as_sum, in_xla))
+    gradient = jax.lax.platform_dependent(cotangent, cpu=on_cpu, default=elsewhere)
+    return (gradient, None) if ad.is_undefined_primal(x) else (None, gradient)
+
+
+_depthwise = Primitive(CONVOLUTIONS[1])
+_depthwise.def_impl(_run_eagerly)
+_depthwise.def_effectful_abstract_eval(jax.lax.conv_general_dilated_p.abstract_eval)
+ad.defjvp(
+    _depthwise,
+    lambda tangent, x, kernel, **options: _depthwise.bind(tangent, kernel, **options),
+    lambda tangent, x, kernel, **options: _depthwise.bind(x, tangent, **options),
+)
+ad.primitive_transposes[_depthwise] = _transpose
+batching.primitive_batchers[_depthwise] = _batch
+mlir.register_lowering(_depthwise, mlir.lower_fun(_in_xla, multiple_results=False))
+mlir.register_lowering(_depthwise, _lower_for_cpu, platform="cpu")

@@ -1,0 +1,290 @@
+"""Exact integer matrix products, and integer codes packed into bytes.
+
+A quantized tensor is integer codes q times a scale, and a quantized product is always
+
+    scale * (q_x . q_w),
+
+never (scale_x q_x) . (scale_w q_w): the sum of integers is exact as long as
+
+    K * max|q_x| * max|q_w| <= L
+
+for K terms and an accumulator that holds all integers up to L: 2^24 in float32, 2^31 - 1 in int32.
+Exact sums do not depend on their order, so training, evaluation and deployment agree bit for bit,
+whichever of these dtypes multiplies.
+
+Codes are packed along the contraction axis of a weight [..., in, out], so that no byte holds codes
+of two output channels.  The layout is a little-endian bit stream: code i of b bits, in two's
+complement, takes the bits i b ... (i + 1) b - 1 of the stream, low bits first, and bit j of the
+stream is bit j mod 8, counted from the lowest, of byte j div 8.  In groups of whole bytes:
+
+    2 bits   4 codes in 1 byte    q0 | q1 << 2 | q2 << 4 | q3 << 6
+    3 bits   8 codes in 3 bytes   q0 | q1 << 3 | ... | q7 << 21, the lowest byte first
+    4 bits   2 codes in 1 byte    q0 | q1 << 4
+    8 bits   1 code in 1 byte     q0
+
+Zero codes fill the last group.  ``jnp.int4`` is never stored: on a CPU it takes a byte for each
+element (jax 0.10.2), and ``numpy.savez`` loses the dtype.
+"""
+
+import functools
+import math
+import operator
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
+from jax.typing import ArrayLike, DTypeLike
+
+BITS = (2, 3, 4, 8)  # widths of codes that `pack` supports
+
+# Up to which magnitudes a dtype and its accumulator hold all integers. The int8 operand +128 does
+# not exist, but a bound of 128 describes the codes -128 ... 127.
+_MAX_OPERAND_AND_SUM = {
+    "float32": (2**24, 2**24),
+    "bfloat16": (2**8, 2**24),
+    "int8": (2**7, 2**31 - 1),
+}
+
+
+def pack(codes: ArrayLike, bits: int, axis: int = -2) -> jax.Array:
+    """Packs signed integer codes into bytes along one axis, as a little-endian bit stream.
+
+    Args:
+        codes: weights [..., in, out] or any other shape; integers in [-2^(bits-1), 2^(bits-1) - 1],
+            of an integer or a floating dtype.  Tracers are not checked: codes out of range then
+            unpack to other values.
+        bits: width of a code, one of 2, 3, 4 and 8.
+        axis: the axis to pack along, by default the contraction axis; -1 for a vector.
+
+    Returns:
+        uint8 array: n codes along `axis` become n * bits / 8 bytes, rounded up to whole groups.
+
+    Example:
+        >>> from gossamer.core.kernels.integers import pack
+        >>> pack(np.array([1, -1, 7]), bits=4, axis=-1).tolist()
+        [241, 7]
+    """
+    _check_bits(bits)
+    axis = _checked_axis(axis, np.shape(codes), "codes")
+    if not isinstance(codes, Tracer):
+        _check_codes(np.asarray(codes), bits)
+    return _pack(jnp.asarray(codes, jnp.int8), bits, axis)
+
+
+def unpack(packed: ArrayLike, bits: int, shape: tuple[int, ...], axis: int = -2) -> jax.Array:
+    """The integer codes that `pack` packed, int8.
+
+    Args:
+        packed: uint8 array from `pack`.
+        bits: width of a code, one of 2, 3, 4 and 8.
+        shape: shape of the codes, which the padded last group leaves ambiguous.
+        axis: the axis of `shape` that was packed.
+
+    Example:
+        >>> from gossamer.core.kernels.integers import unpack
+        >>> unpack(np.array([241, 7], np.uint8), bits=4, shape=(3,), axis=-1).tolist()
+        [1, -1, 7]
+    """
+    _check_bits(bits)
+    shape = tuple(operator.index(size) for size in shape)
+    axis = _checked_axis(axis, shape, "shape")
+    packed = jnp.asarray(packed)
+    expected = (*shape[:axis], _packed_length(shape[axis], bits), *shape[axis + 1 :])
+    if packed.dtype != np.uint8 or packed.shape != expected:
+        raise ValueError(
+            f"`packed` must be uint8 of shape {expected} for {bits}-bit codes of shape {shape} "
+            f"packed along axis {axis}, got {packed.dtype} of shape {packed.shape}; give the bits, "
+            "shape and axis of the call of `pack`."
+        )
+    return _unpack(packed, bits, shape, axis)
+
+
+def max_contraction(max_abs_x: int, max_abs_w: int, dtype: DTypeLike) -> int:
+    """The largest K for which a sum of K products of integers is exact: floor(L / (max|x| max|w|)).
+
+    Float32 sums, also of bfloat16 operands, hold all integers up to L = 2^24, and int32 sums of
+    int8 operands up to L = 2^31 - 1.
+
+    Args:
+        max_abs_x: bound of the magnitudes of the one operand, an integer of at least 1.  For int8,
+            128 stands for the codes -128 ... 127.
+        max_abs_w: bound of the magnitudes of the other operand.
+        dtype: dtype of the operands: float32, bfloat16 or int8.
+
+    Returns:
+        The number of terms K; 0 if a single product may exceed L.
+
+    Example:
+        >>> from gossamer.core.kernels.integers import max_contraction
+        >>> max_contraction(7, 7, jnp.float32)
+        342392
+    """
+    dtype_name = np.dtype(dtype).name
+    if dtype_name not in _MAX_OPERAND_AND_SUM:
+        raise ValueError(
+            f"`dtype` must be float32, bfloat16 or int8, got {dtype_name}; narrower codes are "
+            "multiplied in one of these."
+        )
+    max_operand, max_sum = _MAX_OPERAND_AND_SUM[dtype_name]
+    max_abs_x, max_abs_w = operator.index(max_abs_x), operator.index(max_abs_w)
+    for argument, bound in (("max_abs_x", max_abs_x), ("max_abs_w", max_abs_w)):
+        if not 1 <= bound <= max_operand:
+            raise ValueError(
+                f"`{argument}` must be in [1, {max_operand}], the integers that {dtype_name} holds "
+                f"without gaps, got {bound}; choose a `dtype` that holds these codes."
+            )
+    return max_sum // (max_abs_x * max_abs_w)
+
+
+def integer_matmul(
+    x: ArrayLike, w: ArrayLike, *, max_abs_x: int, max_abs_w: int, dtype: DTypeLike = jnp.float32
+) -> jax.Array:
+    """The product x @ w of integer codes, summed without rounding.
+
+    Operands in float32 and bfloat16 are summed in float32, those in int8 in int32.  All return the
+    exact integers, hence the same bits, where K max|x| max|w| <= 2^24; beyond, only int8 is
+    admitted, whose exact sum is rounded once, to the nearest float32.
+
+    In float32 this differentiates as an ordinary dot; through int8 no gradient flows.
+
+    Args:
+        x: integer-valued codes [..., K] of dtype float32, bfloat16 or int8; K is at most
+            `max_contraction`.
+        w: integer-valued codes [..., K, N] of any of these dtypes; leading axes broadcast as in
+            ``jnp.matmul``.
+        max_abs_x: bound of the magnitudes in `x`; not checked.
+        max_abs_w: bound of the magnitudes in `w`; not checked.
+        dtype: dtype of the operands in the product, float32, bfloat16 or int8; which is fastest
+            depends on the back end and the shape.
+
+    Returns:
+        [..., N] float32.
+
+    Example:
+        >>> from gossamer.core.kernels.integers import integer_matmul
+        >>> x, w = np.full((1, 640), 7, np.int8), np.full((640, 1), -7, np.int8)
+        >>> integer_matmul(x, w, max_abs_x=7, max_abs_w=7, dtype=jnp.bfloat16).tolist()
+        [[-31360.0]]
+    """
+    longest = max_contraction(max_abs_x, max_abs_w, dtype)
+    length = jnp.shape(x)[-1]
+    if length > longest:
+        raise ValueError(
+            f"`x` must have at most {longest} codes along its last axis for exact sums of products "
+            f"up to {max_abs_x} * {max_abs_w} in {np.dtype(dtype).name}, got {length}; use "
+            "`dtype=jnp.int8` or codes of fewer bits, or add the products of shorter slices."
+        )
+    return _matmul(jnp.asarray(x), jnp.asarray(w), np.dtype(dtype))
+
+
+def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
+    """The product of codes of any length: the exact sums, rounded once to float32.
+
+    Deployed codes (of an integer dtype) are multiplied in int8 or bfloat16 on an accelerator, and
+    in float32 on a CPU, where XLA is fastest with that.
+    """
+    largest = max(max_abs_x, max_abs_w)
+    sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
+    plain = functools.partial(sums, dtype=jnp.float32)
+    if not jnp.issubdtype(w.dtype, jnp.integer) or largest > 256:
+        return plain(x, w)
+    narrow = functools.partial(sums, dtype=jnp.int8 if largest <= 128 else jnp.bfloat16)
+    return jax.lax.platform_dependent(x, w, cpu=plain, default=narrow)
+
+
+def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any) -> jax.Array:
+    """The product x @ w, from slices of the contraction axis, each short enough for exact sums."""
+    longest, length = max_contraction(*bounds, dtype), x.shape[-1]
+    parts = [
+        _matmul(
+            x[..., start : start + longest], w[..., start : start + longest, :], np.dtype(dtype)
+        )
+        for start in range(0, max(length, 1), longest)
+    ]
+    total = functools.reduce(jnp.add, parts)
+    # Integers have no NaN; adding zero times the float input propagates it.
+    if dtype == jnp.int8:
+        flaws = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
+        return total + flaws.reshape((1,) * (total.ndim - flaws.ndim) + flaws.shape)
+    if len(parts) > 2 and length * math.prod(bounds) < 2**31:  # floats would round several times
+        whole = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
+        return whole.astype(jnp.float32) + 0 * total
+    return total
+
+
+def _check_bits(bits: int) -> None:
+    if bits not in BITS:
+        raise ValueError(f"`bits` must be one of {BITS}, got {bits}.")
+
+
+def _checked_axis(axis: int, shape: tuple[int, ...], argument: str) -> int:
+    if not -len(shape) <= axis < len(shape):
+        raise ValueError(
+            f"`axis` must be an axis of `{argument}` with shape {shape}, got {axis}; for a vector "
+            "use axis=-1."
+        )
+    return axis % len(shape)
+
+
+def _check_codes(codes: np.ndarray, bits: int) -> None:
+    """Refuses codes that are not whole numbers in the signed range of `bits` bits."""
+    if not codes.size:
+        return
+    low, high = -(2 ** (bits - 1)), 2 ** (bits - 1) - 1
+    wrong = [value for value in (codes.min(), codes.max()) if not low <= value <= high]
+    if not wrong and not jnp.issubdtype(codes.dtype, jnp.integer):
+        wrong = codes[codes != np.rint(codes)]
+    if len(wrong):
+        raise ValueError(
+            f"`codes` must be whole numbers in [{low}, {high}] for {bits} bits, got {wrong[0]}; "
+            "round and clip them first, or use more bits."
+        )
+
+
+def _packed_length(length: int, bits: int) -> int:
+    """Bytes of the smallest number of groups, each lcm(8, bits) bits long, that hold the codes."""
+    group = math.lcm(8, bits)
+    return -(-length * bits // group) * group // 8
+
+
+@functools.partial(jax.jit, static_argnames=("bits", "axis"))
+def _pack(codes: jax.Array, bits: int, axis: int) -> jax.Array:
+    """Packs int8 codes of `bits` bits into uint8 along an axis, zero-padded to whole groups."""
+    padding = [(0, 0)] * codes.ndim
+    length = codes.shape[axis]
+    padding[axis] = (0, _packed_length(length, bits) * 8 // bits - length)
+    codes = jnp.pad(codes, padding)
+    # The low bits of a byte in two's complement are the code in two's complement.
+    return _regroup(jax.lax.bitcast_convert_type(codes, jnp.uint8), bits, 8, axis)
+
+
+@functools.partial(jax.jit, static_argnames=("bits", "shape", "axis"))
+def _unpack(packed: jax.Array, bits: int, shape: tuple[int, ...], axis: int) -> jax.Array:
+    fields = jax.lax.slice_in_dim(_regroup(packed, 8, bits, axis), 0, shape[axis], axis=axis)
+    # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
+    return jax.lax.bitcast_convert_type(fields << (8 - bits), jnp.int8) >> (8 - bits)
+
+
+def _regroup(words: jax.Array, width: int, new_width: int, axis: int) -> jax.Array:
+    """Regroups the stream of the `width` low bits of uint8 words into `new_width`-bit words."""
+    head, length, tail = words.shape[:axis], words.shape[axis], words.shape[axis + 1 :]
+    by_bit = (*head, length, width, *tail)
+    places = jax.lax.broadcasted_iota(jnp.uint8, by_bit, axis + 1)
+    # Each bit gets an element of its own, the lowest first; then they are summed in new groups.
+    stream = jnp.broadcast_to(jnp.expand_dims(words, axis + 1), by_bit) >> places & 1
+    stream = stream.reshape(*head, length * width // new_width, new_width, *tail)
+    places = jax.lax.broadcasted_iota(jnp.uint8, stream.shape, axis + 1)
+    return jnp.sum(stream << places, axis + 1, dtype=jnp.uint8)
+
+
+@functools.partial(jax.jit, static_argnames="dtype")
+def _matmul(x: jax.Array, w: jax.Array, dtype: np.dtype) -> jax.Array:
+    # A GPU multiplies float32 in TF32 by default, which rounds operands beyond 2^11.
+    precision = jax.lax.Precision.HIGHEST if dtype == jnp.float32 else None
+    total = jnp.int32 if jnp.issubdtype(dtype, jnp.integer) else jnp.float32
+    product = jnp.matmul(
+        x.astype(dtype), w.astype(dtype), precision=precision, preferred_element_type=total
+    )
+    return product.astype(jnp.float32)

@@ -1,0 +1,125 @@
+"""Codes of 2 to 4 bits with a step for each group, whose products remain int8 products."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .. import calibration
+from ..native.packed_codes import GROUP
+from ..quantizer import Params, Quantizer, positive, with_gradients_of
+from ..quantizers import max_abs
+from ..tensor import Quantized
+
+_MAX_STEP = 15  # so that a code times its step fits a byte
+
+
+@dataclass(frozen=True)
+class Stepped(Quantizer):
+    """Each group of 32 inputs of a channel has its own step, -15 to 15 times the channel's scale.
+
+    The group's largest magnitude gets the lowest code. `codes` returns code times step, which fits
+    int8, so products remain integer products.
+    """
+
+    kind = "stepped"
+    chooses_weights = True
+
+    @property
+    def max_abs_code(self) -> int:
+        """See `Quantizer.max_abs_code`."""
+        return _MAX_STEP * (self.levels + 1)
+
+    def __post_init__(self) -> None:
+        if not 2 <= self.bits <= 4:
+            raise ValueError(
+                "`bits` must be 2 to 4 for a quantizer with a step size per group, got "
+                f"{self.bits}."
+            )
+
+    def codes(self, params: Params, x: jax.Array) -> Quantized:
+        """See `Quantizer.codes`."""
+        rows = self._split(x).mT  # activations come transposed
+        groups = rows.reshape(*rows.shape[:-1], -1, GROUP)  # [..., channels, in / GROUP, GROUP]
+        codes, steps, scale = self._round_groups(jax.lax.stop_gradient(groups), axis=-1)
+        rounded = with_gradients_of(codes * steps, groups * (1 / scale)).reshape(rows.shape)
+        return Quantized(rounded.mT, scale[..., 0].mT, self.bits, self.max_abs_code)
+
+    def split_weight(self, weight: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
+        """Returns codes [..., in, out], steps [..., in / 32, out] and scales [..., 1, out]."""
+        groups = weight.reshape(*weight.shape[:-2], -1, GROUP, weight.shape[-1])
+        codes, steps, scale = self._round_groups(groups, axis=-2)
+        return codes.reshape(weight.shape), steps[..., 0, :], scale[..., 0, :]
+
+    def _round_groups(self, groups: jax.Array, axis: int) -> tuple[jax.Array, jax.Array, jax.Array]:
+        """Returns codes, steps and the channels' scales; rows.h does the same.
+
+        A group lies along `axis`, and the groups of a channel along the axis before it.
+        """
+        low, high = -self.levels - 1, self.levels
+        lowest, highest = _find_extremes(groups, axis)
+        # Taken from the groups' extremes, the scale needs no pass of its own over the array.
+        clip = jnp.maximum(highest, -lowest).max(axis - 1, keepdims=True)
+        scale = positive(clip * (1 / self.max_abs_code))
+        groups, lowest, highest = (x * (1 / scale) for x in (groups, lowest, highest))
+        steps = jnp.clip(jnp.round(jnp.maximum(highest, -lowest) * (1 / -low)), 1, _MAX_STEP)
+        # The lowest code has no positive counterpart. A negative step gives it to a positive
+        # extreme.
+        steps = jnp.where(highest > -lowest, -steps, steps)
+        return jnp.clip(jnp.round(groups * (1 / steps)), low, high), steps, scale
+
+    def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
+        del params
+        clip = calibration.max_clip(jax.lax.stop_gradient(blocked).mT, (-1,)).mT
+        return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels
+
+    def _passes(self) -> bool:
+        return True
+
+
+def _find_extremes(x: jax.Array, axis: int) -> tuple[jax.Array, jax.Array]:
+    """Returns the minimum and the maximum along an axis, which is kept."""
+
+    def in_two_passes() -> tuple[jax.Array, jax.Array]:  # faster on a CPU
+        return x.min(axis), x.max(axis)
+
+    def in_one_pass() -> tuple[jax.Array, jax.Array]:
+        def widen(a: Any, b: Any) -> tuple[jax.Array, jax.Array]:
+            return jnp.minimum(a[0], b[0]), jnp.maximum(a[1], b[1])
+
+        start = np.array(np.inf, x.dtype), np.array(-np.inf, x.dtype)
+        return jax.lax.reduce((x, x), start, widen, [axis % x.ndim])
+
+    lowest, highest = jax.lax.platform_dependent(cpu=in_two_passes, default=in_one_pass)
+    return jnp.expand_dims(lowest, axis), jnp.expand_dims(highest, axis)
+
+
+@dataclass(frozen=True)
+class SingleStep(Stepped):
+    """Weights of 8 bits, whose codes fill their bytes; all groups have the step 1."""
+
+    kind = "single_step"
+    largest: int = 127  # magnitude of a code
+
+    @property
+    def max_abs_code(self) -> int:
+        """See `Quantizer.max_abs_code`."""
+        return self.largest
+
+    def __post_init__(self) -> None:
+        if self.bits != 8:
+            raise ValueError(
+                f"`bits` must be 8 for a quantizer without per-group step sizes, got {self.bits}."
+            )
+
+    def codes(self, params: Params, x: jax.Array) -> Quantized:
+        """See `Quantizer.codes`."""
+        nearest = max_abs(self.largest.bit_length() + 1, self.blocks).codes(params, x)
+        return Quantized(nearest.codes, nearest.scale, self.bits, self.largest)
+
+    def split_weight(self, weight: jax.Array) -> tuple[jax.Array, Any, jax.Array]:
+        """See `Stepped.split_weight`; the steps are None."""
+        nearest = self.codes({}, weight)
+        return nearest.codes, None, nearest.scale

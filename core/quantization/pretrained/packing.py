@@ -1,0 +1,332 @@
+"""Between packed codes and weights that an optimizer trains, in both directions."""
+
+import dataclasses
+from typing import Any, TypeVar, overload
+
+import jax
+import jax.numpy as jnp
+
+from ...guards import user_warnings
+from ...jax_tools.trees import join, named_leaves
+from ...replicas.copies import average_copies
+from .. import qat_transform
+from .._tracing import plan, weights
+from .._tracing.editions import CURRENT_EDITION, find_edition
+from .._tracing.reader import is_stored
+from .._tracing.traced import Clips, as_stored, has_weights, is_weight
+from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
+from ..dequantization import as_floats, warn_of_split_groups
+from ..modules import equinox_modules, frameworks, marks, named_policies
+from ..modules.frameworks import ModuleFunction, as_function
+from ..policy import dequantize_tree, is_quantized
+from ..qat import QuantizedNetwork, find_function
+from ..scaled_weights import as_scaled, share_global_scales
+from . import batch_statistics, packed_layers
+from .network import PretrainedNetwork, describe
+
+Network = TypeVar("Network", bound=PretrainedNetwork)
+
+
+def trainable(params: Any, *, release: str | None = None) -> Any:
+    """Converts packed quantized weights to float parameters that any optimizer can fine-tune.
+
+    Pass the result to the network's `apply`, or to a function wrapped in `deployed`. Before
+    training, the outputs are exactly those of the packed weights. Training can change the quantized
+    values themselves, which `distill` leaves frozen. Afterwards, pack the weights again with
+    `pack_model`.
+
+    Use `trainable` when you start from a packed model, such as the result of `quantize_pretrained`.
+    For quantization-aware training of a float model, `quantize` is recommended; use
+    `straight_through` if you can change only the optimizer, or `fake_quantize` to write your own
+    quantized layers.
+
+    Args:
+        params: the parameters of a `PretrainedNetwork`, a subtree of them, or its `module`.
+        release: pass "0.5.0" for a checkpoint or packed file of that release, in which the
+            quantization range did not grow with the weights. By default, each weight keeps the
+            rules that it was packed with.
+
+    Returns:
+        A pytree or module like `params`, with float arrays in place of each packed weight.
+
+    Example:
+        >>> apply = lambda params, x: x @ params["kernel"]
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
+        >>> small = gossamer.quantize_pretrained(apply, params, batches)
+        >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
+        >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
+    """
+    edition = find_edition(release)
+    if isinstance(function := as_function(params), ModuleFunction):
+        if any(
+            isinstance(x, plan.Parameter) for x in function.library.find_weights(params).values()
+        ):
+            return params  # it is in training already
+        return function.bind(trainable(function.library.take_arrays(params), release=release))
+    if not has_weights(params):
+        raise ValueError(
+            "`params` contains no quantized weights. Pass `trainable` the `.params` of a network "
+            "returned by `quantize_pretrained`, `pack_model` or `load_pretrained`."
+        )
+    if any(map(is_quantized, jax.tree.leaves(params, is_weight))):
+        raise ValueError(
+            "`params` holds the codes of a speech model with a named policy. Convert them with "
+            "the quantized model's `from_float(params)`, or open a recognizer's file with "
+            "`gossamer.speech.load_trainable`."
+        )
+    register_with_flax()
+
+    def unpack(path: Any, leaf: Any) -> Any:
+        if not is_stored(leaf):
+            return leaf
+        # Files of release 0.5.0 do not name their rules.
+        is_older = edition < CURRENT_EDITION.in_files
+        stored = dataclasses.replace(leaf, edition=edition) if is_older else leaf
+        return of_stored(stored, join(path))
+
+    return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)
+
+
+@overload
+def pack_model(model: Network, params: Any = None) -> Network: ...
+@overload
+def pack_model(
+    model: object,
+    params: Any = None,
+    clips: Clips | None = None,
+    *,
+    module: Any = None,
+    variables: Any = None,
+) -> PretrainedNetwork: ...
+def pack_model(
+    model: Any,
+    params: Any = None,
+    clips: Clips | None = None,
+    *,
+    module: Any = None,
+    variables: Any = None,
+) -> PretrainedNetwork:
+    """Packs weights into low-bit storage for inference, after quantization-aware training.
+
+    If the weights have a leading axis of replicas, call `average` first. If they have none, but
+    differ between this process's devices, their mean is packed.
+
+    Args:
+        model: the result of `quantize` or `straight_through`. For parameters from `trainable`, pass
+            the `PretrainedNetwork` or its float function.
+        params: the trained variables. An NNX or Equinox module stores its weights itself, so pass
+            only its ``equinox.nn.State``, if it has one. For `straight_through`, pass the optimizer
+            state, or float parameters such as a moving average.
+        clips: the clipping thresholds of a `QuantizedNetwork`, if its policy has any.
+        module: the trained Linen, NNX or Equinox module, for `straight_through` only. The result
+            then runs that module, and includes the arrays that the optimizer does not see. If you
+            trained the state from ``nnx.split``, first put it back with ``nnx.update``.
+        variables: the trained arrays that `module` does not store itself: Linen's other
+            collections, such as ``{"batch_stats": ...}``, or an ``equinox.nn.State``. Requires
+            `module`.
+
+    Returns:
+        A `PretrainedNetwork` that reproduces the trained model's outputs; an NNX or Equinox module
+        runs in inference mode. If `model` is itself a `PretrainedNetwork`, the result has the same
+        class as `model`.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> small = gossamer.pack_model(model, variables)
+        >>> small.apply(small.params, x).shape
+        (2, 32)
+        >>> small.save("small.safetensors")
+    """
+    is_network = isinstance(model, PretrainedNetwork)
+    rounding = qat_transform.find_rounding(model)
+    if (module is not None and rounding is None) or (module is None and variables is not None):
+        raise ValueError(
+            "`module=` is valid only when `model` is a `straight_through` optimizer, and "
+            "`variables=` is valid only together with `module=`. For other models, pass the "
+            "variables positionally: `pack_model(model, variables)`."
+        )
+    if (of_layers := _pack_layers(model, params, clips)) is not None:
+        return of_layers
+    function, params = _gather_weights(model, params, clips)
+    _check_has_weights(params)
+
+    def pack(path: Any, leaf: Any) -> Any:
+        if isinstance(leaf, int | float):
+            return jnp.asarray(leaf)
+        if not is_trainable(leaf):
+            return as_stored(leaf)
+        _check_is_finite(leaf, join(path))
+        return weights.for_inference(leaf.round(), join(path))
+
+    params = jax.tree.map_with_path(pack, params, is_leaf=is_weight)
+    params = _restore_dtypes(model, params)
+    if module is not None:
+        function, params = frameworks.complete_variables(module, params, variables)
+        params = average_copies(params)  # such as batch statistics
+        batch_statistics.log_if_initial(params)
+    batch_statistics.log_extra_axis(params)
+    if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
+        rounding.log_unseen_arrays()
+    packed = describe(frameworks.for_inference(function), params)
+    if not is_network:
+        return packed
+    report = dataclasses.replace(packed.report, logits=model.report.logits)
+    return dataclasses.replace(model, params=packed.params, report=report)
+
+
+def round_weights(model: Any, params: Any = None, clips: Clips | None = None) -> Any:
+    """Returns a model's quantized weights as float arrays, for use in the original float model.
+
+    After training with `q4_0`, pass these weights to the standard llama.cpp or ONNX Runtime
+    converter, which recovers the trained quantized values from them. Weights trained with other
+    policies, and weights from `quantize_pretrained`, do not lie on those converters' quantization
+    grid; export them with `quantized_weights`.
+
+    Args:
+        model: the trained model or optimizer, as for `pack_model`. A `PretrainedNetwork` can be
+            passed without `params`.
+        params: the trained variables or optimizer state, as for `pack_model`.
+        clips: the clipping thresholds, as for `pack_model`.
+
+    Returns:
+        The parameters or variables with their original pytree structure, shapes and dtypes, without
+        clipping thresholds. For NNX and Equinox, a float copy of the module. The float model does
+        not quantize activations.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32), gossamer.q4_0()), jnp.ones((2, 64))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> rounded = gossamer.round_weights(model, variables)
+        >>> nn.Dense(32).apply(rounded, x).shape
+        (2, 32)
+    """
+    if (of_layers := _pack_layers(model, params, clips)) is not None:
+        return {"params": dequantize_tree(of_layers.params["params"])}
+    function, params = _gather_weights(model, params, clips)
+    _check_has_weights(params)
+    warn_of_split_groups(params)
+    floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
+    if isinstance(function, ModuleFunction):
+        return function.library.copy_in_float(function.module, floats)
+    return _restore_dtypes(model, floats)
+
+
+def quantized_weights(model: Any, params: Any = None) -> Any:
+    """Returns a model's quantized values and scales, for export to another runtime.
+
+    Args:
+        model: the result of `quantize` or `straight_through`, with the `int4`, `mxfp4`, `nvfp4` or
+            `q4_0` policy; or the result of `quantize_pretrained` with one of them.
+        params: the trained variables, or the optimizer state for `straight_through`. Omit it for an
+            NNX or Equinox module, which stores its weights itself, and for a `PretrainedNetwork`.
+
+    Returns:
+        The parameter pytree, with a `ScaledWeight` in place of each quantized weight. For an NNX or
+        Equinox module, a dictionary keyed by parameter path.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32), gossamer.int4()), jnp.ones((2, 256))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> kernel = gossamer.quantized_weights(model, variables)["params"]["kernel"]
+        >>> kernel.values.shape, kernel.scales.shape
+        ((32, 256), (32, 2))
+    """
+    _, params = _gather_weights(model, params, None)
+    _check_has_weights(params)
+    for name, weight in named_leaves(params, is_weight):
+        if is_weight(weight):
+            _check_is_finite(weight, name)
+
+    def convert(path: Any, leaf: Any) -> Any:
+        return as_scaled(leaf, join(path)) if is_weight(leaf) else leaf
+
+    return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
+
+
+def _pack_layers(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
+    """Packs a model that follows one of its named policies; returns None for any other model."""
+    if isinstance(model, packed_layers.PackedLayers):
+        model, params = model.module, model.params if params is None else params
+    module = named_policies.find_quantized(model)
+    return None if module is None or clips else packed_layers.pack(module, params or {})
+
+
+def _check_is_finite(weight: Any, name: str) -> None:
+    if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(weight)):
+        raise ValueError(
+            f"{name} is not finite, so training has probably diverged. Train again with a lower "
+            "learning rate."
+        )
+
+
+def _restore_dtypes(model: Any, params: Any) -> Any:
+    """Undoes that `straight_through` keeps parameters of half precision in float32."""
+    rounding = qat_transform.find_rounding(model)
+    return params if rounding is None else rounding.restore_dtypes(params)
+
+
+def _check_has_weights(params: Any) -> None:
+    if not has_weights(params):
+        raise ValueError(
+            "found no quantized weights in `params`. Pass the model that `quantize` returned, "
+            "together with its trained variables."
+        )
+
+
+def _check_is_one_replica(params: Any) -> None:
+    """Refuses stacked results of `trainable`; other weights' shapes are checked by their plan."""
+    for weight in filter(is_trainable, jax.tree.leaves(params, is_trainable)):
+        if isinstance(weight.rounding, Grid) and weight.weight_clips["scale"].ndim > 1:
+            raise ValueError(
+                "`params` has a leading axis that the result of `trainable` did not have. If it "
+                "indexes replicas, average them with `gossamer.average`."
+            )
+
+
+def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+    """Returns a model's float function, and the replicas' mean weights with their rounding."""
+    function, params = attach_roundings(model, params, clips)
+    _check_is_one_replica(params)
+    return function, average_copies(params)
+
+
+def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+    """Returns a model's float function, and its parameters with LoRA merged and roundings known."""
+    if isinstance(model, QuantizedNetwork):
+        quantized = find_function(model)
+        return quantized.function, quantized.attach_roundings(params, clips)
+    if clips:
+        raise ValueError(
+            "`clips` is valid only for a function wrapped by `quantize`. A module stores its "
+            "clipping thresholds with its parameters, so omit `clips`."
+        )
+    if isinstance(model, PretrainedNetwork):
+        return model.function, model.params if params is None else params
+    if (rounding := qat_transform.find_rounding(model)) is not None:
+        return rounding.function, rounding.read_state(params)
+    function = as_function(model)
+    if not isinstance(function, ModuleFunction):
+        return function, frameworks.attach_roundings(model, params)
+    if has_weights(params):
+        return function, params
+    if equinox_modules.is_state(params):
+        function = function.with_state(params)
+    elif params is not None:
+        raise ValueError(
+            "`params` cannot be used with an NNX or Equinox module, which stores its weights "
+            "itself. Update the module with the trained weights, and omit `params`."
+        )
+    elif function.library is equinox_modules and equinox_modules.has_state(function.module):
+        user_warnings.warn(
+            "The module keeps its statistics in an `equinox.nn.State` that was not passed, so they "
+            "will be missing from the saved file. Use `pack_model(model, state)`."
+        )
+    found = function.library.find_weights(function.module)
+    trained = plan.attach_roundings(found)
+    marks.warn_of_added_layers(found)
+    return function, function.take_arrays() | trained

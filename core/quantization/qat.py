@@ -1,0 +1,380 @@
+"""Quantizes an unmodified JAX function, by replacing its matmuls with integer matmuls.
+
+`quantize` traces the function and interprets its jaxpr. Wherever a weight that the policy selects
+multiplies an activation, both operands are quantized and multiplied as integers. The weight may be
+transposed, reshaped or sliced first. All other operations run unchanged, so Flax, Equinox and plain
+JAX models need no special layers. The granularity ``CHANNEL`` means one scale for each output
+feature of a matmul, for each row of an embedding table, and for each token of an activation.
+
+    network = quantize(apply, policy)
+    outputs = network(params, inputs)
+
+A policy that learns clipping thresholds ("clips") needs explicit state instead:
+
+    clips = network.init(params, inputs)               # calibrates the thresholds on a batch
+    outputs = network.apply(params, clips, inputs)     # differentiable, for training
+    weights = network.deploy(params, clips, inputs)    # packed weights, which `apply` also accepts
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Protocol, TypeVar, overload
+
+import jax
+
+from ..jax_tools.trees import join, named_leaves
+from . import _serialization
+from ._tracing import activations, candidates, eager
+from ._tracing.arguments import is_array
+from ._tracing.call import run_call
+from ._tracing.editions import Edition, find_edition
+from ._tracing.plan import Parameter, Plan, needs_clips
+from ._tracing.stored import Stored as Stored
+from ._tracing.stored import attach_clips
+from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
+from ._tracing.trainable import Recipe, Trainable
+from .audit import site_of
+from .modules import frameworks, named_policies
+from .policy import Policy, low_bits
+
+_serialization.register()
+
+LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # a released name
+
+
+@dataclasses.dataclass(frozen=True)
+class QuantizedNetwork(Sequence[Callable[..., Any]]):
+    """The result of `quantize` for a function. Call it like the original function.
+
+    If the policy learns clipping thresholds, use the three fields instead, which take and return
+    these thresholds as `clips`, and pass further arguments on to the function.
+
+    The first call fixes which weights are quantized, and along which axes. Later calls and
+    `pack_model` follow that decision. For modules, the decisions are also kept in a process-wide
+    registry, so that an equal module can be packed without being called.
+
+    Example:
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
+        >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
+        >>> jax.jit(network)(params, x).shape
+        (2, 32)
+        >>> network.apply(params, network.init(params, x), x).shape
+        (2, 32)
+    """
+
+    init: Callable[..., Clips]
+    """``init(params, *inputs) -> clips`` calibrates the clipping thresholds on a batch."""
+    apply: Callable[..., Any]
+    """``apply(params, clips, *inputs)`` runs the function with integer matmuls."""
+    deploy: Callable[..., Any]
+    """``deploy(params, clips, *inputs) -> params`` replaces the weights with packed integers."""
+
+    def __call__(self, params: Any, /, *inputs: Any, **keywords: Any) -> Any:
+        """Runs the function with integer matmuls."""
+        return find_function(self).call(params, inputs, keywords)
+
+    def __repr__(self) -> str:
+        if not isinstance(quantized := getattr(self.apply, "__self__", None), QuantizedFunction):
+            return f"QuantizedNetwork{self[:]}"
+        return f"quantize({quantized.function!r}, {quantized.plan.describe_bits()!r})"
+
+    # It acts like the NamedTuple of earlier releases. `jax.jit` does not accept a callable tuple.
+    _fields: ClassVar[tuple[str, ...]] = ("init", "apply", "deploy")
+
+    def __getitem__(self, index: Any) -> Any:
+        return (self.init, self.apply, self.deploy)[index]
+
+    def __iter__(self) -> Iterator[Callable[..., Any]]:
+        return iter(self[:])
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+    def _asdict(self) -> dict[str, Callable[..., Any]]:
+        return dict(zip(self._fields, self, strict=True))
+
+    def _replace(self, **changes: Callable[..., Any]) -> "QuantizedNetwork":
+        return dataclasses.replace(self, **changes)
+
+
+class _DataclassModule(Protocol):
+    """Describes a Linen or Equinox module to the type checker."""
+
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _NnxModule(Protocol):
+    """Describes an NNX module to the type checker."""
+
+    def set_attributes(self, *filters: Any, **attributes: Any) -> Any: ...
+
+
+Module = TypeVar("Module", bound=_DataclassModule | _NnxModule)
+
+
+@overload
+def quantize(
+    function: Module,
+    policy: Policy | str | None = None,
+    *,
+    weight_bits: int | None = None,
+    activation_bits: int | None = None,
+    keep: str | None = None,
+    lora: bool | None = None,
+    sites: Callable[[str], str] = site_of,
+    release: str | None = None,
+) -> Module: ...
+@overload
+def quantize(
+    function: Callable[..., Any],
+    policy: Policy | None = None,
+    *,
+    weight_bits: int | None = None,
+    activation_bits: int | None = None,
+    keep: str | None = None,
+    lora: bool | None = None,
+    sites: Callable[[str], str] = site_of,
+    release: str | None = None,
+) -> QuantizedNetwork: ...
+def quantize(
+    function: Any,
+    policy: Policy | str | None = None,
+    *,
+    weight_bits: int | None = None,
+    activation_bits: int | None = None,
+    keep: str | None = None,
+    lora: bool | None = None,
+    sites: Callable[[str], str] = site_of,
+    release: str | None = None,
+) -> Any:
+    """Wraps a module or function for quantization-aware training (QAT).
+
+    This is the recommended way to do QAT. The forward pass uses quantized weights and activations,
+    while any optimizer trains the underlying float parameters. The alternatives are for special
+    cases:
+
+    - `straight_through` wraps the optimizer instead of the model. Use it for weight-only QAT when
+      you cannot change the model.
+    - `trainable` fine-tunes a model whose weights are already packed.
+    - `fake_quantize` is a building block that quantizes a parameter pytree, for writing your own
+      quantized layers.
+
+    For post-training quantization, use `quantize_pretrained` or the ``gossamer quantize`` command.
+
+    Args:
+        function: a Flax Linen, Flax NNX or Equinox module, or a function ``(params, *inputs)``.
+        policy: the rules that assign quantizers to parameters, by path, and to their input
+            activations. Defaults to `low_bits` with the next three arguments, which cannot be
+            combined with `policy`. `speech.Transducer`, `speech.AcousticModel` and
+            `speech.LanguageModel` also accept the name of one of the papers' policies, such as
+            "int4_bac"; their `named_policies` lists all names.
+        weight_bits: the bit width of weights: 2, 3, 4 (the default) or 8.
+        activation_bits: the bit width of activations: 2, 3, 4, 8 (the default), or 32 to leave them
+            in float. Layers with 8-bit weights use at least 8-bit activations.
+        keep: a regular expression for the full paths of parameters that stay in float. Routers of
+            experts stay in float anyway.
+        lora: whether to merge each LoRA adapter into its base weight and quantize the sum, both in
+            training and when saving. By default, all adapters that can be merged are, and a log
+            message names the others; with True, these are errors or warnings. False treats adapters
+            like any other weights, for a model that is deployed without merging them.
+        sites: a function that maps a weight's path to its activation site, the name by which
+            `policy` refers to the layer's input. By default, the last path component is replaced
+            with "input". Weights that would then share a site, as with PyTorch's dotted names, get
+            separate sites: "a.b/input" for "a.b.weight".
+        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.10.0":
+            that release, whose rules for choosing and grouping weights then apply.
+
+    Returns:
+        For a module, a quantized copy that is an instance of the module's class, with the same
+        parameters and methods. If the policy learns clipping thresholds, Linen's `init` adds them
+        to the variables, and ``from_float(variables, *inputs)`` to float variables that are trained
+        already; both start them from the given batch. For NNX and Equinox, ``init(*inputs)``
+        returns a copy that contains them. For a function, a `QuantizedNetwork` with the same call
+        signature. After training, pass either result to `pack_model` for deployment.
+
+    Raises:
+        ValueError: if a policy rule matches no parameter or activation site, or selects a parameter
+            that is not used in a matmul, convolution or embedding lookup. This error can be
+            deferred until the model is called.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
+        >>> variables = model.init(jax.random.key(0), x)
+        >>> model.apply(variables, x).shape
+        (2, 32)
+    """
+    options = {"weight_bits": weight_bits, "activation_bits": activation_bits, "keep": keep}
+    given: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
+    is_name = isinstance(policy, str) and bool(named_policies.list_policies(function))
+    if policy is None:
+        policy = low_bits(**given)
+    elif not isinstance(policy, Policy) and not is_name:
+        raise TypeError(
+            f"`policy` must be a `Policy`, got {policy!r}. To set the bit width, use the keyword "
+            "argument `weight_bits=`. Only gossamer's speech models have named policies."
+        )
+    elif given:
+        raise ValueError(
+            f"cannot pass both `policy` and `{next(iter(given))}`, which only configures the "
+            "default policy. Remove one of the two arguments."
+        )
+    if (module := named_policies.quantize(function, policy)) is not None:
+        return module
+    assert isinstance(policy, Policy)
+    edition = find_edition(release)
+    plan = Plan(policy, sites, edition=edition)
+    plan.choose_lora(lora)
+    if (module := frameworks.quantize_module(function, plan)) is not None:
+        return module
+    if isinstance(function, QuantizedNetwork):
+        raise TypeError(
+            "the function is quantized already. Pass the original float function to `quantize`."
+        )
+    if isinstance(function, type) or not callable(function):
+        raise TypeError(
+            "`function` must be a module instance or a function with the signature "
+            f"`(params, *inputs)`, got {function!r:.80}."
+        )
+    quantized = QuantizedFunction(function, policy, sites, edition)
+    quantized.plan.lora = plan.lora
+    network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
+    # `jax.jit` resolves `static_argnames` with `inspect.signature`, which follows this attribute.
+    object.__setattr__(network, "__wrapped__", function)
+    return network
+
+
+def find_function(network: QuantizedNetwork) -> "QuantizedFunction":
+    """Returns the object whose methods are a network's `init`, `apply` and `deploy`."""
+    return getattr(network.apply, "__self__")  # noqa: B009, its declared type has no such attribute
+
+
+@dataclasses.dataclass(eq=False)
+class QuantizedFunction:
+    """Implements a `QuantizedNetwork`, and records the decisions that `pack_model` needs."""
+
+    function: Callable[..., Any]
+    policy: Policy
+    sites: Callable[[str], str]
+    edition: Edition
+    _has_clips: bool = False
+    closed_over_shapes: Sequence[tuple[int, ...]] = ()  # of float arrays in the closure
+
+    @functools.cached_property
+    def plan(self) -> Plan:
+        """The quantizer and layout that the calls so far have chosen for each weight."""
+        return Plan(self.policy, self.sites, edition=self.edition)
+
+    def call(self, params: Any, inputs: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
+        """See `QuantizedNetwork.__call__`."""
+        try:
+            traced = self._trace(params, {}, inputs, keywords)
+        except NEEDS_VALUES:
+            if not eager.is_eager() or self.plan.merges_lora:
+                raise
+            return self._call_eagerly(params, inputs, keywords)
+        for name, recipe in traced.recipes.items():
+            if needs_clips(recipe, traced.types[name]):
+                raise ValueError(
+                    f"the policy learns clipping thresholds for {name}. Use "
+                    "`clips = network.init(params, x)`, then `network.apply(params, clips, x)`."
+                )
+        return traced.apply({})
+
+    def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
+        """See `QuantizedNetwork.init`."""
+        self.plan.constants = candidates.find_constants(_name_arrays(params))
+        traced = self._trace(params, None, inputs, keywords, is_init=True)
+        self.closed_over_shapes = traced.list_closed_over_shapes()
+        clips = traced.calibrate()
+        self._has_clips |= bool(clips)
+        return clips
+
+    def apply(self, params: Any, clips: Clips, *inputs: Any, **keywords: Any) -> Any:
+        """See `QuantizedNetwork.apply`."""
+        return self._trace(params, clips, inputs, keywords).apply(clips)
+
+    def deploy(self, params: Any, clips: Clips, *inputs: Any, **keywords: Any) -> Any:
+        """See `QuantizedNetwork.deploy`."""
+        return self._trace(params, clips, inputs, keywords).deploy(clips)
+
+    def attach_roundings(self, params: Any, clips: Clips | None) -> Any:
+        """Wraps each quantized weight in a `Trainable`, with its quantizer and its thresholds."""
+        if not self.plan.has_decisions and not has_weights(params):
+            raise ValueError(
+                "cannot tell which weights to quantize, because no call has shown yet how the "
+                "function uses them. Call `network.init(params, x)` first."
+            )
+        if clips is None and self._has_clips:
+            raise ValueError(
+                "the policy learns clipping thresholds, but `clips` was not passed. Use "
+                "`pack_model(network, params, clips)`."
+            )
+        known = clips or {}
+        shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
+        if self.plan.has_decisions:
+            self.plan.complete(shapes)
+            self.plan.examine(_name_arrays(params), again=True)
+        merged = self.plan.merge_adapters(_name_arrays(params))
+
+        def attach(path: Any, leaf: Any) -> Any:
+            if isinstance(leaf, Stored):
+                return attach_clips(leaf, known.get(leaf.site, {}))
+            name = join(path)
+            leaf = merged.get(name, leaf)
+            recipe = self.plan.find(name, shapes[name]) if name in shapes else None
+            if not isinstance(recipe, Recipe):
+                return leaf
+            # A call that used more weights may have stored the thresholds under a per-weight name.
+            sites = recipe.site, activations.own_site(name), self.sites(name)
+            of_inputs = next(filter(None, map(known.get, sites)), {})
+            return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
+
+        return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
+
+    def _trace(
+        self, params: Any, clips: Clips | None, inputs: Any, keywords: Any, *, is_init: bool = False
+    ) -> Traced:
+        """Traces a call, and records in the plan how that call quantizes each weight."""
+        plan = self.plan
+        traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
+        is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
+        if not has_weights(params):
+            plan.check(traced.types)
+        for name, parameter in traced.types.items():
+            plan.note_small(name, parameter)
+        is_first_call = bool(traced.decisions) and not plan.has_decisions
+        if is_first_call:
+            traced.warn_of_closure()
+        plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
+        if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
+            plan.log_hidden_uses(traced.survey, {name: name for name in traced.types})
+        plan.examine(_name_arrays(params))
+        plan.is_provisional = is_provisional
+        self._has_clips |= bool(clips)
+        return traced
+
+    def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:
+        """Runs a function that cannot be traced, because its Python code reads array values."""
+        quantized = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
+        if not quantized:
+            self.plan.check(_name_arrays(params))
+        self.plan.is_provisional = False
+
+        def run(_: Any, arrays: Mapping[str, Any]) -> Any:
+            given = jax.tree.map_with_path(
+                lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
+            )
+            return self.function(given, *inputs, **keywords)
+
+        return run_call(quantized | self._find_parameters(params), (inputs, keywords), run)
+
+    def _find_parameters(self, params: Any) -> dict[str, Parameter]:
+        """Returns, by path, the float weights that the policy selects for quantization."""
+        covered = {name: x for name, x in _name_arrays(params).items() if self.plan.covers(name, x)}
+        return {name: Parameter(x, self.plan, name, {}) for name, x in covered.items()}
+
+
+def _name_arrays(params: Any) -> dict[str, Any]:
+    return {name: leaf for name, leaf in named_leaves(params, is_weight) if is_array(leaf)}

@@ -1,0 +1,451 @@
+"""Fake quantization of weights as an optax transform, which needs no change to the model.
+
+The training loop's parameters hold the quantized weights Q(w), stored as floats, so the gradient g
+is computed at Q(w). The optimizer state holds the full-precision weights w. The straight-through
+estimator applies g to w:
+
+    w <- w + optimizer(g, w),        update = Q(w) - params
+
+`_Transform.update` implements these equations. Everything that the wrapped optimizer does, such as
+weight decay or gossip, acts on w. Q is the same quantization as in `quantize`; see `quantizer`.
+
+References:
+    M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
+        binary weights during propagations", 2015, arXiv:1511.00363.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Sequence
+from types import FrameType
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from ..guards import user_warnings
+from ..jax_tools import trees
+from ..mesh_nodes.paths import as_path
+from ..mesh_nodes.state import is_per_node
+from ..replicas import chain_order, outer_loop
+from ._tracing.lora import merge as merge_adapters
+from ._tracing.reader import is_stored
+from ._tracing.recipes import abridge
+from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
+from .dequantization import as_floats, warn_of_split_groups
+from .policy import Policy, low_bits
+from .qat import find_function, quantize
+
+# Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
+# from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
+_SAME_ROUNDING = 1e-5
+_MAP_THE_FUNCTION = (
+    "pass `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
+    "and `update` outside `shard_map`"
+)
+
+
+class StraightThroughState(NamedTuple):
+    """State of `straight_through`."""
+
+    step: jax.Array  # [] int32: the number of updates so far
+    float_params: Any  # all parameters, unquantized, in float32 or wider
+    inner_state: optax.OptState  # the wrapped optimizer's state
+
+
+def straight_through(
+    optimizer: optax.GradientTransformation | optax.MultiSteps,
+    function: Callable[..., Any],
+    *inputs: Any,
+    policy: Policy | None = None,
+    lora: bool | None = None,
+    release: str | None = None,
+) -> optax.GradientTransformationExtraArgs:
+    """Wraps an optimizer for weight-only quantization-aware training (QAT).
+
+    The optimizer state holds a float32 copy of all parameters. Each update trains it, and sets
+    the model's weights to its quantized values, stored as floats. Make this the outermost
+    transform, around any gradient compression or gossip. After training,
+    ``pack_model(tx, opt_state)`` packs the model for deployment, and
+    ``round_weights(tx, opt_state)`` returns the quantized weights as floats.
+
+    Use `straight_through` when you can change the optimizer but not the model. Otherwise `quantize`
+    is recommended, and can also quantize activations. To fine-tune weights that are already packed,
+    use `trainable`. To write your own quantized layers, use `fake_quantize`.
+
+    The first update starts from the `params` passed to it. Later updates overwrite any change made
+    to a quantized weight outside the optimizer, so always restore the optimizer state together with
+    the parameters.
+
+    Args:
+        optimizer: the optimizer to wrap. It receives the gradients evaluated at the quantized
+            weights, and the float weights as `params`.
+        function: the model or its loss, as a function ``(params, *inputs)``. It is only traced, to
+            find the weights to quantize and their input axes.
+        *inputs: example values for the remaining arguments of `function`.
+        policy: a weight-only policy without learned clipping thresholds, such as `q4_0`. Defaults
+            to ``low_bits(activation_bits=32)``.
+        lora: whether to merge LoRA adapters, as in `quantize`. A base weight W then holds
+            ``Q(W + A B) - A B``, so that the model multiplies the quantized sum.
+        release: only for an optimizer state of an earlier release; see `quantize`.
+
+    Returns:
+        A gradient transformation whose ``update`` requires `params`. Its state holds the float
+        weights in `float_params`.
+
+    Example:
+        >>> loss = lambda params, rows: jnp.mean((rows @ params["kernel"] - rows) ** 2)
+        >>> start = {"kernel": jnp.zeros((32, 32))}
+        >>> rows = jax.random.normal(jax.random.key(0), (512, 32))
+        >>> tx = gossamer.straight_through(optax.adam(1e-2), loss, rows)
+        >>> @jax.jit
+        ... def step(params, state):
+        ...     updates, state = tx.update(jax.grad(loss)(params, rows), state, params)
+        ...     return optax.apply_updates(params, updates), state  # rounded
+        >>> params, state = start, tx.init(start)
+        >>> for _ in range(400):
+        ...     params, state = step(params, state)
+        >>> print(f"loss {loss(start, rows):.1f} -> {loss(params, rows):.1f}")
+        loss 1.0 -> 0.0
+        >>> gossamer.pack_model(tx, state).report.bits
+        {'kernel': 4}
+
+    References:
+        M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
+            binary weights during propagations", 2015, arXiv:1511.00363.
+    """
+    if isinstance(function, Policy) or not callable(function):
+        raise TypeError(
+            "`function` must be the model or its loss, as a callable `(params, *inputs)`, got "
+            f"{function!r:.80}. Use `straight_through(optimizer, apply, x, policy=...)`."
+        )
+    if any(isinstance(x, Policy) for x in inputs):
+        raise TypeError(
+            "`straight_through` got a `Policy` as a positional argument, where it expects example "
+            "inputs for `function`; write `policy=` to pass it by keyword."
+        )
+    policy = low_bits(activation_bits=32) if policy is None else policy
+    if not isinstance(policy, Policy):
+        raise TypeError(f"`policy` must be a `Policy`, such as `q4_0()`, got {policy!r:.80}.")
+    if any(quantizer is not None for _, quantizer in policy.activations):
+        raise ValueError(
+            "`policy` must leave activations in float, because `straight_through` wraps the "
+            "optimizer and can quantize only weights. Use `low_bits(activation_bits=32)` or "
+            "`q4_0()`, or apply `quantize` to the model to quantize activations too."
+        )
+    if isinstance(optimizer, optax.MultiSteps):  # optax's conversion would drop extra arguments.
+        functions: Any = optimizer.init, optimizer.update
+        optimizer = optax.GradientTransformationExtraArgs(*functions)
+    rounding = Rounding(function, inputs, policy, lora, release)
+    transform = _Transform(optax.with_extra_args_support(optimizer), rounding)
+    return optax.GradientTransformationExtraArgs(transform.init, transform.update)
+
+
+class Rounding:
+    """Records how a policy quantizes each parameter, by tracing the model once, on first use.
+
+    Parameters are identified by their order and shapes, not by their paths, because NNX passes
+    differently structured pytrees to `init` and `update`.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        inputs: Sequence[Any],
+        policy: Policy,
+        lora: bool | None,
+        release: str | None,
+    ):
+        self.function, self._inputs = function, inputs
+        # Without the lambda, `quantize` would treat a callable module as a model to copy.
+        network = quantize(lambda *inputs: function(*inputs), policy, lora=lora, release=release)
+        self._quantized = find_function(network)
+        self._like: Any = None  # a pytree of the parameters' shapes and dtypes
+        self._recipes: list[Recipe | Grid | None] = []  # for each array; None keeps it in float
+
+    def attach(self, params: optax.Params) -> Any:
+        """Wraps each weight that is to be quantized in a `Trainable`, which knows its quantizer."""
+        if self._like is None:
+            self._recipes = self._find_recipes(params)
+            self._like = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
+        self._check_shapes(params)
+        arrays, structure = jax.tree.flatten(params)
+        return structure.unflatten(
+            array if recipe is None else Trainable(array, {}, {}, recipe)
+            for array, recipe in zip(arrays, self._recipes, strict=True)
+        )
+
+    def round(self, floats: optax.Params) -> Any:
+        """Returns the values that the model's parameters get for some float parameters."""
+        weights, structure = jax.tree.flatten(self.attach(floats), is_trainable)
+        by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
+        values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
+        adapters = self._quantized.plan.find_adapters()
+        merged = merge_adapters(adapters, values)
+
+        def round_one(name: str, weight: Any) -> jax.Array:
+            if not is_trainable(weight):
+                return weight
+            if name not in adapters:
+                return as_floats(weight)
+            # The model adds the adapter's term again.
+            term = merged[name] - weight.weight
+            return as_floats(dataclasses.replace(weight, weight=merged[name])) - term
+
+        return structure.unflatten(round_one(name, weight) for name, weight in by_name.items())
+
+    def read_state(self, opt_state: optax.OptState) -> Any:
+        """Applies `attach` to the float weights in an optimizer state, or to plain parameters."""
+        states = trees.find(opt_state, StraightThroughState)
+        if len(states) > 1 or not (states or self._may_be_params(opt_state)):
+            raise ValueError(
+                "`params` must be the optimizer's state, containing exactly one `straight_through` "
+                f"state, or the model's float parameters; found {len(states)} such states. Use "
+                "`pack_model(tx, opt_state)`."
+            )
+        # With gossip or local steps under `across_nodes`, average the per-node weights.
+        floats = jax.tree.map_with_path(
+            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x,
+            states[0].float_params if states else opt_state,
+        )
+        if self._like is None:  # Without known shapes, only the step counter reveals replicas.
+            if states and getattr(states[0].step, "ndim", 0):
+                raise ValueError(
+                    "the optimizer state has a leading axis of replicas; average them with "
+                    "`gossamer.average(opt_state)`."
+                )
+            self.attach(floats)
+        arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
+        ranks = [like.ndim for like in jax.tree.leaves(self._like)]
+        if [array.ndim for array in arrays] != ranks:
+            self._check_shapes(floats)
+        # Drop the wrappers around the state's arrays. If `init` saw only shards, the full weights
+        # are quantized as those shards were.
+        return self._quantized.attach_roundings(structure.unflatten(arrays), {})
+
+    def restore_dtypes(self, params: Any) -> Any:
+        """Casts the result of `read_state`, after packing or rounding, to the model's dtypes."""
+
+        def restore(like: Any, leaf: Any) -> Any:
+            if is_stored(leaf):
+                return dataclasses.replace(leaf, dtype=like.dtype)
+            return leaf.astype(like.dtype)
+
+        return jax.tree.map(restore, self._like, params)
+
+    def log_unseen_arrays(self) -> None:
+        """Logs if the function closes over arrays; they may be stale, or mere constants."""
+        if shapes := self._quantized.closed_over_shapes:
+            user_warnings.log(
+                "The function passed to `straight_through` closes over arrays that the optimizer "
+                f"does not see (shapes: {abridge([*map(str, shapes)])}). If they are batch "
+                "statistics or other variables, the packed model lacks their trained values. Use "
+                "`pack_model(tx, opt_state, module=model)`. For Linen, add "
+                '`variables={"batch_stats": ...}`. If you split an NNX module, first call '
+                "`nnx.update(model, state)` with the trained state. Ignore this message if the "
+                "arrays are constants."
+            )
+
+    def _may_be_params(self, tree: Any) -> bool:
+        arrays = jax.tree.leaves(tree)
+        if self._like is not None:
+            return len(arrays) == len(jax.tree.leaves(self._like))
+        return bool(arrays) and all(jnp.issubdtype(jnp.result_type(x), jnp.inexact) for x in arrays)
+
+    def _find_recipes(self, params: optax.Params) -> list[Recipe | Grid | None]:
+        # If only some parameters are complex, those stay unquantized.
+        if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):
+            trees.refuse_complex(params, "`straight_through`")
+        try:
+            clips = self._quantized.init(params, *self._inputs)
+        except NameError as error:
+            if "unbound axis name" not in str(error):
+                raise
+            raise ValueError(
+                "`function`, the model or loss passed to `straight_through`, needs a named axis "
+                "that is not bound where the optimizer traces it. Pass a version without "
+                f"collectives. Alternatively, {_MAP_THE_FUNCTION}."
+            ) from error
+        if clips:
+            raise ValueError(
+                "for `straight_through`, `policy` must have no learned or calibrated clipping "
+                f"thresholds, got one for {min(clips)}. Apply `quantize` to the model instead."
+            )
+        try:
+            weights = self._quantized.attach_roundings(params, clips)
+        except ValueError as error:  # The function used larger weights than those in `params`.
+            raise ValueError(
+                "`function` gathers its weights from shards, but the optimizer needs the full "
+                f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
+            ) from error
+        warn_of_split_groups(weights)
+        leaves = jax.tree.leaves(weights, is_trainable)
+        return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
+
+    def _check_shapes(self, params: optax.Params) -> None:
+        arrays = trees.named_leaves(params)
+        shapes = [like.shape for like in jax.tree.leaves(self._like)]
+        if len(arrays) != len(shapes):
+            raise ValueError(
+                f"this optimizer was initialized with {len(shapes)} parameter arrays, got "
+                f"{len(arrays)}. Create a separate `straight_through` optimizer for each model."
+            )
+        for (name, array), shape, recipe in zip(arrays, shapes, self._recipes, strict=True):
+            if recipe is None or array.shape == shape:
+                continue
+            if array.shape[1:] == shape:
+                remedy = (
+                    "If the leading axis indexes replicas, average them with `gossamer.average`; "
+                    "if it indexes shards, concatenate them"
+                )
+            else:
+                remedy = (
+                    "Call `update` outside `shard_map` for sharded weights, because each weight is "
+                    "quantized as a whole"
+                )
+            raise ValueError(
+                f"{name or 'the weight'} must have the shape {shape} that `straight_through` was "
+                f"initialized with, got {array.shape}. {remedy}."
+            )
+
+
+class _Transform(NamedTuple):
+    """Implements `straight_through`. Bound methods let `find_rounding` recognize the optimizer."""
+
+    inner: optax.GradientTransformationExtraArgs
+    rounding: Rounding
+
+    def init(self, params: optax.Params) -> StraightThroughState:
+        if trees.is_placeholder(params):
+            return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
+        params = jax.tree.map(jnp.asarray, trees.materialize(params))
+        self.rounding.attach(params)
+        # Copy the weights, because a training step may donate both the parameters and the state.
+        floats = jax.tree.map(lambda x: _widen(jnp.copy(x)), params)
+        return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
+
+    def update(
+        self, updates: Any, state: Any, params: Any = None, **extra_args: Any
+    ) -> tuple[Any, StraightThroughState]:
+        if params is None:
+            raise ValueError(
+                "`params` must be given when using `straight_through`: call "
+                "`tx.update(grads, opt_state, params)`."
+            )
+        _check_is_last()
+        params = _take_trained(params, updates)
+        self.rounding.attach(params)  # traces the model, if this process has not called `init`
+        map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
+
+        state = self._widen_state(state)
+        weights = self.rounding.attach(state.float_params)
+        floats = map_weights(functools.partial(_choose_floats, state.step == 0), weights, params)
+        gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
+        changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
+        floats = optax.apply_updates(floats, changes)
+
+        targets = self.rounding.round(floats)
+        updates = map_weights(_find_update, self.rounding.attach(floats), targets, changes, params)
+        step = jnp.asarray(optax.safe_increment(state.step))
+        return updates, StraightThroughState(step, floats, inner_state)
+
+    def _widen_state(self, state: StraightThroughState) -> StraightThroughState:
+        """Converts a stored state of release 0.10.0 or earlier, which widened only the weights."""
+        if not any(map(_is_narrow, jax.tree.leaves(state.float_params))):
+            return state
+        like = jax.eval_shape(self.init, state.float_params)
+        return jax.tree.map(lambda x, new: jnp.asarray(x, new.dtype), state, like)
+
+
+def find_rounding(model: Any) -> Rounding | None:
+    """Returns the `Rounding` of a `straight_through` optimizer, or None for a model."""
+    if not isinstance(model, optax.GradientTransformation | optax.MultiSteps):
+        return None
+    transform = getattr(model.update, "__self__", None)
+    if not isinstance(transform, _Transform):
+        raise TypeError(
+            "`model` is an optimizer, but not the one that `straight_through` returned. Pass the "
+            "result of `straight_through` itself, without the wrappers around it."
+        )
+    return transform.rounding
+
+
+def _take_trained(params: optax.Params, gradients: optax.Updates) -> optax.Params:
+    """Drops the leaves that have no gradient, such as an Equinox module's functions and sizes."""
+
+    def take(gradient: Any, parameter: Any) -> jax.Array | None:
+        return None if gradient is None else jnp.asarray(parameter)
+
+    return jax.tree.map(take, gradients, params, is_leaf=lambda x: x is None)
+
+
+def _is_narrow(array: jax.Array) -> bool:
+    """Tells whether an array would lose small updates, as with bfloat16's 8 bits of precision."""
+    return jnp.issubdtype(array.dtype, jnp.floating) and array.dtype.itemsize < 4
+
+
+def _widen(array: jax.Array) -> jax.Array:
+    return array.astype(jnp.float32) if _is_narrow(array) else array
+
+
+def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) -> jax.Array:
+    """Returns the state's float weight, unless the user has replaced it before the first step."""
+    if not is_trainable(kept):
+        return _choose_unquantized(kept, parameter)
+    given = parameter.astype(kept.weight.dtype)
+
+    def choose_first() -> jax.Array:
+        # After `init`, the user may have quantized the weights, or loaded pretrained weights.
+        rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
+        is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
+        return jnp.where(is_rounded, kept.weight, given)
+
+    # Under `shard_map`, both branches must vary over the same axes, so each reads both arrays.
+    return jax.lax.cond(is_first_step, choose_first, lambda: jnp.where(True, kept.weight, given))
+
+
+def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
+    """Returns the parameter, with the state's further digits unless the user has changed it."""
+    if not _is_narrow(parameter):
+        return parameter
+    given, last_place = _widen(parameter), float(jnp.finfo(parameter.dtype).eps) * jnp.abs(kept)
+    return jnp.where(jnp.abs(given - kept) <= last_place, kept, given)
+
+
+def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
+    """Converts the quantized weight's gradient to the float weight's: zero where it is clipped."""
+    if not is_trainable(weight):
+        return _widen(gradient)
+    gradient = gradient.astype(weight.weight.dtype)
+    if not weight.rounding.quantizer.masks_gradients:
+        return gradient
+
+    def round_floats(floats: jax.Array) -> jax.Array:
+        return as_floats(Trainable(floats, {}, {}, weight.rounding))
+
+    # The clipping thresholds get no gradient, so the Jacobian is diagonal.
+    _, slopes = jax.jvp(round_floats, (weight.weight,), (jnp.ones_like(weight.weight),))
+    return gradient * slopes
+
+
+def _find_update(
+    weight: Any, target: jax.Array, change: jax.Array, parameter: jax.Array
+) -> jax.Array:
+    """Returns the update that takes a parameter to its target, such as Q(w) - params."""
+    if not is_trainable(weight) and not _is_narrow(parameter):
+        return change
+    return target.astype(parameter.dtype) - parameter
+
+
+def _check_is_last() -> None:
+    def changes_updates(frame: FrameType) -> bool:
+        takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
+        return takes_outer_steps or bool(chain_order.list_later_links(frame))
+
+    if any(map(changes_updates, chain_order.callers())):
+        raise ValueError(
+            "`straight_through` must wrap the whole optimizer, but another transform modifies "
+            "its updates, and those changes would not reach the float weights. Move gossip and all "
+            "other transforms inside it: `straight_through(optax.chain(...), ...)`."
+        )

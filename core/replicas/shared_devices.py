@@ -1,0 +1,313 @@
+"""Several learners on each device, which the learners' function does not notice.
+
+With k learners on a device, learner i is number i % k on device i // k. The function is traced for
+one axis of all n learners. Each of its collectives is then replaced by one among a device's own
+learners, which ``jax.vmap`` computes in place, and one between the devices. Only what leaves a
+device is sent: of a ring's shift one array, and of a sum the device's own sum.
+
+No collective may stay untranslated, since it would silently run over the devices in place of the
+learners. Whatever has no translation raises `NotImplementedError`, and `parallelize` then falls
+back to ``jax.vmap``.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.extend import linear_util
+from jax.extend.core import JaxprEqn, jaxprs_in_params
+
+from ..jax_tools import jaxprs
+
+LOCAL_AXIS = "gossamer.on_one_device"
+# Collectives are translated inside these primitives. Others may have rules in Python that run the
+# untranslated code again, as `custom_vmap` does.
+_TRANSPARENT = (jaxprs.CALLS - {jaxprs.CUSTOM_VMAP}) | {
+    "scan",
+    "while",
+    "cond",
+    "custom_linear_solve",
+}
+_REDUCTIONS = ("psum", "pmax", "pmin")
+
+
+def are_shared() -> bool:
+    """Tells whether the learner that is being traced shares its device with others."""
+    try:
+        jax.lax.axis_size(LOCAL_AXIS)
+    except NameError:  # JAX's error for an axis that nothing maps
+        return False
+    return True
+
+
+def map_learners(
+    function: Callable[..., Any], num_learners: int, axis_name: str
+) -> Callable[..., Any]:
+    """Maps a learner's function over a device's arrays [k, ...], inside ``jax.shard_map``."""
+
+    def of_device(*arguments: Any) -> Any:
+        translator = _Translator(axis_name, num_learners, jax.lax.axis_size(axis_name))
+        of_learner = functools.partial(translator.call, function)
+        per_device = num_learners // translator.num_devices
+        mapped = jax.vmap(of_learner, axis_name=LOCAL_AXIS, axis_size=per_device)
+        # Only after `jax.vmap` does a loop show whether its condition depends on the learner.
+        jaxpr, shapes = jax.make_jaxpr(mapped, return_shape=True)(*arguments)
+        return _evaluate(jaxprs.rewrite(jaxpr, translator.synchronize_loop), arguments, shapes)
+
+    return of_device
+
+
+@dataclasses.dataclass(frozen=True)
+class _Translator:
+    """Replaces collectives over the learners by collectives within and between devices."""
+
+    axis_name: str
+    num_learners: int
+    num_devices: int
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Calls a learner's function of arrays, with its collectives translated."""
+        jaxpr, shapes = self._trace(function, self.num_learners, *arguments)
+        return _evaluate(jaxprs.rewrite(jaxpr, self._translate), arguments, shapes)
+
+    def synchronize_loop(self, equation: JaxprEqn) -> JaxprEqn:
+        """Keeps a device from leaving a batched loop while others wait in its collectives."""
+        is_loop = equation.primitive.name == "while"
+        is_batched = is_loop and equation.params["cond_jaxpr"].out_avals[0].shape != ()
+        if is_batched and self._communicates(equation):
+            return self._replace(equation, _loop_in_lockstep)
+        return equation
+
+    def _trace(self, function: Callable[..., Any], axis_size: int, *arguments: Any) -> Any:
+        """Returns a jaxpr and its output shapes; its axis hides the mesh axis of the same name."""
+        axes = [(self.axis_name, axis_size), (LOCAL_AXIS, self.num_learners // self.num_devices)]
+        return jax.make_jaxpr(function, axis_env=axes, return_shape=True)(*arguments)
+
+    def _translate(self, equation: JaxprEqn) -> JaxprEqn:
+        """Translates one equation, whose nested jaxprs are translated already."""
+        name, options = equation.primitive.name, equation.params
+        axes = _list_axes(equation)
+        if self.axis_name in axes:
+            if name not in _RULES or (len(axes) > 1 and name not in _REDUCTIONS):
+                raise _unsupported(f"{name} over the axes {axes}", equation)
+            return self._replace(equation, _RULES[name])
+        if name in jaxprs.CUSTOM_DERIVATIVES:
+            return equation.replace(params=options | self._translate_derivative(options))
+        if name not in _TRANSPARENT and self._communicates(equation):
+            raise _unsupported(f"a collective inside {name}", equation)
+        if any(type(effect).__name__ == "OrderedDebugEffect" for effect in equation.effects):
+            raise _unsupported(f"an ordered {name}", equation)  # JAX allows it on one device only
+        if self._needs_other_mesh(options.get("sharding")):
+            raise _unsupported(f"{name} with a sharding on a different mesh", equation)
+        return equation
+
+    def _needs_other_mesh(self, sharding: Any) -> bool:
+        """Tells whether a sharding constraint asks for more than replication on our devices."""
+        mesh = getattr(sharding, "mesh", None)
+        if not isinstance(mesh, jax.sharding.Mesh):
+            return False
+        return mesh.size != self.num_devices or any(sharding.spec)
+
+    def _communicates(self, equation: JaxprEqn) -> bool:
+        """Tells whether an equation uses the learners' axis anywhere inside it."""
+        # An effect shows the axis even where a primitive keeps its program in no jaxpr.
+        if any(getattr(effect, "name", None) == self.axis_name for effect in equation.effects):
+            return True
+        bodies = jaxprs_in_params(equation.params)
+        return any(self.axis_name in _list_axes(x) for body in bodies for x in jaxprs.walk(body))
+
+    def _replace(self, equation: JaxprEqn, rule: Callable[..., Any]) -> JaxprEqn:
+        # Under `jax.jit` a rule is a single equation, which can stand in for this one.
+        jitted = jax.jit(functools.partial(rule, self.axis_name, equation.params))
+        jaxpr, _ = self._trace(jitted, self.num_devices, *(x.aval for x in equation.invars))
+        (call,) = jaxpr.eqns
+        return equation.replace(primitive=call.primitive, params=call.params, effects=call.effects)
+
+    def _translate_derivative(self, options: dict[str, Any]) -> dict[str, Any]:
+        """Wraps the rules of a custom derivative, which JAX traces only when it needs them.
+
+        That is after the translation if `jax.grad` is applied outside `parallelize`.
+        """
+        wrappers = {
+            "jvp_jaxpr_fun": self._trace_forward_rule,
+            "fwd_jaxpr_thunk": self._trace_forward_rule,
+            "bwd": self._call_backward_rule,
+        }
+        return {
+            key: linear_util.wrap_init(
+                functools.partial(wrappers[key], rule.call_wrapped), debug_info=rule.debug_info
+            )
+            for key, rule in options.items()
+            if key in wrappers
+        }
+
+    def _trace_forward_rule(self, trace_rule: Callable[..., Any], *flags: bool) -> tuple[Any, ...]:
+        """Translates the jaxpr that is the first result of `trace_rule`."""
+        results: list[Any] = []
+        self._trace(lambda: results.extend(trace_rule(*flags)), self.num_learners)
+        jaxpr, *others = results
+        return jaxprs.rewrite(jaxpr, self._translate), *others
+
+    def _call_backward_rule(self, rule: Callable[..., Any], *arguments: Any) -> Any:
+        """Like `call`, for a rule whose arguments and results may be symbolic zeros."""
+        results: list[Any] = []
+
+        def compute_arrays() -> list[jax.Array]:
+            results.append(rule(*arguments))
+            return [x for x in jax.tree.leaves(results) if isinstance(x, jax.Array)]
+
+        arrays = iter(self.call(compute_arrays))
+        return jax.tree.map(lambda x: next(arrays) if isinstance(x, jax.Array) else x, results[0])
+
+
+def _evaluate(jaxpr: Any, arguments: Any, output_shapes: Any) -> Any:
+    results = jaxprs.interpret(jaxpr, jax.tree.leaves(arguments))
+    return jax.tree.structure(output_shapes).unflatten(results)
+
+
+def _list_axes(equation: JaxprEqn) -> list[Any]:
+    """Lists the named and positional axes of a collective."""
+    return jax.tree.leaves(equation.params.get("axis_name", equation.params.get("axes")))
+
+
+def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
+    return NotImplementedError(f"{operation} at {jaxprs.locate(equation)} is not supported")
+
+
+def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
+    """Runs a batched while loop until all learners have finished, as ``jax.vmap`` does."""
+    of_condition, of_body, start = jaxprs.split_while(options, list(operands))
+
+    def check(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
+        (is_running,) = jaxprs.interpret(options["cond_jaxpr"], of_condition + state)
+        is_any_running = jax.lax.pmax(jnp.any(is_running).astype(jnp.int32), axis) > 0
+        return is_any_running, is_running, state
+
+    def advance(carry: Any) -> Any:
+        _, is_running, state = carry
+
+        def select(new: jax.Array, old: jax.Array) -> jax.Array:
+            mask = jax.lax.broadcast_in_dim(is_running, old.shape, range(is_running.ndim))
+            return jax.lax.select(mask, new, old)
+
+        advanced = jaxprs.interpret(options["body_jaxpr"], of_body + state)
+        return check(list(map(select, advanced, state)))
+
+    return jax.lax.while_loop(lambda carry: carry[0], advance, check(start))[2]
+
+
+def _index(axis: str, options: Any = None) -> jax.Array:
+    return jax.lax.axis_index(axis) * jax.lax.axis_size(LOCAL_AXIS) + jax.lax.axis_index(LOCAL_AXIS)
+
+
+def _look_up(table: Sequence[int], index: jax.Array) -> jax.Array:
+    """Returns ``table[index]`` without a constant array, which would be a further operand."""
+    return jnp.stack([np.int32(x) for x in table])[index]
+
+
+def _permute(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    num_devices, k = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
+    own = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
+    # A device has its own arrays, then one of each message, and last the zeros of no sender.
+    rows, row_of_learner = [own], [-1] * (num_devices * k)
+    for source, target in options["perm"]:
+        row_of_learner[target] = source % k
+    for number, pairs in enumerate(_list_messages(options["perm"], k)):
+        sent = [0] * num_devices
+        for source, target in pairs:
+            sent[source // k], row_of_learner[target] = source % k, k + number
+        message = own[_look_up(sent, jax.lax.axis_index(axis))]
+        rows.append(jax.lax.ppermute(message, axis, [(a // k, b // k) for a, b in pairs])[None])
+    rows.append(jnp.zeros_like(own[:1]))
+    return jnp.concatenate(rows)[_look_up(row_of_learner, _index(axis))]
+
+
+def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[int, int]]]:
+    """Groups the pairs that join two devices, so that none sends or receives twice in a group."""
+    messages: list[list[tuple[int, int]]] = []
+    for source, target in pairs:
+        if source // k == target // k:
+            continue
+        for message in messages:
+            if all(a // k != source // k and b // k != target // k for a, b in message):
+                message.append((source, target))
+                break
+        else:
+            messages.append([(source, target)])
+    return messages
+
+
+def _place_in_group(axis: str, groups: Any) -> jax.Array:
+    if groups is None:
+        return _index(axis)
+    places = {learner: place for group in groups for place, learner in enumerate(group)}
+    return _look_up([places[learner] for learner in sorted(places)], _index(axis))
+
+
+def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
+    """Returns the arrays [members, ...] of a learner's group; None is one group of all."""
+    if groups is None:
+        return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
+    if len(set(map(len, groups))) > 1:
+        raise NotImplementedError(
+            f"`axis_index_groups` of different sizes are not supported, got {groups}"
+        )
+    size, by_distance = len(groups[0]), [x]
+    for distance in range(1, size):
+        pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
+        by_distance.append(_permute(axis, {"perm": pairs}, x))
+    return jnp.roll(jnp.stack(by_distance), _place_in_group(axis, groups), axis=0)
+
+
+def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) -> jax.Array:
+    # An inner `jax.vmap` has turned its named axis into a positional one.
+    if other_axes := tuple(other for other in options.get("axes", ()) if other != axis):
+        x = collective(x, other_axes)
+    if groups := options["axis_index_groups"]:
+        return plain(_stack_group(axis, groups, x), axis=0).astype(x.dtype)
+    return collective(collective(x, LOCAL_AXIS), axis)
+
+
+def _gather(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    stacked = _stack_group(axis, options["axis_index_groups"], x)
+    dimension = options["all_gather_dimension"]
+    stacked = jnp.moveaxis(stacked, 0, dimension)
+    return jax.lax.collapse(stacked, dimension, dimension + 2) if options["tiled"] else stacked
+
+
+def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    total, dimension = _RULES["psum"](axis, options, x), options["scatter_dimension"]
+    length = x.shape[dimension] // options["axis_size"]
+    start = length * _place_in_group(axis, options["axis_index_groups"])
+    part = jax.lax.dynamic_slice_in_dim(total, start, length, dimension)
+    return part if options["tiled"] else part.squeeze(dimension)
+
+
+def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    if options["axis_index_groups"]:
+        raise NotImplementedError("`all_to_all` with `axis_index_groups` is not supported")
+    split, joined = options["split_axis"], options["concat_axis"]
+    sizes = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
+    parts = x.reshape(*x.shape[:split], *sizes, -1, *x.shape[split + 1 :])
+    parts = jnp.moveaxis(parts, (split, split + 1), (0, 1))  # [devices, k, ...] by receiver
+    outgoing = jax.lax.all_gather(parts, LOCAL_AXIS, axis=1)  # [devices, senders, receivers, ...]
+    incoming = jax.lax.all_to_all(outgoing, axis, 0, 0)[:, :, jax.lax.axis_index(LOCAL_AXIS)]
+    by_sender = jnp.moveaxis(incoming, (0, 1), (joined, joined + 1))
+    return jax.lax.collapse(by_sender, joined, joined + 3)
+
+
+# Each takes the axis of the devices, the options of the equation, and its operands.
+_RULES: dict[str, Callable[..., jax.Array]] = {
+    "axis_index": _index,
+    "ppermute": _permute,
+    "psum": functools.partial(_reduce, jax.lax.psum, jnp.sum),
+    "pmax": functools.partial(_reduce, jax.lax.pmax, jnp.max),
+    "pmin": functools.partial(_reduce, jax.lax.pmin, jnp.min),
+    "all_gather": _gather,
+    "reduce_scatter": _sum_and_scatter,
+    "all_to_all": _all_to_all,
+}
