@@ -1,6 +1,7 @@
 """The benchmark reads llama.cpp's output, and has stored results for all that it reports."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -26,13 +27,14 @@ def test_running_means_become_the_divergences_of_chunks():
         llama_cpp_programs.parse_divergences("failed to open the logits")
 
 
-def test_the_first_table_of_the_guide_shows_the_stored_results():
+def test_the_manual_shows_the_stored_results():
     stored = json.loads((ROOT / "benchmarks/quantization/llm_formats.json").read_text())
-    guide = (ROOT / "docs/llm_fine_tuning.md").read_text(encoding="utf-8").replace("**", "")
+    page = (ROOT / "docs/experiments/quantization.md").read_text(encoding="utf-8")
+    without_errors = re.sub(r"\*\*|±[\d.]+", "", page)
     for name in gguf_methods.REPORTED["test"]:
         result = stored[f"gpt2, test: {name}"]
         means = [f"{sum(result[text]) / len(result[text]):.3f}" for text in gguf_methods.TEXTS]
-        assert f"| {result['MB']} | {' | '.join(means)} |" in guide, name
+        assert f"| {result['MB']} | {' | '.join(means)} |" in without_errors, name
 
 
 def test_the_examples_calibrate_with_the_reported_amount_of_text():

@@ -56,15 +56,16 @@ def test_the_search_walks_to_the_best_rate_that_does_not_diverge(start):
     assert search_rate(lambda rate: np.nan if rate >= 1e-3 else -rate, start) == 3e-4
 
 
-def test_the_guide_shows_the_stored_results(monkeypatch, capsys):
+def test_the_manual_shows_the_stored_results(monkeypatch, capsys):
     options = ["english-books.txt.xz", "--stored", "--results", str(SCRIPT.with_suffix(".json"))]
-    methods = ["nearest", "calibration", "qat", "calibration+qat"]
-    monkeypatch.setattr(sys, "argv", [SCRIPT.name, *options, "--methods", *methods])
+    monkeypatch.setattr(sys, "argv", [SCRIPT.name, *options])
     runpy.run_path(str(SCRIPT))["main"]()
     rows = [line.strip("| ").split(" | ") for line in capsys.readouterr().out.splitlines()[2:]]
 
-    guide = (ROOT / "docs/quantization.md").read_text(encoding="utf-8").replace("**", "")
-    for setting, title in {"w4": "4-bit weights", "w4a4": "W4A4", "w2": "2-bit weights"}.items():
-        means = [float(row[3].split()[0]) for row in rows if row[0] == setting]
-        assert len(means) >= 3
-        assert f"| {title} | {' | '.join(f'{mean:.2f}' for mean in means)} |" in guide
+    page = (ROOT / "docs/experiments/quantization.md").read_text(encoding="utf-8").replace("**", "")
+    section = page.partition("## QAT against calibration")[2].partition("\n## ")[0]
+    assert len(rows) == 16
+    for setting, method, _, *texts in rows:
+        digits = 2 if setting == "w2" else 3
+        means = [f"{float(text.split()[0]):.{digits}f}" for text in texts]
+        assert f"| {' / '.join(means)} |" in section, (setting, method)
