@@ -89,13 +89,9 @@ def load(model: str) -> tuple[Tree, Tree, Path]:
 
 
 def read_tokens(path: Path, tokenizer: Path) -> np.ndarray:
-    """Returns the tokens of a text file, whatever its encoding and its line ends."""
+    """Returns the tokens of a text file, in any form of Unicode and with any line ends."""
     # A model would learn to predict the carriage returns of Windows.
     text = read_text(path).replace("\r\n", "\n")
-    if "\0" in text:
-        raise ValueError(
-            f"{path} has zero bytes, as UTF-16 without a byte-order mark does; save it as UTF-8."
-        )
     return np.array(Tokenizer.from_file(str(tokenizer)).encode(text).ids, np.int32)
 
 

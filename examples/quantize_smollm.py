@@ -115,8 +115,6 @@ def main() -> None:
     options = parser.parse_args()
     params, tokenizer = load()
     text = read_text(options.text).replace("\r\n", "\n")
-    if "\0" in text:
-        parser.error(f"{options.text} has zero bytes, as UTF-16 does; save it as UTF-8.")
     batches = windows(tokenizer, text[:200_000])[:35]
 
     small = gossamer.quantize_pretrained(apply, params, batches, max_bytes=options.max_bytes)

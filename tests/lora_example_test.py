@@ -218,7 +218,7 @@ def test_little_text_gives_two_batches_and_less_is_refused(example, tmp_path, nu
         example.llama.make_calibration_batches([little, empty], numbers)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
 def test_tokens_depend_on_neither_encoding_nor_line_ends(example, tmp_path, encoding, line_end):
     write_model(tmp_path, example.llama.HUB_NAMES)
@@ -226,14 +226,6 @@ def test_tokens_depend_on_neither_encoding_nor_line_ends(example, tmp_path, enco
     (tmp_path / "text").write_text(text, encoding, newline=line_end)
     expected = tokenizers.Tokenizer.from_file(str(tokenizer)).encode(text).ids
     assert example.llama.read_tokens(tmp_path / "text", tokenizer).tolist() == expected
-
-
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize("text", [TEXT, "Grüße aus Köln"])
-def test_utf_16_without_a_byte_order_mark_is_refused(example, tmp_path, numbers, encoding, text):
-    (tmp_path / "text").write_text(text, encoding)
-    with pytest.raises(ValueError, match=r"save .*UTF-8"):
-        example.llama.read_tokens(tmp_path / "text", numbers)
 
 
 def test_packed_blocks_are_those_that_gguf_decodes(example):

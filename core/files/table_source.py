@@ -43,7 +43,6 @@ def open_source(
     path: str | os.PathLike[str],
     rate_sheet: Callable[[list[Row]], int],
     *,
-    otherwise: str | None = None,
     rules: TableRules = CURRENT_RULES,
 ) -> Delimited | Cells:
     """Reads a file that holds a table.
@@ -52,11 +51,10 @@ def open_source(
         path: the file.
         rate_sheet: how well the rows of a sheet suit the caller. Of a workbook, the visible sheet
             that rates highest is read; of several such, the active one.
-        otherwise: the encoding to assume for text that is not Unicode, if known.
         rules: the rules of the release that began a run on the table.
 
     Raises:
-        ValueError: if the file is damaged, too large or in an unknown encoding.
+        ValueError: if the file is damaged, too large or not Unicode.
     """
     content = text_file.read_bytes(path)
     if content.startswith(_OLD_WORKBOOK):
@@ -65,7 +63,7 @@ def open_source(
         return Cells(_typed_tables.parse_parquet(path, content))
     if content.startswith(_WORKBOOK):
         return _choose_sheet(path, _typed_tables.parse_workbook(path, content), rate_sheet, rules)
-    text = text_file.as_text(path, content, otherwise)
+    text = text_file.as_text(path, content)
     if _JSON.match(text):
         return Cells(_typed_tables.parse_json(path, text))
     if declared := _SEPARATOR_LINE.match(text):

@@ -1,10 +1,9 @@
 """Text files as people save them, and messages that name their lines.
 
-Text is UTF-8, UTF-16 with a byte-order mark, or a code page that `code_pages` detects. Lines end in
-LF, CRLF or CR. A file whose name ends in .gz is decompressed.
+Text is Unicode: UTF-8, UTF-16 or UTF-32. Any other file is refused, since its bytes do not tell
+which letters they stand for. Lines end in LF, CRLF or CR. A name that ends in .gz means gzip.
 """
 
-import codecs
 import gzip
 import os
 import pathlib
@@ -14,24 +13,32 @@ import zlib
 from collections.abc import Sequence
 
 from ..guards import limits, texts
-from . import code_pages
 
 NAMED = 5  # most bad lines that one message lists
 _LISTED = 8  # most line numbers that one note lists
-MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+# How a file begins in each form but plain UTF-8: with a byte-order mark, or with the zero bytes
+# of Latin letters. UTF-32 comes first, because it also begins as UTF-16 does.
+_BEGINNINGS = {
+    "utf-8-sig": rb"\xef\xbb\xbf",
+    "utf-32": rb"\xff\xfe\0\0|\0\0\xfe\xff",
+    "utf-16": rb"\xff\xfe|\xfe\xff",
+    "utf-32-le": rb"([^\0]\0\0\0){2}",
+    "utf-32-be": rb"(\0\0\0[^\0]){2}",
+    "utf-16-le": rb"([^\0]\0){2}",
+    "utf-16-be": rb"(\0[^\0]){2}",
+}
+_REMEDY = "save the file as UTF-8 (in spreadsheets `CSV UTF-8`)"
 
 
 def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
     """Returns the text of a file; one ending in .gz is decompressed.
 
-    A detected code page is reported on standard error, with a sample word.
-
     Args:
         path: the file.
-        otherwise: the encoding to assume for non-Unicode files, if known.
+        otherwise: the encoding that the file's format prescribes, such as Latin-1 for NIST's.
 
     Raises:
-        ValueError: naming the lines, if it is damaged, too large or in an unknown encoding.
+        ValueError: naming the lines, if it is damaged, too large or not Unicode.
     """
     return as_text(path, read_bytes(path), otherwise)
 
@@ -48,7 +55,7 @@ def read_bytes(path: str | os.PathLike[str]) -> bytes:
             raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
 
 
-def as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
+def as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None = None) -> str:
     """Decodes the content of a file; see `read_text`."""
     text = _decode(path, content, otherwise)
     if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
@@ -94,28 +101,25 @@ def tell(path: str | os.PathLike[str], remark: str) -> None:
 
 
 def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
-    """Decodes a file's bytes by their byte-order mark, or as UTF-8.
-
-    If that fails, the encoding `otherwise` is used, or else a detected code page, of which the user
-    is told. Without either, a ValueError names the lines that are not UTF-8.
-    """
-    encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
+    """Decodes Unicode, or else `otherwise`; without that, a ValueError names the foreign lines."""
+    forms = (name for name, beginning in _BEGINNINGS.items() if re.match(beginning, content))
+    encoding = next(forms, "utf-8")
+    # UTF-16 in other scripts can be valid UTF-8 too. Its first line break gives it away.
+    if encoding == "utf-8" and re.match(rb"[^\n\0]*+\n?\0", content):
+        raise ValueError(
+            f"{path}: has zero bytes, so it is no text, or UTF-16 without a byte-order mark; "
+            f"{_REMEDY}."
+        )
     try:
         return content.decode(encoding)
     except UnicodeDecodeError:
-        if encoding == "utf-16":
+        if not encoding.startswith("utf-8"):
             raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
     if otherwise is not None:
         return content.decode(otherwise)
-    if detected := code_pages.decode(content):
-        text, page = detected
-        # A word beyond ASCII lets the user see whether the guess is right.
-        word = next(word for word in re.findall(r"\S+", text, re.ASCII) if not word.isascii())
-        tell(path, f"is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word[:40]!r}.")
-        return text
     lines = enumerate(content.split(b"\n"), start=1)
     foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
-    refuse(path, foreign, "save the file in that encoding (in spreadsheets `CSV UTF-8`)")
+    refuse(path, foreign, _REMEDY)
     raise AssertionError("a file that is not UTF-8 has such a line")
 
 

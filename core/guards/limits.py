@@ -39,10 +39,15 @@ def check_digits(path: str | os.PathLike[str], text: str) -> None:
 
 def check_cells(path: str | os.PathLike[str], rows: int, columns: int) -> None:
     """Refuses a table of more than `COLUMNS` columns or `NUMBERS` cells."""
-    if columns > COLUMNS or rows * columns > NUMBERS:
+    if columns > COLUMNS:
         raise ValueError(
             f"{path}: is too large, with {columns:,} columns; leave some out, so that at most "
-            f"{COLUMNS:,} columns and {NUMBERS:,} cells stay."
+            f"{COLUMNS:,} stay."
+        )
+    if rows * columns > NUMBERS:
+        raise ValueError(
+            f"{path}: is too large, with {rows:,} rows of {columns:,} cells; leave out rows or "
+            f"columns, so that at most {NUMBERS:,} cells stay."
         )
 
 

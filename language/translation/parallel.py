@@ -4,6 +4,7 @@ All are read from array_record files, which are written once.
 """
 
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, overload
@@ -167,16 +168,15 @@ def read_table(
 
 
 def read_lines(sources: str | os.PathLike[str], targets: str | os.PathLike[str]) -> list[_Row]:
-    """Rows of two line-aligned UTF-8 files of equal length, without pairs with an empty side."""
+    """Rows of two line-aligned files of equal length, without pairs with an empty side."""
     texts = []
     for path in (sources, targets):
         try:
-            # Other separators, such as U+2028, may stand within a line.
-            texts.append(Path(path).read_text(encoding="utf-8-sig").rstrip("\n").split("\n"))
-        except (OSError, UnicodeDecodeError) as error:
-            raise ValueError(
-                f"{path}: must be a text in UTF-8 ({whole_file.reason(error)})."
-            ) from None
+            text = text_file.read_text(path)
+        except OSError as error:
+            raise ValueError(f"{path}: must be a text ({whole_file.reason(error)}).") from None
+        # Other separators, such as U+2028, may stand within a line.
+        texts.append(re.split(r"\r\n?|\n", text.rstrip("\r\n")))
     if len(texts[0]) != len(texts[1]):
         raise ValueError(
             f"`targets` must have as many lines as the text it translates, got {len(texts[1])} in "

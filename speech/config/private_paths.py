@@ -6,8 +6,10 @@ the model needs, a frozen encoder or a lexicon, keeps a relative path or its las
 run, a model gets its paths back from `config.json`.
 """
 
+import contextlib
 import dataclasses
 import hashlib
+import itertools
 import json
 import os
 from pathlib import Path
@@ -18,6 +20,8 @@ from .run import DataConfig, SpeechConfig
 
 HIDDEN = "(private)"  # begins what stands for a path
 _BUNDLED_CORPUS = "prompts"
+# What a list may have been when a model was trained on it. Releases up to 0.10.0 read code pages.
+_EARLIER_ENCODINGS = "utf-8", "utf-8-sig", "utf-16", "cp1252", "cp1250", "cp1254"
 
 
 def is_hidden(name: str | None) -> bool:
@@ -38,7 +42,27 @@ def hide_corpus(name: str) -> str:
         content = path.read_bytes()
     else:
         return HIDDEN
-    return f"{HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
+    return _hide_content(content)
+
+
+def stands_for(hidden: str, name: str) -> bool:
+    """Tells whether `hide_corpus` gave `hidden` for a corpus, perhaps before it became UTF-8."""
+    if not os.path.exists(name):
+        return False
+    if hidden == hide_corpus(name):
+        return True
+    try:
+        text = Path(name).read_bytes().decode("utf-8-sig")
+    except (OSError, UnicodeDecodeError):  # a folder, or no text
+        return False
+    unix = text.replace("\r\n", "\n")
+    # An editor may change the line ends together with the encoding.
+    versions = itertools.product({text, unix, unix.replace("\n", "\r\n")}, _EARLIER_ENCODINGS)
+    for version, encoding in versions:
+        with contextlib.suppress(UnicodeEncodeError):
+            if hidden == _hide_content(version.encode(encoding)):
+                return True
+    return False
 
 
 def hide_data(data: DataConfig) -> DataConfig:
@@ -94,6 +118,10 @@ def restore_transducer(config: SpeechConfig, model_file: str | os.PathLike[str])
     return dataclasses.replace(
         config, data=data, model=model, label_noise=noise, start_from=start_from
     )
+
+
+def _hide_content(content: bytes) -> str:
+    return f"{HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
 
 
 def _shorten(name: str) -> str:

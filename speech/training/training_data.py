@@ -9,7 +9,6 @@ import dataclasses
 import functools
 import io
 import math
-import os
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -185,7 +184,7 @@ def with_corpus(data: DataConfig, name: str) -> DataConfig:
 def is_same_list(one: str, other: str) -> bool:
     """Whether two options name the same corpus; the first may be that of a shared model."""
     if private_paths.is_hidden(one):
-        return os.path.exists(other) and one == private_paths.hide_corpus(other)
+        return private_paths.stands_for(one, other)
     return one == other or Path(one).resolve() == Path(other).resolve()
 
 

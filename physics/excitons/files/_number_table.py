@@ -10,6 +10,7 @@ import dataclasses
 import itertools
 import os
 import re
+import statistics
 import unicodedata
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -40,6 +41,7 @@ _NUMERIC = ("error", "field", "energy", "wavelength")  # kinds of columns that c
 _LONGEST_TITLE = 300  # characters: a longer cell is prose, and names no column
 _LONGEST_UNIT = 6  # characters, as in "counts"
 _STATE_WEIGHT = 10  # tables of lines are short, and a state is a surer sign of data than numbers
+_SAMPLED_LINES = 100  # spread over a file, they tell its width in a few milliseconds
 _REMEDY = "remove or mend them"
 # The minus of typesetting, and the full-width characters that Chinese and Japanese keyboards give.
 _ASCII_FORMS = {ord("\N{MINUS SIGN}"): "-"} | {
@@ -154,13 +156,12 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
         return _find_layout("", lines)
 
     # Of a workbook, a sheet that has rows of numbers is preferred.
-    source = table_source.open_source(
-        path, lambda rows: bool(of_cells(rows).rows), otherwise="latin-1"
-    )
+    source = table_source.open_source(path, lambda rows: bool(of_cells(rows).rows))
     if isinstance(source, table_source.Cells):
         return of_cells(source.rows)
     if "\0" in source.text:
         raise ValueError(f"{path}: is no text in UTF-8; export the data as text, such as CSV.")
+    _check_size(path, source)
     limits.check_digits(path, source.text)
     written = re.split(r"\r\n?|\n", _to_ascii(source.text))
     texts = [(number, text.strip(" ")) for number, text in enumerate(written, start=1)]
@@ -173,6 +174,22 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
         return split_by("", lambda text: table_source.split_line(text, declared))
     layouts = (split_by(name, SEPARATORS[name]) for name in _OF_ROWS)
     return max(layouts, key=lambda layout: len(layout.rows))
+
+
+def _check_size(path: str | os.PathLike[str], source: table_source.Delimited) -> None:
+    """Refuses a table beyond the limits before its cells are parsed, which takes far longer.
+
+    The width is that of a typical line, so that a long title or remark does not count.
+    """
+    lines = [line for line in source.text.split("\n") if line.strip()]
+    sample = lines[:: 1 + len(lines) // _SAMPLED_LINES] or [""]
+    # With None, `split` takes runs of spaces.
+    separators = (source.separator,) if source.separator else ("\t", ";", ",", None)
+    width = max(
+        statistics.median_low(len(line.split(separator)) for line in sample)
+        for separator in separators
+    )
+    limits.check_cells(path, len(lines), width)
 
 
 def _to_ascii(text: str) -> str:

@@ -139,3 +139,10 @@ def test_pairs_that_are_left_out_are_counted(tmp_path, capsys):
     (tmp_path / "pairs.csv").write_text("source,target,split\none,eins,train\none,ein,test\n")
     assert len(parallel.read_table(tmp_path / "pairs.csv")) == 1
     assert "held out in another row are left out: 1." in capsys.readouterr().err
+
+
+def test_aligned_lines_in_any_form_of_unicode(tmp_path):
+    (tmp_path / "en").write_text("green\nsweet\n", "utf-8-sig")
+    (tmp_path / "de").write_text("grün\nsüß\n", "utf-16", newline="\r\n")
+    rows = parallel.read_lines(tmp_path / "en", tmp_path / "de")
+    assert [row[:2] for row in rows] == [("green", "grün"), ("sweet", "süß")]

@@ -50,6 +50,19 @@ def test_a_shared_model_knows_its_list_again_and_asks_for_it(home):
         training_data.load_corpus(SpeechConfig(data=data))
 
 
+@pytest.mark.parametrize(
+    ("encoding", "word"), [("cp1252", "déjà"), ("cp1250", "żółć"), ("cp1254", "değil")]
+)
+def test_a_shared_model_knows_its_list_saved_again_as_utf_8(home, encoding, word):
+    path, text = home / "patients.tsv", f"audio\ttext\na.wav\t{word}\n"
+    path.write_text(text, encoding, newline="\r\n")
+    hidden = private_paths.hide_corpus(str(path))
+    for form, line_end in (("utf-8-sig", "\r\n"), ("utf-8", "\n")):
+        path.write_text(text, form, newline=line_end)
+        assert training_data.is_same_list(hidden, str(path))
+    assert not training_data.is_same_list(hidden, str(home))
+
+
 @pytest.mark.slow
 def test_the_export_of_an_earlier_run_holds_no_path(home, tmp_path):
     run = shutil.copytree(hybrid_folder.PRETRAINED, home / "run")

@@ -62,7 +62,7 @@ def test_ways_of_saving(tmp_path, way):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
 def test_encodings(tmp_path, encoding):
     found = load(tmp_path, "bias (V);energy (eV);I (µA)\n" + lines(POINTS, ";"), encoding)
     np.testing.assert_array_equal(found.current, CURRENT)

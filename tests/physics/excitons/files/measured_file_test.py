@@ -5,7 +5,8 @@ import codecs
 import numpy as np
 import pytest
 
-from gossamer.physics.excitons.files import measured_file
+from gossamer.core.guards import limits
+from gossamer.physics.excitons.files import _cells, measured_file
 from gossamer.physics.excitons.fitting import Line
 
 LINES = [Line("1s", 1728.5, 0.0, 0.5), Line("2s", 1852.25, 2.0, 0.75)]
@@ -80,9 +81,17 @@ def test_spectra_at_several_fields(save):
     np.testing.assert_array_equal(chosen.values, [3, 4])
 
 
-def test_units_in_latin_1(save):
-    text = "state;E (meV);F (V/µm)\n1s;1728,5;2\n"
-    assert measured_file.read(save(text.encode("latin-1"))).lines[0].field == 2
+@pytest.mark.parametrize("separator", [",", ";", "\t", "  "])
+def test_too_many_cells_are_refused_before_any_is_parsed(save, monkeypatch, separator):
+    rows = [separator.join([f"1.{n}", "1", "2"]) for n in range(70, 80)]
+    title = "# " + "many words, " * 20
+    path = save("\n\n".join([title, separator.join(["eV", "a", "b"]), *rows]))
+    monkeypatch.setattr(limits, "NUMBERS", 36)
+    assert len(measured_file.read(path, fields=[0, 1]).spectra) == 2
+    monkeypatch.setattr(limits, "NUMBERS", 29)
+    monkeypatch.delattr(_cells, "classify")
+    with pytest.raises(ValueError, match=r"12 rows of 3 cells; .* at most 29 cells"):
+        measured_file.read(path)
 
 
 def test_thousands_are_told_by_the_unit(save):
@@ -111,7 +120,8 @@ def test_thousands_are_told_by_the_unit(save):
         ("E (eV),0 V,5 V\n1.7,1,3\n1.8,2,4\n", "give a field for each by `--field"),
         ("E (eV),a\n1.7,1\nlamp off\n1.8,2\n", "line 3 is no row of numbers: 'lamp off'"),
         ("nothing\n", "has no rows of numbers"),
-        ("E (eV),a\n1.7,1\n".encode("utf-16-le"), "is no text in UTF-8"),
+        ("E (eV),a\n1.7,1\n\0\0", "is no text in UTF-8"),
+        ("state;E (meV);F (V/µm)\n1s;1728,5;2\n".encode("latin-1"), "line 1 is not UTF-8; save"),
     ],
 )
 def test_doubts_are_refused(save, text, match):
