@@ -4,6 +4,8 @@ A kernel takes as long as the slower of two things: its products at the peak rat
 and moving its operands and results once. Kernels run one after the other. Launches, caches and
 elementwise arithmetic are not counted. Of a Pallas kernel only the bytes are known. Messages
 are left to `core.wire.volume`.
+
+`count_launches` is for programs of many small kernels, whose time the launches decide.
 """
 
 import dataclasses
@@ -18,6 +20,11 @@ _INSTRUCTION = re.compile(r"\s+(?:ROOT )?%(\S+) = (.*?) ([a-z][a-z-]*)\((.*?)\)(
 _ARRAY = re.compile(r"(\w+)\[([\d,]*)\]")
 _NO_KERNELS = "parameter", "constant", "bitcast", "tuple", "get-tuple-element"
 _UNCOUNTABLE = "while", "conditional", "call", "convolution", "custom-call"
+_NO_LAUNCHES = *_NO_KERNELS, "opt-barrier", "after-all"
+_COLLECTIVES = "all-", "reduce-scatter", "collective-", "async-start"  # beginnings of their kinds
+
+# An assumption: the least time from the start of a kernel to that of one which depends on it.
+LAUNCH_SECONDS = 2.5e-6
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,6 +40,15 @@ class Kernel:
     def seconds(self) -> float:
         """Its least time in a call of the program."""
         return self.times * max(self.product_seconds, self.memory_seconds)
+
+
+@dataclasses.dataclass(frozen=True)
+class Launch:
+    """Something that the host starts on the device."""
+
+    kind: str  # "kernel", "collective" or "conditional"
+    seconds: float  # of one run at the peak rates; zero unless it is a kernel
+    times: int  # that it runs in a call of the program
 
 
 @dataclasses.dataclass(frozen=True)
@@ -73,6 +89,41 @@ def count_kernels(text: str, gpu: Gpu = H100) -> list[Kernel]:
         return list(inside(title, times * math.prod(shares)))
 
     return list(inside("ENTRY", 1.0))
+
+
+def count_launches(text: str, gpu: Gpu = H100) -> list[Launch]:
+    """Lists the launches of an ordinary call, which takes the branches with the fewest of them.
+
+    Of a convolution or another library's kernel, only the bytes are counted. A loop of unknown
+    length counts as a conditional that is taken once.
+    """
+    computations = dict(_parse(text))
+
+    def count_seconds(instruction: _Instruction, parent: _Computation) -> float:
+        seconds = _count_moved_bytes(instruction, parent, computations) / gpu.bytes_per_second
+        if instruction.kind in _UNCOUNTABLE:
+            return seconds
+        return max(seconds, _count_product_seconds(instruction, parent, computations, gpu))
+
+    def inside(title: str, times: int) -> Iterator[Launch]:
+        parent = computations[title]
+        for name, instruction in parent.items():
+            line = hlo.Instruction(name, "", instruction.kind, instruction.attributes)
+            if line.kind in _NO_LAUNCHES or line.kind.endswith("-done"):
+                continue
+            if line.kind == "while" and line.trip_count is not None:
+                yield from inside(f"%{line.called[0]}", times * line.trip_count)
+            elif line.kind == "call":
+                yield from inside(f"%{line.called[0]}", times)
+            elif line.kind in ("while", "conditional"):
+                yield Launch("conditional", 0.0, times)
+                yield from min(([*inside(f"%{x}", times)] for x in line.called), key=len)
+            elif line.kind.startswith(_COLLECTIVES):
+                yield Launch("collective", 0.0, times)
+            elif "AllocateBuffer" not in line.rest:  # which only reserves memory
+                yield Launch("kernel", count_seconds(instruction, parent), times)
+
+    return list(inside("ENTRY", 1))
 
 
 def _count_moved_bytes(

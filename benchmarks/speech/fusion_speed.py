@@ -18,6 +18,7 @@ memory once, and its multiplications at the rate of our kernel on weights in the
 
 import argparse
 import collections
+import functools
 import math
 import os
 import re
@@ -47,6 +48,7 @@ from gossamer.speech.transcriber.transcriber import Search, Transcriber
 Clock = Callable[[], float]
 OURS = "gossamer int4"
 BEAM = 16
+SAMPLES = [PROMPTS / f"{name}.flac" for name in ("vm-intro", "vm-newuser")]
 RUN = SpeechConfig(model=transducer.PRESETS["paper"])
 # The weights that each network multiplies by. A first layer's input matmul is a table lookup.
 _OF_LANGUAGE_MODEL = r"(?!layer_1/kernel).*/(kernel|recurrent)"
@@ -76,8 +78,7 @@ class Timing(NamedTuple):
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Times beam search with two language models.")
-    default = [PROMPTS / f"{name}.flac" for name in ("vm-intro", "vm-newuser")]
-    parser.add_argument("recordings", nargs="*", type=Path, default=default, help="English speech")
+    parser.add_argument("recordings", nargs="*", type=Path, default=SAMPLES, help="English speech")
     parser.add_argument("--rounds", type=int, default=3, help="passes over the recordings")
     parser.add_argument(
         "--prune",
@@ -90,10 +91,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.rounds < 1:
         raise ValueError(f"`--rounds` must be at least 1, got {options.rounds}.")
-    if native.load() is None:
-        raise ValueError("This benchmark needs the native kernels; reinstall with a C++ compiler.")
-    os.environ["OMP_NUM_THREADS"] = "1"  # the native kernels read it at each call
-    threadpoolctl.threadpool_limits(1)
+    use_one_thread()
 
     guide = load_guide()
     waveforms = [audio.read(path, guide.sample_rate) for path in options.recordings]
@@ -118,6 +116,32 @@ def main() -> None:
         print(f"\nbeam {BEAM}, prune {search.prune:g}")
         print_timings(timings, duration)
         print_floor(models, steerings[search], duration, clock)
+
+
+def use_one_thread() -> None:
+    """Limits the native kernels and BLAS to one thread; refuses to go on without the kernels."""
+    if native.load() is None:
+        raise ValueError("This benchmark needs the native kernels; reinstall with a C++ compiler.")
+    os.environ["OMP_NUM_THREADS"] = "1"  # the native kernels read it at each call
+    threadpoolctl.threadpool_limits(1)
+
+
+def time_against_int8(rounds: int) -> dict[str, float]:
+    """CPU seconds of the default search on `SAMPLES`: "ours", and ONNX Runtime's "int8"."""
+    use_one_thread()
+    guide, search = load_guide(), Search(BEAM)
+    steerings = [record(guide, audio.read(path, guide.sample_rate), search) for path in SAMPLES]
+    models = draw_models(len(guide.vocabulary))
+
+    def decode(networks: Networks) -> list[Timing]:
+        return [replay(guide, networks, x, search, time.process_time) for x in steerings]
+
+    runs: dict[str, Callable] = {
+        "ours": functools.partial(decode, fusion_networks.in_gossamer(models)),
+        "int8": functools.partial(decode, fusion_networks.in_onnx_runtime(models, int8=True)),
+    }
+    seconds = alternate(runs, rounds, clock=time.process_time)
+    return {name: statistics.median(x) for name, x in seconds.items()}
 
 
 def load_guide() -> Transcriber:

@@ -69,3 +69,38 @@ def test_a_loop_in_some_steps_moves_only_its_rows():
     (kernel,) = roofline.count_kernels(LOOPS)
     assert kernel.times == 8 / 4
     assert kernel.seconds * 3.35e12 == pytest.approx(2 * (400 + 400 + 4))
+
+
+BRANCHES = """
+%twice (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %b = f32[8,100]{1,0} copy(%a)
+  ROOT %c = f32[8,100]{1,0} copy(%b)
+}
+
+%once (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  ROOT %b = f32[8,100]{1,0} custom-call(%a), custom_call_target="__cudnn$convForward"
+}
+
+%body (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %i = s32[] constant(0)
+  ROOT %b = f32[8,100]{1,0} conditional(%i, %a, %a), branch_computations={%twice, %once}
+}
+
+ENTRY %main () -> f32[8,100] {
+  %a = f32[8,100]{1,0} custom-call(), custom_call_target="AllocateBuffer"
+  %b = f32[8,100]{1,0} while(%a), body=%body, backend_config={"known_trip_count":{"n":"5"}}
+  %c = f32[8,100]{1,0} all-reduce-start(%b)
+  ROOT %d = f32[8,100]{1,0} all-reduce-done(%c)
+}
+"""
+
+
+def test_launches_count_trips_messages_and_the_shorter_branch():
+    assert roofline.count_launches(BRANCHES) == [
+        roofline.Launch("conditional", 0.0, 5),
+        roofline.Launch("kernel", 2 * 3200 / 3.35e12, 5),
+        roofline.Launch("collective", 0.0, 1),
+    ]
