@@ -22,6 +22,10 @@ _LETTERS = str.maketrans(  # those that do not decompose into a-z and an accent
 _MARKS = re.compile(r"\[[^]]{0,500}+\]|<[^>]{0,500}+>|\{[^}]{0,500}+\}|\(\w+\)")
 _APOSTROPHES = str.maketrans(dict.fromkeys("\u2018\u2019\u02bc\uff07`", "'"))
 
+# Characters that may stand unseen within a word: the soft hyphen, joiners and marks of direction.
+# The zero-width space and the non-joiner are not among them, since they do separate.
+INVISIBLE = re.compile("[\xad\u061c\u180e\u200d-\u200f\u202a-\u202e\u2060-\u2069\ufeff]")
+
 
 def spell_digits(text: str) -> str:
     """Spells every digit 0-9 as a separate English word.
@@ -63,7 +67,8 @@ def normalize(text: str, *, language: str = "en") -> str:
         >>> normalize("Press 5, please -- it\u2019s Zoe\u0308!")
         "press five please it's zoe"
     """
-    text = unicodedata.normalize("NFC", text.translate(_APOSTROPHES)).lower()
+    text = INVISIBLE.sub("", text).translate(_APOSTROPHES)
+    text = unicodedata.normalize("NFC", text).lower()
     if language == "en":
         if not text.isascii():
             decomposed = unicodedata.normalize("NFKD", text)

@@ -6,6 +6,7 @@ rule here. A form that was refused, such as a title row, is simply read by all.
 """
 
 import enum
+import re
 import unicodedata
 
 # What a spreadsheet shows, and exports, for a formula that failed: in English, then as the German,
@@ -17,6 +18,19 @@ ERROR_CELLS = frozenset(
     )
 )
 
+# The soft hyphen and the word joiners only tell a typesetter where a line may break, and where not.
+_LINE_BREAK_HINTS = re.compile("[\xad\u2060\ufeff]")
+_SPLIT_NAMES = {
+    **dict.fromkeys(("validation", "valid", "val", "development", "eval"), "dev"),
+    "training": "train",
+    "testing": "test",
+}
+
+
+def fold_split(name: str) -> str:
+    """The name of a split as it is compared: in lower case, with "dev" for "validation"."""
+    return _SPLIT_NAMES.get(name.lower(), name.lower())
+
 
 class TableRules(enum.IntEnum):
     """An edition of the rules, named by the release that brought it; runs store its number."""
@@ -25,6 +39,7 @@ class TableRules(enum.IntEnum):
     V0_2 = 2
     V0_3 = 3
     V0_4 = 4
+    V0_11 = 5
 
     @property
     def reads_quotes(self) -> bool:
@@ -59,11 +74,30 @@ class TableRules(enum.IntEnum):
         """Whether ``00:01:02.5`` is a time; otherwise its row is unusable, and may be skipped."""
         return self >= TableRules.V0_4
 
+    @property
+    def follows_toolkits(self) -> bool:
+        """Whether a list of recordings means what it does in the toolkit that wrote it.
+
+        This covers lhotse's speakers, languages and overlaps, Common Voice's ``clips`` and
+        ``locale``, and splits such as ``validation``.
+        """
+        return self >= TableRules.V0_11
+
+    @property
+    def ignores_soft_hyphens(self) -> bool:
+        """Whether a soft hyphen, or a like invisible character, leaves its word whole."""
+        return self >= TableRules.V0_11
+
+    def drop_soft_hyphens(self, text: str) -> str:
+        """Returns a text without soft hyphens and word joiners, if the rules ignore them."""
+        return _LINE_BREAK_HINTS.sub("", text) if self.ignores_soft_hyphens else text
+
     def clean(self, cell: str) -> str:
-        """Composes the accents of a cell that holds a text or a name; ``#N/A`` becomes empty."""
+        """Gives a text or a name composed accents and no soft hyphens; ``#N/A`` becomes empty."""
         if self < TableRules.V0_4:
             return cell
+        cell = self.drop_soft_hyphens(cell)
         return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)
 
 
-CURRENT_RULES = TableRules.V0_4
+CURRENT_RULES = TableRules.V0_11

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ...core.files import table_file, text_file
 from ...core.files.table_file import fold_name
-from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ...core.files.table_rules import CURRENT_RULES, TableRules, fold_split
 from . import corpora, records
 
 SEPARATOR = " [SEP] "  # between the texts of a pair
@@ -25,10 +25,6 @@ _USUAL = {
     "source": ("source", "src"),
     "target": ("target", "tgt", "trg"),
 }
-_SPLITS: dict[str, str] = dict.fromkeys(
-    ("validation", "valid", "val", "development", "eval"), "dev"
-)
-_SPLITS |= {"training": "train", "testing": "test"}
 
 
 class Table(NamedTuple):
@@ -56,7 +52,7 @@ class Table(NamedTuple):
 
     def splits(self, role: str) -> list[str]:
         """Returns each row's split; where none is named, a hash of the cell of `role` decides."""
-        named = [_SPLITS.get(cell.lower(), cell.lower()) for cell in self.column("split")]
+        named = [fold_split(cell) for cell in self.column("split")]
         known = ", ".join(records.SPLITS)
         faults = [
             (number, f"has the split {split!r:.80}, which must be one of {known}")

@@ -18,8 +18,8 @@ class FineTuningData:
     """Manifest of recordings of up to 30 s each, or a bundled set of telephone prompts (`prompts`
     or `italian`)."""
     language: str | None = None
-    """Language code for recordings with no `language` column in the manifest. By default, Whisper
-    detects the language."""
+    """Language code for recordings whose manifest states none, or one that the model lacks. By
+    default, Whisper detects the language."""
     on_error: Literal["raise", "skip"] = "raise"
     """Whether an unusable manifest line raises an error or is skipped with a warning."""
     batch_seconds: float = 36.0

@@ -4,7 +4,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
 
+import tyro
+
 from ...core import spellings
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from .language_model import LanguageModelConfig
 from .run import OptimizerConfig, PolicyName
@@ -15,7 +18,7 @@ class LanguageModelRun:
     """Language model training options."""
 
     text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
-    """Training text: `prompts` (bundled), or plain or gzipped UTF-8 files with one sentence per
+    """Training text: `prompts` (bundled), or plain or gzipped text files with one sentence per
     line. If a file is a manifest of recordings, its training transcripts are used."""
     labels_of: str = "prompts"
     """Speech recognition model whose output labels define the vocabulary: `parakeet`, a bundled
@@ -49,6 +52,8 @@ class LanguageModelRun:
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder. Defaults to `runs/language-model`."""
     compression: CompressionConfig = field(default_factory=CompressionConfig)
+    table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
+    """The edition of the rules for reading texts; a run keeps the one it began with."""
 
     @property
     def folder(self) -> Path:

@@ -28,3 +28,8 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     if data.get("whole_recordings") is None:  # up to 0.6.0
         data["whole_recordings"] = False
     return stored | {"data": data}
+
+
+def upgrade_language_model(stored: dict[str, Any]) -> dict[str, Any]:
+    """Does the same for the run of a language model, which has no ``data``."""
+    return {"table_rules": TableRules.V0_4} | stored  # up to 0.10.0

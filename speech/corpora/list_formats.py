@@ -1,7 +1,7 @@
 """Manifest formats of common corpora and toolkits.
 
     tables           with a header row: our own, Common Voice, Hugging Face
-    JSON Lines       our own, NeMo, lhotse (cuts with one supervision)
+    JSON Lines       our own, NeMo, lhotse (see `lhotse_cuts`)
     LJSpeech         ``metadata.csv``, beside its folder ``wavs``
     Kaldi            a folder with ``wav.scp``, ``text`` and, if any, ``segments``
     LibriSpeech      a folder with ``*.trans.txt`` anywhere below
@@ -13,12 +13,13 @@ import json
 import os
 import pathlib
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ...core.files import folder_walk, table_file, table_source, text_file
-from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ...core.files.table_rules import CURRENT_RULES, TableRules, fold_split
 from ..audio import suffixes
+from . import lhotse_cuts
 
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1
@@ -76,16 +77,21 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     if path.is_dir():
         return _open_folder(path, rules)
     if path.name.endswith(JSON):
-        lines = _json_lines(path)
+        lines = _json_lines(path, rules)
     elif _is_ljspeech(path):
-        return _ljspeech(path)
+        return _ljspeech(path, rules)
     else:
         lines = table_file.read(
             path, ["text"], aliases=ALIASES, any_of=("audio", "name"), rules=rules
         )
     lines = [(number, _clean(columns, rules)) for number, columns in lines]
+    parsed = [columns for _, columns in lines if isinstance(columns, dict)]
     if not path.name.endswith(JSON):
-        _set_points([columns for _, columns in lines if isinstance(columns, dict)])
+        _set_points(parsed)
+    if rules.follows_toolkits:
+        clips = path.parent / "clips" if (path.parent / "clips").is_dir() else None
+        for columns in parsed:
+            _follow_toolkits(columns, clips)
     return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
 
 
@@ -104,12 +110,12 @@ def is_list(path: pathlib.Path, lines: Sequence[str]) -> bool:
 def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
     """The lines of a folder in the format of Kaldi or LibriSpeech, or with a ``metadata.csv``."""
     if (path / "wav.scp").is_file():
-        return _kaldi(path)
+        return _kaldi(path, rules)
     files = folder_walk.list_files(path)
     if transcripts := [file for file in files if file.name.endswith(".trans.txt")]:
         # Stored runs must find their rows, so linked folders count only if there is nothing else.
         unlinked = sorted({*transcripts} & {*path.rglob("*.trans.txt")})
-        lines = _librispeech(path, unlinked or transcripts)
+        lines = _librispeech(path, unlinked or transcripts, rules)
         listed = {path / columns["audio"] for _, columns in lines}
         unlisted = [file for file in files if _is_recording(file) and file not in listed]
         reason = "for no text, or as they lie in a linked folder"
@@ -133,100 +139,65 @@ def _tell_left_out(path: pathlib.Path, names: Sequence[str], reason: str) -> Non
         text_file.tell(path, f"{len(names)} left out {reason}, such as {names[0]:.200}.")
 
 
-def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]]:
-    """Yields the number of each line of a JSON Lines manifest, with its columns or its error.
+def _json_lines(path: pathlib.Path, rules: TableRules) -> list[tuple[int, Columns | ValueError]]:
+    """The number of each line of a JSON Lines manifest, with its columns or its error.
 
-    Errors are yielded, not raised, so that the caller can skip a line or report several at once.
-    Null values are dropped.
+    Errors are returned, not raised, so that the caller can skip a line or report several at once.
     """
+    lines: list[tuple[int, Columns | ValueError]] = []
+    cuts = []
     for number, line in enumerate(table_file.read_text(path).split("\n"), start=1):
         if not line.strip():
             continue
         try:
-            columns = json.loads(line)
-        except (ValueError, RecursionError) as error:
-            reason = str(error).partition(":")[0]
-            yield number, ValueError(f"must be one JSON object ({reason}).")
-            continue
-        if not isinstance(columns, dict):
-            kind = type(columns).__name__
-            yield number, ValueError(f"must be a JSON object, got {kind}.")
-            continue
-        # These two keys mark a cut of the lhotse toolkit.
-        if "supervisions" in columns and "recording" in columns:
-            try:
-                columns = _lhotse(path.parent, columns)
-            except ValueError as error:
-                yield number, error
-                continue
-        # Other toolkits' names become ours, unless the line has a column of our name too.
-        yield (
-            number,
-            {
-                alias if (alias := ALIASES.get(name, name)) not in columns else name: value
-                for name, value in columns.items()
-                if value is not None
-            },
-        )
+            record = _parse_object(line)
+            if lhotse_cuts.is_cut(record, rules):
+                columns = _rename(lhotse_cuts.convert(record, rules))
+                columns["audio"] = _locate(columns["audio"], path.parent)
+                cuts.append(columns)
+            else:
+                columns = _rename(record)
+            lines.append((number, columns))
+        except ValueError as error:
+            lines.append((number, error))
+    lhotse_cuts.name_speakers(cuts)
+    return lines
 
 
-def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
-    """Converts a cut, lhotse's record of a part of a recording, to manifest columns.
-
-    The texts of its supervisions (transcribed spans) are joined in order of time. `folder` is the
-    manifest's, where a relative audio path is also looked for. Raises `ValueError` if the cut is
-    malformed, or its speed or tempo was perturbed.
-    """
+def _parse_object(line: str) -> Columns:
     try:
-        supervisions = sorted(cut["supervisions"], key=lambda entry: entry.get("start", 0))
-        if {entry["name"] for entry in cut["recording"].get("transforms") or ()} & {
-            "Speed",
-            "Tempo",
-        }:
-            raise ValueError("its times are those of another speed; take the cuts before that.")
-        source, channel = _find_source(cut)
-        start = cut.get("start", 0.0)
-        return {
-            "name": cut["id"],
-            "audio": _locate(source, folder),
-            "text": " ".join(entry.get("text") or "" for entry in supervisions),
-            "start": start,
-            "end": start + cut["duration"],
-            "channel": channel,
-        }
-    except (KeyError, IndexError, TypeError, AttributeError, OverflowError) as error:
-        fault = f"has no {error}" if isinstance(error, KeyError) else "has a field of another type"
-        raise ValueError(f"must be a cut of lhotse, but {fault}; export it again.") from None
+        record = json.loads(line)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"must be one JSON object ({str(error).partition(':')[0]}).") from None
+    if not isinstance(record, dict):
+        raise ValueError(f"must be a JSON object, got {type(record).__name__}.")
+    return record
 
 
-def _find_source(cut: Columns) -> tuple[str, int | None]:
-    """The audio file of a lhotse cut, and the cut's channel within it; None if the file is mono.
+def _rename(record: Columns) -> Columns:
+    """Drops null values. Other toolkits' names become ours, unless the line has ours too."""
+    return {
+        alias if (alias := ALIASES.get(name, name)) not in record else name: value
+        for name, value in record.items()
+        if value is not None
+    }
 
-    lhotse numbers channels across all files (sources) of a recording. Raises `ValueError` unless
-    the cut has one channel, and that is in a file.
+
+def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
+    """Reads the split and Common Voice's columns as their toolkits do, in place.
+
+    `clips` is the folder of that name beside the list, if any. Common Voice keeps its recordings
+    there, and lists only their names.
     """
-    sources = cut["recording"]["sources"]
-    channels = _as_set(cut.get("channel", sources[0].get("channels", 0)))
-    # A cut of several channels is usable if all its transcribed spans are in the same one.
-    if len(channels) > 1:
-        channels = set().union(
-            *(_as_set(supervision.get("channel", 0)) for supervision in cut["supervisions"])
-        )
-    if len(channels) != 1:
-        raise ValueError("must be a cut of one channel; split it by lhotse's `to_mono`.")
-    (channel,) = channels
-    for source in sources:
-        if channel in (source_channels := source.get("channels", [channel])):
-            if (kind := source.get("type", "file")) != "file":
-                raise ValueError(f"its sound must be in a file, got {kind!r:.40}; save it as one.")
-            return source["source"], source_channels.index(channel) if len(
-                source_channels
-            ) > 1 else None
-    raise ValueError(f"no source has its channel {channel!r:.40}; export it again.")
-
-
-def _as_set(channels: int | list[int]) -> set[int]:
-    return set(channels) if isinstance(channels, list) else {channels}
+    if isinstance(columns.get("split"), str):
+        columns["split"] = fold_split(columns["split"])
+    if "locale" in columns and "language" not in columns:
+        columns["language"] = columns.pop("locale")
+    audio = columns.get("audio")
+    if clips is None or not isinstance(audio, str) or os.path.dirname(audio):
+        return
+    if not os.path.exists(os.path.join(clips.parent, audio)):
+        columns["audio"] = f"{clips.name}/{audio}"
 
 
 def _locate(audio: str, *folders: pathlib.Path) -> str:
@@ -301,7 +272,7 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
     return first.count(b"|") == 2 and not is_title
 
 
-def _ljspeech(path: pathlib.Path) -> Lines:
+def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
     """The lines of LJSpeech's ``metadata.csv``, with the last column as the text.
 
     Each line is ``name|text|normalized text``; one without a bar has no text. Returns the line
@@ -316,7 +287,11 @@ def _ljspeech(path: pathlib.Path) -> Lines:
     # win over labels and features of the same name.
     files_by_stem = {file.stem: file for file in sorted(folder.iterdir(), key=_is_recording)}
     files = [
-        (number, files_by_stem.get(name, folder / name), texts[-1] if texts else "")
+        (
+            number,
+            files_by_stem.get(name, folder / name),
+            rules.drop_soft_hyphens(texts[-1]) if texts else "",
+        )
         for number, (name, *texts) in cells
     ]
     return [
@@ -325,7 +300,7 @@ def _ljspeech(path: pathlib.Path) -> Lines:
     ]
 
 
-def _kaldi(path: pathlib.Path) -> Lines:
+def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
     """The lines of a Kaldi folder: ``wav.scp``, ``text``, perhaps ``segments`` and ``utt2spk``."""
     recordings = _read_pairs(path / "wav.scp")
     segments = _read_pairs(path / "segments") if (path / "segments").is_file() else {}
@@ -346,6 +321,7 @@ def _kaldi(path: pathlib.Path) -> Lines:
             lines.append((number, ValueError(f"{name:.80} must have {rule} in `segments`.")))
             continue
         audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
+        text = rules.drop_soft_hyphens(text)
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
         columns |= zip(("start", "end", "channel"), part, strict=False)
         if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # the end of the recording
@@ -355,7 +331,7 @@ def _kaldi(path: pathlib.Path) -> Lines:
 
 
 def _librispeech(
-    path: pathlib.Path, transcript_files: Iterable[pathlib.Path]
+    path: pathlib.Path, transcript_files: Iterable[pathlib.Path], rules: TableRules
 ) -> list[tuple[int, Columns]]:
     """The lines of LibriSpeech's ``*.trans.txt``; the speaker is the first part of a name."""
     lines = []
@@ -363,6 +339,7 @@ def _librispeech(
         for name, text in _read_pairs(transcripts).items():
             audio = (transcripts.parent / f"{name}.flac").relative_to(path)
             speaker = re.split("[-_]", name)[0]
+            text = rules.drop_soft_hyphens(text)
             columns = {"name": name, "audio": str(audio), "text": text, "speaker": speaker}
             lines.append((len(lines) + 1, columns))
     return lines

@@ -23,7 +23,7 @@ from typing import Any, Literal
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.files.text_file import NAMED, name_lines, tell
 from ..languages import find_code
-from ..text import Vocabulary, normalize, remove_marks
+from ..text import INVISIBLE, Vocabulary, normalize, remove_marks
 from . import english_rules
 from .list_formats import Columns, Lines, open_list
 from .records import SPLITS, Row
@@ -90,7 +90,7 @@ def read(
                 columns.setdefault("audio", f"{columns['name']}{audio_suffix}")
             stated_language = read_language(columns)
             row_language = (stated_language or language) if language == MIXED else language
-            row = make_row(path, number, columns, row_language)
+            row = make_row(path, number, columns, row_language, rules)
             if vocabulary is not None and (unknown := vocabulary.unknown(row.text)):
                 raise ValueError(
                     f"`text` has {unknown!r}, which is none of the letters "
@@ -197,7 +197,13 @@ def open_lines(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
         raise ManifestError(str(error)) from None
 
 
-def make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -> Row:
+def make_row(
+    path: pathlib.Path,
+    number: int,
+    columns: Columns,
+    language: str,
+    rules: TableRules = CURRENT_RULES,
+) -> Row:
     """Checks the columns of line `number` of the manifest at `path`, and makes a `Row` of them.
 
     The text is normalized for `language`, and a relative audio path starts at the manifest's
@@ -207,7 +213,7 @@ def make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -
         if not isinstance(columns.get(column), str):
             cell = columns.get(column)
             raise ValueError(f"`{column}` must be text, got {cell!r:.80}; fill it in.")
-    text = normalize(remove_marks(columns["text"]), language=language)
+    text = normalize_by_rules(remove_marks(columns["text"]), language, rules)
     if not text:
         cell = columns["text"]
         if english_rules.loses_letters(remove_marks(cell)):
@@ -229,6 +235,13 @@ def make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -
         source=f"{path}, line {number}",
         channel=_parse_channel(columns.get("channel")),
     )
+
+
+def normalize_by_rules(text: str, language: str, rules: TableRules) -> str:
+    """Normalizes a text as the release did that began a run on it."""
+    if not rules.ignores_soft_hyphens:
+        text = INVISIBLE.sub(" ", text)
+    return normalize(text, language=language)
 
 
 def _parse_seconds(columns: Columns, column: str) -> float | None:

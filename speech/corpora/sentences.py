@@ -16,9 +16,10 @@ from typing import NamedTuple
 import numpy as np
 
 from ...core.files import table_file, whole_file
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.training.numbered_batches import NumberedBatches
 from ..audio.waveform_batches import pad_rows
-from ..text import Vocabulary, normalize
+from ..text import Vocabulary
 from . import corpus, english_rules, list_formats, manifest_file
 
 HELD_OUT = 20
@@ -34,7 +35,11 @@ class Sentences(NamedTuple):
 
 
 def read_sentences(
-    sources: Sequence[str], *, language: str | None = "en", repeats: bool = True
+    sources: Sequence[str],
+    *,
+    language: str | None = "en",
+    repeats: bool = True,
+    rules: TableRules = CURRENT_RULES,
 ) -> Sentences:
     """Loads and pools the sentences of several sources.
 
@@ -42,6 +47,7 @@ def read_sentences(
         sources: ``prompts``, the bundled transcripts, or paths of texts or of lists of recordings.
         language: see `text.normalize`; None leaves them as they are written.
         repeats: whether the sentences of texts keep their frequencies, or count once.
+        rules: those of the release that began a run on the sources.
 
     Returns:
         The sentences, without those of the prompts' test split.
@@ -62,7 +68,7 @@ def read_sentences(
             bundled_dev = set(prompts.dev.texts)
             test |= {utterance.text for utterance in prompts.test}
             continue
-        lines = [line for line in _read_source(source, language) if line]
+        lines = [line for line in _read_source(source, language, rules) if line]
         counts.update(lines if repeats else ())
         distinct = list(dict.fromkeys(lines))
         dev += distinct[::HELD_OUT]
@@ -170,7 +176,7 @@ def _cut(sentence: str) -> list[str]:
     ]
 
 
-def _read_source(source: str, language: str | None) -> list[str]:
+def _read_source(source: str, language: str | None, rules: TableRules) -> list[str]:
     """Returns the lines of a text, or the training transcripts of a list of recordings."""
     path = Path(source)
     lines = [] if path.is_dir() else _read_lines(source)
@@ -178,19 +184,24 @@ def _read_source(source: str, language: str | None) -> list[str]:
         written: dict[str, list_formats.Columns] = {}
         # Without a column `split`, it is divided as a new run of a recognizer divides it.
         rows = manifest_file.read(
-            path, language=language or "any", split_seed=0, split_by="speakers", written=written
+            path,
+            language=language or "any",
+            split_seed=0,
+            split_by="speakers",
+            written=written,
+            rules=rules,
         )
         training = [row for row in rows if row.split == "train"]
         if language is not None:
             return [row.text for row in training]
         lines = [str(written[row.name]["text"]) for row in training]
     if language is None:
-        return [" ".join(line.split()) for line in lines]
+        return [" ".join(rules.drop_soft_hyphens(line).split()) for line in lines]
     if language == "en":
         numbered = enumerate(lines, start=1)
         changed = {number: line for number, line in numbered if english_rules.loses_letters(line)}
         english_rules.log_changes(path, changed)
-    return [normalize(line, language=language) for line in lines]
+    return [manifest_file.normalize_by_rules(line, language, rules) for line in lines]
 
 
 def _read_lines(source: str) -> list[str]:

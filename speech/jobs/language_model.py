@@ -19,6 +19,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
+from ...core.files.table_rules import TableRules
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import data_digest, folder_lock, run_folder
 from ...core.training import runner
@@ -26,6 +27,7 @@ from ...core.training.runner import Model
 from .. import families
 from ..config.language_model_run import LanguageModelRun
 from ..config.packed_language_model import PACKED
+from ..config.stored_config import upgrade_language_model
 from ..corpora import sentences
 from ..decoding.language_model import TrainedLanguageModel as TrainedLanguageModel
 from ..decoding.language_model import load as load
@@ -60,17 +62,19 @@ def train(config: LanguageModelRun) -> Perplexity:
     """
     config.check()
     folder = config.folder
-    config = runner.as_begun(_settle_language(config), folder)
-    runner.check_run(config, folder)
+    config = runner.as_begun(_settle_reading(config), folder)
+    runner.check_run(config, folder, upgrade=upgrade_language_model)
     if pretrained := families.find(config.labels_of).pretrained:
         # Such a model writes capitals and punctuation, so the text is taken as it is.
         vocabulary, language = pretrained.open_labels(config.labels_of), None
     else:
         vocabulary, language = find_recognizer(config.labels_of).vocabulary, config.language
-    text = sentences.read_sentences(config.text, language=language)
+    text = sentences.read_sentences(config.text, language=language, rules=config.table_rules)
     if data_digest.changes(folder, _digest(text, vocabulary)):
         # A run of release 0.6.0 has read each sentence once. Other changes are refused below.
-        text = sentences.read_sentences(config.text, language=language, repeats=False)
+        text = sentences.read_sentences(
+            config.text, language=language, repeats=False, rules=config.table_rules
+        )
     encoded = sentences.encode(text.train, vocabulary)
     held_out = sentences.encode(text.dev, vocabulary)
     model = LanguageModel(config.model, len(vocabulary), named_policy(config.quantize))
@@ -78,7 +82,9 @@ def train(config: LanguageModelRun) -> Perplexity:
     variables = draw_variables(model, jax.random.key(config.seed), shape)
     if runner.is_new(folder):  # else it resumes from its checkpoint
         variables = _starting_variables(config, model, vocabulary, variables, encoded)
-    folder = runner.open_run(config, folder, _digest(text, vocabulary))
+    folder = runner.open_run(
+        config, folder, _digest(text, vocabulary), upgrade=upgrade_language_model
+    )
 
     def trained(variables: Any) -> TrainedLanguageModel:
         deployed = deploy_variables(model.policy, variables)
@@ -136,11 +142,13 @@ def _starting_variables(
     return {"params": params, "clips": clips}
 
 
-def _settle_language(config: LanguageModelRun) -> LanguageModelRun:
-    """Fills in the language with which the run began, or for a new run that of its text."""
+def _settle_reading(config: LanguageModelRun) -> LanguageModelRun:
+    """Fills in the language and the rules with which a run began; a new one follows its text."""
     language = config.language
-    if language is None and (config.folder / "config.json").exists():
-        language = run_folder.read_config(config.folder).get("language")
+    if (config.folder / "config.json").exists():
+        stored = upgrade_language_model(run_folder.read_config(config.folder))
+        config = dataclasses.replace(config, table_rules=TableRules(stored["table_rules"]))
+        language = language or stored.get("language")
     return dataclasses.replace(config, language=language or sentences.find_language(config.text))
 
 

@@ -23,8 +23,11 @@ from gossamer.language.texts import data
 from gossamer.language.translation import experiment
 from gossamer.language.translation.config import DataConfig as PairsConfig
 from gossamer.language.translation.config import TranslationConfig
+from gossamer.speech.config.language_model_run import LanguageModelRun
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.whisper import WhisperData
+from gossamer.speech.corpora import sentences
+from gossamer.speech.jobs import language_model
 from gossamer.speech.training import training_data
 from gossamer.speech.training.fine_tuning import written_corpus as whisper_data
 
@@ -129,6 +132,42 @@ def test_runs_of_recognizers():
     assert texts(resumed) == ["yes", "n a"]
     assert training_data.with_corpus(resumed, "other.tsv").table_rules == CURRENT_RULES
     assert whisper_data.as_begun(WhisperData(), RUN).table_rules.name == "V0_3"
+
+
+def rows_of_0_10_0(corpus, **options):
+    config = DataConfig(corpus=corpus, language="en", **options)
+    begin("0.10.0", {"data": run_folder.as_json(config) | {"table_rules": 4}})
+    return training_data.load_rows(SpeechConfig(data=training_data.as_begun(config, RUN)))
+
+
+def test_a_run_of_0_10_0_keeps_its_cuts_of_lhotse():
+    lines = [{"id": "padded", "tracks": [], "type": "MixedCut"}]
+    for number, speaker in enumerate("abcabc"):
+        own = {"text": "yes", "start": 0, "duration": 2, "speaker": speaker}
+        supervisions = [{"text": "be\xadfore", "start": -1, "duration": 1.5}, own]
+        recording = {"sources": [{"source": f"{number}.wav"}]}
+        cut = {"id": str(number), "duration": 2, "supervisions": supervisions}
+        lines.append(cut | {"recording": recording})
+    Path("cuts.jsonl").write_text("\n".join(map(json.dumps, lines)))
+    rows = rows_of_0_10_0("cuts.jsonl")
+    assert {row.text for row in rows} == {"be fore yes"}
+    assert [row.split for row in rows] == ["train"] * 4 + ["test", "dev"]
+
+
+def test_a_run_of_0_10_0_still_skips_what_it_skipped():
+    Path("clips").mkdir()
+    Path("list.tsv").write_text("path\tsentence\tsplit\na\tyes\ttrain\nb\tno\tvalidation\n")
+    assert [row.path for row in rows_of_0_10_0("list.tsv", on_error="skip")] == [Path("a")]
+
+
+def test_a_language_model_of_0_10_0_keeps_its_sentences():
+    Path("text.txt").write_text("one\nim\xadportant\n", "utf-8")
+    config = LanguageModelRun(text=("text.txt",), language="en", run=RUN)
+    stored = run_folder.as_json(config)
+    del stored["table_rules"]
+    begin("0.10.0", stored)
+    rules = language_model._settle_reading(config).table_rules
+    assert sentences.read_sentences(config.text, rules=rules) == (["im portant"], ["one"])
 
 
 @pytest.mark.release

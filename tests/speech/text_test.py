@@ -90,3 +90,8 @@ def test_labels_outside_are_refused(labels):
 def test_malformed_vocabularies_are_refused(characters, message):
     with pytest.raises(ValueError, match=message):
         text.Vocabulary(characters)
+
+
+def test_invisible_characters_separate_only_if_they_are_spaces():
+    assert text.normalize("im\xadpor\u200etant\u200bcall") == "important call"
+    assert text.normalize("ශ්\u200dරී", language="si") == "ශ්රී"

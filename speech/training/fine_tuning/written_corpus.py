@@ -157,7 +157,7 @@ def _read_list(
         # The row's own text is normalized; `columns` has collected the one that was written.
         text = " ".join(remove_marks(columns[row.name]["text"]).split())
         try:
-            row_language = _find_language(columns[row.name].get("language"), tokens, row.source)
+            row_language = _find_row_language(columns[row.name].get("language"), data, tokens, row)
             if (length := len(spell(text, tokens))) > MOST_LABELS:
                 raise ValueError(
                     f"{row.source}: `text` has {length} tokens, and the model takes {MOST_LABELS}; "
@@ -171,6 +171,23 @@ def _read_list(
         rows.append(row._replace(text=text))
         languages[row.name] = row_language or default_language
     return rows, languages
+
+
+def _find_row_language(
+    written: object, data: FineTuningData, tokens: TextTokenizer, row: records.Row
+) -> str | None:
+    """Finds the code of a row's language; for one that the model lacks, `data.language` stands in.
+
+    Common Voice and lhotse state every language, also one that the model is yet to learn.
+    """
+    try:
+        return _find_language(written, tokens, row.source)
+    except ValueError as error:
+        if data.language and data.table_rules.follows_toolkits:
+            return _find_language(data.language, tokens, "`data.language`")
+        raise ValueError(
+            f"{error} To teach it a new language, name a related one by `--data.language`."
+        ) from None
 
 
 def _find_language(written: object, tokens: TextTokenizer, source: str) -> str | None:

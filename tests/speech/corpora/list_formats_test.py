@@ -209,3 +209,48 @@ def test_what_a_folder_has_and_does_not_give_is_counted(tmp_path, capsys, files,
     (row,) = manifest_file.read(tmp_path, language="en", split_seed=0)
     assert (row.path.name, row.text) == ("a.flac", "yes")
     assert note in capsys.readouterr().err
+
+
+def test_common_voice_as_it_is_published(tmp_path):
+    (tmp_path / "clips").mkdir()
+    for name in ("clips/1.mp3", "clips/2.mp3", "beside.mp3"):
+        (tmp_path / name).touch()
+    (tmp_path / "validated.tsv").write_text(
+        "client_id\tpath\tsentence\tup_votes\tage\tlocale\tsegment\n"
+        'c1\t1.mp3\t"Schön, sagte er.\t2\t\tde\t\n'
+        'c2\t2.mp3\tSie rief "nein.\t2\t\tde\t\n'
+        "c3\tbeside.mp3\tJa.\t2\t\tde\t\n",
+        "utf-8",
+    )
+    rows = manifest_file.read(tmp_path / "validated.tsv", language=None, split_seed=0)
+    assert [row.text for row in rows] == ["schön sagte er", "sie rief nein", "ja"]
+    assert all(row.path.is_file() for row in rows)
+
+
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [("a.csv", "a.wav,yes,{}"), ("a.jsonl", '{{"audio": "a.wav", "text": "yes", "split": "{}"}}')],
+)
+def test_splits_by_their_other_names(tmp_path, name, line):
+    meant = {"validation": "dev", "val": "dev", "Test": "test", "TRAINING": "train"}
+    header = ["audio,text,split"] if name == "a.csv" else []
+    (tmp_path / name).write_text("\n".join([*header, *map(line.format, meant)]))
+    rows = manifest_file.read(tmp_path / name, language="en", split_seed=0)
+    assert [row.split for row in rows] == [*meant.values()]
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"metadata.csv": "audio,text\na.flac,{}"},
+        {"metadata.csv": "a|-|{}"},
+        {"wav.scp": "a a.flac", "text": "a {}"},
+        {"1.trans.txt": "a {}"},
+    ],
+)
+def test_soft_hyphens_leave_the_written_and_the_spoken_word_whole(tmp_path, files):
+    for name, text in files.items():
+        (tmp_path / name).write_text(text.format("Im\xadpor\xadtant!"), "utf-8")
+    written = {}
+    (row,) = manifest_file.read(tmp_path, language="en", split_seed=0, written=written)
+    assert (row.text, written[row.name]["text"]) == ("important", "Important!")

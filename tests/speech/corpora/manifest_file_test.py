@@ -113,7 +113,7 @@ def test_decomposed_and_composed_texts_are_one(tmp_path):
         ("a.tsv", "audio\ttext\nx.wav hello\n", "line 2 has 1 cells, the header 2"),
         ("a.tsv", "audio\ttext\nx.wav\t\n", "line 2: `text` must be text, got None; fill it in"),
         ("a.tsv", "audio\ttext\nx.wav\t...\n", r"line 2: `text` must hold words, got '\.\.\.'"),
-        ("a.tsv", "audio\ttext\tsplit\nx\ta\teval\n", "line 2: `split` must be one of train, dev"),
+        ("a.tsv", "audio\ttext\tsplit\nx\ta\tdemo\n", "line 2: `split` must be one of train, dev"),
         ("a.tsv", "audio\ttext\tstart\nx\ta\tsoon\n", "line 2: `start` must be a number of s"),
         ("a.tsv", "audio\ttext\tend\nx\ta\t-1\n", "line 2: `end` must be a number of seconds >= 0"),
         ("a.tsv", "audio\ttext\tend\nx\ta\tnan\n", "line 2: `end` must be a number of seconds"),

@@ -113,3 +113,11 @@ def test_the_column_of_a_list_gives_the_language(tmp_path):
     german.write_text("audio\ttext\tlanguage\na.wav\tja\tde\n")
     assert sentences.find_language(["prompts", str(text)]) == "en"
     assert sentences.find_language([str(text), str(german)]) == "de"
+
+
+@pytest.mark.parametrize("language", ["en", "de", None])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+def test_words_stay_whole(tmp_path, language, encoding):
+    (tmp_path / "a.txt").write_text("it is im\xadpor\xadtant\nthank\u2060ful\n", encoding)
+    found = sentences.read_sentences([str(tmp_path / "a.txt")], language=language)
+    assert found == (["thankful"], ["it is important"])
