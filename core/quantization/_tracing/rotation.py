@@ -16,6 +16,7 @@ from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions
 from .layouts import Layout
+from .sharding import gather_last_axis
 from .stored import Stored, basis_blocks, show_non_finite, to_code_basis
 
 _MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
@@ -64,7 +65,8 @@ def find_input_factors(matrices: jax.Array, taps: int = 1) -> jax.Array:
     *stack, inputs, outputs = matrices.shape
     if outputs < _MIN_OUTPUTS:
         return jnp.ones((*stack, inputs), matrices.dtype)
-    energies = jnp.square(matrices).mean(-1).reshape(*stack, taps, -1).mean(-2)
+    energies = gather_last_axis(jnp.square(matrices).mean(-1))
+    energies = energies.reshape(*stack, taps, -1).mean(-2)
     # Zeros, as of padding, say nothing about units.
     smallest = jnp.where(energies > 0, energies, jnp.inf).min(-1, keepdims=True)
     largest, mean = energies.max(-1, keepdims=True), energies.mean(-1, keepdims=True)
@@ -93,7 +95,9 @@ def round_rotated(
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
     if balances_inputs:
-        smoothing *= find_input_factors(jax.lax.stop_gradient(matrices), taps)
+        factors = find_input_factors(jax.lax.stop_gradient(matrices), taps)
+        # Every device needs all factors, for its activations.
+        smoothing = gather_last_axis(smoothing * factors)
 
     rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
     codes, steps, scale = quantizer.split_weight(rotated)

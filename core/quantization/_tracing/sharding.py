@@ -82,6 +82,15 @@ def replicate(x: Any) -> Any:
     return jax.sharding.reshard(x, NamedSharding(sharding.mesh, PartitionSpec()))
 
 
+def gather_last_axis(x: jax.Array) -> jax.Array:
+    """Keeps the compiler from sharding the last axis of an array over automatic mesh axes."""
+    mesh = jax.typeof(x).sharding.mesh
+    if not mesh.auto_axes or mesh.explicit_axes:
+        return x
+    spec = PartitionSpec(*[PartitionSpec.UNCONSTRAINED] * (x.ndim - 1), None)
+    return jax.lax.with_sharding_constraint(x, NamedSharding(mesh, spec))
+
+
 def like_result(
     function: Callable[..., jax.Array], like: Any, view: View, *others: Any
 ) -> jax.Array:
