@@ -1,6 +1,8 @@
 """Verdicts in words: for a terminal, for the manual, and as plain JSON values."""
 
 import collections
+import itertools
+import re
 import textwrap
 from collections.abc import Mapping, Sequence
 
@@ -50,13 +52,32 @@ def as_markdown(claims: Sequence[Claim]) -> str:
     columns = {
         "Claim": [f"({x.letter}) {x.text}" for x in claims],
         "Paper's result": _without_repeats([x.published for x in claims]),
-        "Our result": [x.result for x in claims],
+        "Our result": _without_repeated_quantities(claims),
         "Shown if the interval is": _without_repeats(rules),
         "Control (must not meet the threshold)": _without_repeats(controls),
         "Verdict": [f"**{x.verdict}**" for x in claims],
     }
     filled = {name: cells for name, cells in columns.items() if any(cells)}
-    return markdown_table([list(filled), *zip(*filled.values(), strict=True)])
+    return _with_footnote(markdown_table([list(filled), *zip(*filled.values(), strict=True)]))
+
+
+def _without_repeated_quantities(claims: Sequence[Claim]) -> list[str]:
+    """Returns the claims' results, which name a quantity only if it differs from the one above."""
+    results = [claim.result for claim in claims[:1]]
+    for above, claim in itertools.pairwise(claims):
+        is_repeated = claim.estimate is not None and claim.quantity == above.quantity
+        quantity = "The same quantity" if is_repeated else claim.quantity
+        results.append(quantity + claim.result.removeprefix(claim.quantity))
+    return results
+
+
+def _with_footnote(table: str) -> str:
+    """Moves a table's correction for multiple comparisons below it, unless it has several."""
+    corrections = set(re.findall(r", (corrected for \d+ comparisons)\)", table))
+    if len(corrections) != 1:
+        return table
+    (correction,) = corrections
+    return table.replace(f", {correction})", ")†") + f"\n\n† This interval is {correction}."
 
 
 def _without_repeats(cells: Sequence[str]) -> list[str]:

@@ -1,5 +1,6 @@
 """The manual and the wheel have the verdicts that the stored results of the long forms give."""
 
+import collections
 import json
 import re
 import runpy
@@ -34,10 +35,19 @@ def test_the_page_and_the_wheel_have_the_stored_long_form(paper, results):
     assert len(json.loads(shipped)["verdicts"]) == len(paper.load().judge(results))
 
 
-def test_the_overview_has_each_claim_in_the_column_of_its_verdict(paper, results):
-    claims = paper.load().judge(results)
+def test_the_page_has_every_value_and_marks_the_corrected_intervals(paper, results):
+    page = read(f"{paper.number}.md")
+    for claim in paper.load().judge(results):
+        (row,) = [line for line in page.splitlines() if f"({claim.letter}) {claim.text} |" in line]
+        if claim.estimate is not None:
+            value = claim.estimate._replace(comparisons=1).describe(claim.unit, claim.digits)
+            comparisons = claim.estimate.comparisons
+            assert f": {value}{'†' * (comparisons > 1)} |" in row
+            assert comparisons == 1 or f"is corrected for {comparisons} comparisons." in page
+
+
+def test_the_overview_counts_the_verdicts(paper, results):
+    counts = collections.Counter(claim.verdict for claim in paper.load().judge(results))
     verdicts = read("index.md").partition("## All verdicts")[2].partition("\n## ")[0]
     (row,) = re.findall(rf"^\| \[{paper.number}\].*", verdicts, flags=re.MULTILINE)
-    for cell, verdict in zip(row.split("|")[2:-1], Verdict, strict=True):
-        letters = {claim.letter for claim in claims if claim.verdict == verdict}
-        assert set(re.findall(r"\(([a-f])\)", cell)) == letters
+    assert [int(cell) for cell in row.split("|")[2:-1]] == [counts[x] for x in Verdict]
