@@ -76,6 +76,7 @@ def train(
 
 def describe_model(writer: gguf.GGUFWriter, config: Tree, tokenizer: Path) -> None:
     """Adds the architecture and the tokenizer to a GGUF file."""
+    writer.add_quantization_version(gguf.GGML_QUANT_VERSION)
     writer.add_block_count(config["num_hidden_layers"])
     writer.add_context_length(config["max_position_embeddings"])
     writer.add_embedding_length(config["hidden_size"])
@@ -83,6 +84,7 @@ def describe_model(writer: gguf.GGUFWriter, config: Tree, tokenizer: Path) -> No
     writer.add_head_count(config["num_attention_heads"])
     writer.add_head_count_kv(config["num_key_value_heads"])
     writer.add_layer_norm_rms_eps(config["rms_norm_eps"])
+    writer.add_rope_dimension_count(config["hidden_size"] // config["num_attention_heads"])
     writer.add_rope_freq_base(config["rope_theta"])
     describe_tokenizer(writer, tokenizer, pre_tokenizer="smollm")
 

@@ -97,6 +97,14 @@ def test_a_hub_model_of_transformers_5_keeps_its_chat_template(example, tmp_path
     fields = gguf.GGUFReader(tmp_path / "tiny.gguf").fields
     assert fields["tokenizer.chat_template"].contents() == "{{ messages[0].content }}"
     assert fields["llama.rope.freq_base"].contents() == 500
+    # The other keys that the specification of GGUF requires of a quantized Llama.
+    assert fields["general.quantization_version"].contents() == 2
+    width, heads = (
+        fields[f"llama.{x}"].contents() for x in ("embedding_length", "attention.head_count")
+    )
+    assert fields["llama.rope.dimension_count"].contents() == width // heads
+    sizes = "context_length", "block_count", "feed_forward_length"
+    assert {f"llama.{x}" for x in (*sizes, "attention.layer_norm_rms_epsilon")} <= {*fields}
 
 
 @pytest.mark.parametrize(

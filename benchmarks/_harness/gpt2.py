@@ -88,6 +88,7 @@ def write_gguf(path: Path, params: Tree, tokenizer: Path) -> None:
     context, width = params["position_embd"].shape
     num_layers, hidden_width = params["layers"]["ffn_up"]["bias"].shape
     writer = gguf.GGUFWriter(path, "gpt2")
+    writer.add_quantization_version(gguf.GGML_QUANT_VERSION)
     writer.add_block_count(num_layers)
     writer.add_context_length(context)
     writer.add_embedding_length(width)
