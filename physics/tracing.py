@@ -5,6 +5,7 @@ Their checks of traced values run with the compiled function, by a callback. Fun
 be traced say so, with a remedy.
 """
 
+import functools
 from typing import Any
 
 import jax
@@ -13,6 +14,7 @@ import numpy as np
 from jax.core import Tracer
 
 from ..core.guards import user_warnings
+from ..core.jax_tools.jaxprs import has_cpu_backend
 
 
 def is_traced(*trees: Any) -> bool:
@@ -53,6 +55,9 @@ def warn_if(condition: Any, message: str, result: Any) -> Any:
     if not is_traced(condition):
         warn(condition)
         return result
+    if not has_cpu_backend():
+        _log_unchecked()
+        return result
     # One call serves a whole batch. As a factor, it stays in a function that returns only a
     # gradient.
     scalar = jax.ShapeDtypeStruct((), np.float32)
@@ -70,3 +75,11 @@ def reject_if(condition: Any, message: str, result: Any) -> Any:
     if condition:
         raise ValueError(message)
     return result
+
+
+@functools.cache  # once in a process
+def _log_unchecked() -> None:
+    user_warnings.log(
+        "without the CPU backend, compiled formulas cannot warn of unsuitable couplings; for that, "
+        "let JAX_PLATFORMS name it too, as in cuda,cpu."
+    )

@@ -177,16 +177,19 @@ def is_for_export(context: mlir.LoweringRuleContext) -> bool:
     return context.module_context.lowering_parameters.for_export
 
 
+def has_cpu_backend() -> bool:
+    """Tells whether host callbacks can run: ``JAX_PLATFORMS`` may have left out their backend."""
+    return "cpu" in (jax.config.values["jax_platforms"] or "cpu")
+
+
 @diagnostics.optional(False)
 def can_call_host(context: mlir.LoweringRuleContext) -> bool:
     """Tells a lowering rule whether its program may have a host callback.
 
-    JAX refuses one in an export, and when it lowers for another platform than the devices'. At run
-    time, a callback needs the CPU backend, which ``JAX_PLATFORMS`` may have left out.
+    JAX refuses one in an export, and when it lowers for another platform than the devices'.
     """
-    has_cpu = "cpu" in (jax.config.values["jax_platforms"] or "cpu")
     try:
         backend = context.module_context.get_backend(optional=True)
     except RuntimeError:  # This machine lacks the platform.
         return False
-    return has_cpu and backend is not None and not is_for_export(context)
+    return has_cpu_backend() and backend is not None and not is_for_export(context)

@@ -20,6 +20,7 @@ import jax.numpy as jnp
 from jax.experimental.compute_on import compute_on
 
 from ...core.jax_tools import varying
+from ...core.jax_tools.accelerators import precise
 from .hamiltonian import Hamiltonian
 
 
@@ -70,6 +71,7 @@ def _decompose_on_host(matrix: jax.Array) -> list[jax.Array]:
 
 
 @eigensystem.defjvp
+@precise  # JAX may trace this rule after the solver's own setting has ended
 def _eigensystem_jvp(primals, tangents):
     """The derivative of `eigensystem`, by first-order perturbation theory without conjugation.
 

@@ -89,11 +89,17 @@ class SearchOptions:
 
 def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
     """A word or character language model, and its variables."""
+    from ...core.jax_tools.jaxprs import has_cpu_backend
     from ..graphs import spelling
     from . import language_model
     from .fusion import WordModel
 
     if spelling.is_arpa(path):
+        if not has_cpu_backend():
+            raise ValueError(
+                f"{path}: n-grams are looked up on the host, which needs JAX's CPU backend; let "
+                "JAX_PLATFORMS name it too, as in cuda,cpu."
+            )
         return WordModel(spelling.read(path, vocabulary)), None
     trained = language_model.load(path)
     if trained.vocabulary != vocabulary:

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from gossamer.physics import excitons, spins
+from gossamer.physics.excitons import stark
 
 pytestmark = pytest.mark.slow
 
@@ -71,3 +72,25 @@ def test_excitons_take_a_traced_material_and_field(name):
 @pytest.mark.parametrize("name", OF_SPINS)
 def test_spins_take_a_traced_exchange_and_temperature(name):
     assert count_rows(OF_SPINS[name]) == {5}
+
+
+def unrotated(x):
+    basis = excitons.Basis(radial=8, angular=3, rotation=0.0)
+    return excitons.solve_exciton(material(x), x, basis=basis)
+
+
+IN_FLOAT32 = {
+    "energy": lambda x: unrotated(x)["1s"].energy,
+    "radius": lambda x: unrotated(x).radius("1s"),
+    "absorption": lambda x: excitons.absorption(unrotated(x), x * np.ones(3)).sum(),
+    "polarizability": lambda x: stark.polarizability(material(x)),
+    "two_level": lambda x: sum(jax.tree.leaves(stark.two_level(material(x), x))).sum(),
+}
+
+
+@pytest.mark.parametrize("name", IN_FLOAT32)
+def test_derivatives_of_excitons_multiply_in_full_precision(name):
+    lines = jax.jit(jax.value_and_grad(IN_FLOAT32[name])).lower(4.5).as_text().splitlines()
+    products = [line for line in lines if "stablehlo.dot_general" in line]
+    assert products
+    assert all("HIGHEST" in line for line in products)
