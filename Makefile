@@ -92,7 +92,7 @@ clean:
 	@touch $@
 
 .venv/.demo: .venv/.python $(SOURCES)
-	@$(INSTALL) -e .
+	@$(INSTALL) -e '.[all]'
 	@touch $@
 
 .venv/.test: .venv/.python $(SOURCES)
@@ -109,7 +109,7 @@ clean:
 	@touch $@
 
 .venv/.docs: .venv/.python $(SOURCES)
-	@$(INSTALL) -e '.[docs]'
+	@$(INSTALL) -e '.[all,docs]'
 	@touch $@ .venv/.demo
 
 # Apart from the environment, where JAX would look for a GPU at every start.

@@ -6,24 +6,19 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from ..core.guards import texts
+from ..core.guards import extras, texts
 
 HELP_FLAGS = ("-h", "--help", "--help-all")
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _LOCKED = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOTDIR)
-# The modules that markers in pyproject.toml leave out, and the systems that have no wheel of them.
-_WITHOUT_WHEEL = {
-    "array_record": "Windows or Python 3.15",
-    "grain": "Python 3.15",
-    "kaldialign": "Python 3.15",
-    "tensorflow_datasets": "Python 3.15",
-}
 
 
 def describe(error: Exception) -> str | None:
     """Words an error for its user; None for a bug, which keeps its traceback."""
     if isinstance(error, OSError) and error.strerror:
         return _describe_system(error)
+    if isinstance(error, extras.MissingExtraError):
+        return str(error)
     if isinstance(error, ModuleNotFoundError) and error.name:
         return _describe_missing(error.name)
     if isinstance(error, MemoryError) or str(error).startswith("RESOURCE_EXHAUSTED"):
@@ -37,18 +32,13 @@ def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
 
 
 def _describe_missing(module: str) -> str | None:
-    """Words the error of a missing package; None where a package lacks a module."""
+    """Words the error of a missing package of no extra; None where a package lacks a module."""
     if "." in module:  # its package was found, so this is a bug or a clash of versions
         return None
     need = f"this command needs {module}"
     if module in sys.stdlib_module_names:
         return f"{need}, which this Python lacks; use a complete Python on Linux or macOS."
-    if module in _WITHOUT_WHEEL:
-        return (
-            f"{need}, which has no wheel for {_WITHOUT_WHEEL[module]}; with Python 3.11 to 3.14 on "
-            "Linux or macOS, `pip install .` in a checkout of gossamer installs it."
-        )
-    return f"{need}; `pip install .` in a checkout of gossamer installs all dependencies."
+    return f"{need}, which is not installed; `pip check` lists what gossamer lacks."
 
 
 def _describe_system(error: OSError) -> str:

@@ -98,13 +98,8 @@ def main(words: list[str]) -> int:
             f"{arguments.model} is no hybrid, and searches no words; leave out `--arpa` and "
             "`--acoustic-scale`."
         )
-    # A transducer goes to ONNX, whose packages are an optional extra.
-    try:
-        from ..speech.deployment import export
-    except ImportError as error:
-        raise ValueError(
-            f"this needs {error.name}: pip install '.[export]' in a checkout of gossamer."
-        ) from error
+    from ..speech.deployment import export  # late: only a transducer needs ONNX
+
     sizes = export.export(
         _find(arguments),
         arguments.output,

@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import importlib.util
 import os
 import re
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Annotated, Literal
 import tyro
 
 from ..core import spellings
+from ..core.guards import extras
 from ..speech.config import default_model
 from ..speech.server.settings import Access, Limits, parse_host, parse_origin
 from ._parsing import parse
@@ -85,11 +85,7 @@ def main(words: list[str]) -> int:
     key = _read_key(arguments.key_file)
     origins = tuple(map(parse_origin, arguments.allow_origin))
     hosts = tuple(map(parse_host, arguments.allow_host))
-    for module in _EXTRA_MODULES:
-        if importlib.util.find_spec(module) is None:
-            raise ValueError(
-                f"the server needs {module}: pip install '.[serve]' in a checkout of gossamer."
-            )
+    extras.require("serve", *_EXTRA_MODULES)
     from ..speech import api
     from ..speech.server import app, listening
     from ..speech.server.recognizer import SharedEngine

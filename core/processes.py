@@ -23,7 +23,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
-from .guards import gloo_address
+from .guards import extras, gloo_address
 from .guards.texts import show
 from .jax_tools import jax_cache, simulated_devices
 
@@ -109,8 +109,7 @@ def require_gpus() -> None:
     if _have_only_cpus():
         raise NoGpuError(
             f"JAX on {socket.gethostname()} would train on CPUs instead of the requested GPUs. Run "
-            "`pip install '.[gpu]'` in a checkout of gossamer on every host, and unset "
-            "JAX_PLATFORMS."
+            f"`{extras.install_command('gpu')}` on every host, and unset JAX_PLATFORMS."
         )
     plugins = importlib.metadata.entry_points(group="jax_plugins")
     if not jax.config.values["jax_platforms"] and any("cuda" in x.name for x in plugins):

@@ -6,9 +6,9 @@ import statistics
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-import kaldialign
 import numpy as np
 
+from ..core.guards import extras
 from . import _written
 from .decoding.biasing import fold
 from .graphs import pronunciations
@@ -20,6 +20,9 @@ from .runtime.array_layers import log_softmax
 from .runtime.packed_hybrid import FRAME_SECONDS, PackedHybrid
 from .transcriber.transcriber import Transcriber
 from .transcript import Word
+
+with extras.needed("speech"):
+    import kaldialign
 
 _MAX_VARIANTS = 8  # pronunciations of one reading; they multiply with each word of a long number
 

@@ -3,9 +3,11 @@
 import re
 from collections.abc import Iterator
 
-from num2words import num2words
-
+from ..core.guards import extras
 from .text import normalize
+
+with extras.needed("speech"):
+    from num2words import num2words
 
 _NUMBER = re.compile(
     r"(?<!\w)(?P<currency>[$\u00a3\u20ac])?(?P<whole>[0-9]{1,3}(?:,[0-9]{3}){1,4}|[0-9]{1,15})"

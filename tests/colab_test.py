@@ -133,8 +133,12 @@ def test_programs_compile_for_a_t4(python, tmp_path, monkeypatch):
     succeed(python, script, "--gpu", "T4", *T4_PROGRAMS, cwd=tmp_path)
 
 
-# Extras come last, since onnx replaces the protobuf with which the other notebooks must work.
-@pytest.mark.parametrize("path", sorted(NOTEBOOKS, key=has_extra), ids=lambda path: path.stem)
+def installs_onnx(path):
+    return "[pretrained]" in read_first_cell(path)
+
+
+# It comes last, since onnx replaces the protobuf with which the other notebooks must work.
+@pytest.mark.parametrize("path", sorted(NOTEBOOKS, key=installs_onnx), ids=lambda path: path.stem)
 def test_notebook_runs(path, python, tmp_path, request):
     if has_extra(path):
         succeed(python, "-m", "pip", "uninstall", "--yes", "gossamer", cwd=tmp_path)

@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from unittest import mock
 
@@ -49,7 +50,8 @@ def test_first_cells_differ_only_in_extras_that_exist():
     cells, with_extra = list(map(read_first_cell, NOTEBOOKS)), r'EXTRAS = "\[(\w+)\]"'
     assert len({re.sub(with_extra, 'EXTRAS = ""', cell) for cell in cells}) == 1
     extras = set(re.findall(with_extra, "".join(cells)))
-    assert extras <= set(importlib.metadata.metadata("gossamer").get_all("Provides-Extra") or ())
+    project = tomllib.loads((FOLDER.parent / "pyproject.toml").read_text())["project"]
+    assert extras <= set(project["optional-dependencies"])
 
 
 @pytest.mark.parametrize(
@@ -75,7 +77,7 @@ def test_the_first_cell_installs_what_the_runtime_needs(
     pip.return_value = subprocess.CompletedProcess([], 0)
     exec(cell, {})  # A notebook would show any exception as a failure.
     assert "Restart session" in capsys.readouterr().out
-    assert pip.call_args.args[0][-2:] == ["gossamer-7-py3-none-any.whl", f"jax[{extra}]"]
+    assert pip.call_args.args[0][-2:] == ["gossamer-7-py3-none-any.whl[speech]", f"jax[{extra}]"]
     assert extra in importlib.metadata.metadata("jax").get_all("Provides-Extra")
 
 

@@ -1,6 +1,7 @@
-"""Help, configurations and subpackages start without JAX and what only some commands need."""
+"""Help and configurations start without JAX, and each extra suffices for what it is named for."""
 
 import importlib
+import re
 import subprocess
 import sys
 import tomllib
@@ -43,19 +44,23 @@ def test_each_name_that_a_package_offers_is_there(package):
 
 
 PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
-# Hides all packages but the required ones and their dependencies, and what Python lacks on Windows.
+# Hides all packages but those in `sys.argv` and their dependencies.
 ONLY_REQUIRED = """
 import importlib.machinery, importlib.metadata as installed, importlib.util, signal, subprocess, sys
 from packaging.requirements import Requirement
 
-def with_needs(lines):
+def with_needs(lines, extras=()):
     names = set()
     for requirement in map(Requirement, lines):
-        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+        marker = requirement.marker
+        if marker is None or any(marker.evaluate({"extra": x}) for x in ("", *extras)):
             package = installed.distribution(requirement.name)
-            names |= {package.name} | with_needs(package.requires or ())
+            if (key := (package.name, *sorted(requirement.extras))) not in seen:
+                seen.add(key)
+                names |= {package.name} | with_needs(package.requires or (), requirement.extras)
     return names
 
+seen = set()
 present = with_needs(sys.argv[1:]) | {"gossamer"}
 owners = installed.packages_distributions()
 absent = {top for top, names in owners.items() if not present & {*names}}
@@ -63,16 +68,28 @@ find = importlib.machinery.PathFinder.find_spec
 importlib.machinery.PathFinder.find_spec = lambda name, *rest: (
     None if name in absent else find(name, *rest)
 )
-assert not importlib.util.find_spec("flax")
+assert not importlib.util.find_spec("pytest")
+"""
+AS_ON_WINDOWS = """
 sys.modules |= dict.fromkeys(["fcntl", "resource"])
 del signal.SIGPIPE
+"""
+# Prints each public name of a package that cannot be had, with the extra that its error names.
+PUBLIC_NAMES = """
+import re
+package = importlib.import_module("{}")
+for name in package.__all__:
+    try:
+        getattr(package, name)
+    except ModuleNotFoundError as error:
+        print(name, re.search(r"pip install .*\\[(.+)\\]", str(error))[1])
 """
 TRANSCRIBE = """
 import gossamer.speech.whisper.recognizer, gossamer.speech.parakeet.recognizer, huggingface_hub
 from gossamer.core.quantization import quantize_pretrained
 from gossamer.cli.main import main
 assert main(["transcribe", "--example"]) == 0
-assert main(["evaluate", "hybrid"]) == 2
+assert main(["serve"]) == 2
 """
 TRANSFORMS = """
 import jax, jax.numpy as jnp, optax
@@ -98,37 +115,49 @@ assert jnp.allclose(loaded.apply(loaded.params, x), 16, rtol=0.01)
 """
 
 
-def requirements_of(group: str) -> list[str]:
-    """The requirements of a dependency group, with those of the groups that it includes."""
-    requirements = []
-    for entry in tomllib.loads(PYPROJECT.read_text())["dependency-groups"][group]:
-        is_group = isinstance(entry, dict)
-        requirements += requirements_of(entry["include-group"]) if is_group else [entry]
-    return requirements
-
-
-def run_with_group(group: str, code: str, folder: Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-c", ONLY_REQUIRED + code, *requirements_of(group)]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True)
-
-
-@pytest.mark.checkout
-def test_the_groups_repeat_dependencies_with_their_bounds_and_markers():
-    dependencies = tomllib.loads(PYPROJECT.read_text())["project"]["dependencies"]
-    assert set(requirements_of("transcribe")) < set(dependencies)
-
-
-@pytest.mark.slow
-@pytest.mark.checkout
-def test_transforms_and_quantize_need_their_group_alone(tmp_path):
-    done = run_with_group("transforms", TRANSFORMS, tmp_path)
-    assert done.stdout == "16.0\n", done.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.checkout
-def test_transcribing_needs_its_group_alone_and_other_commands_say_what_they_miss(tmp_path):
-    done = run_with_group("transcribe", TRANSCRIBE, tmp_path)
+def run_with(extra: str | None, code: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Runs code as if only the required packages and those of one extra were installed."""
+    project = tomllib.loads(PYPROJECT.read_text())["project"]
+    requirements = project["dependencies"] + project["optional-dependencies"].get(extra, [])
+    command = [sys.executable, "-c", ONLY_REQUIRED + code, *requirements]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
+    return done
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_transforms_and_quantize_need_no_extra(tmp_path):
+    assert run_with(None, AS_ON_WINDOWS + TRANSFORMS, tmp_path).stdout == "16.0\n"
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_without_extras_a_public_name_works_or_names_the_extra_of_its_field(tmp_path):
+    packages = ["", ".physics", ".core.training", ".speech", ".language", ".vision"]
+    code = "".join(PUBLIC_NAMES.format(f"gossamer{package}") for package in packages)
+    missing = dict(line.split() for line in run_with(None, code, tmp_path).stdout.splitlines())
+    assert missing["word_error_rate"] == "speech"
+    assert missing["explain"] == "language"
+    assert missing["evaluation_batches"] == "datasets"
+    assert not {"Checkpointer", "create", "log_mel", "spec_augment", "ctc_loss"} & set(missing)
+    assert not set(importlib.import_module("gossamer").__all__) & set(missing)
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+@pytest.mark.parametrize(
+    ("extra", "package"), [("speech", "speech"), ("language", "language"), ("datasets", "vision")]
+)
+def test_one_extra_gives_all_public_names_of_a_field(extra, package, tmp_path):
+    assert run_with(extra, PUBLIC_NAMES.format(f"gossamer.{package}"), tmp_path).stdout == ""
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_transcribing_needs_its_extra_alone_and_other_commands_say_what_they_miss(tmp_path):
+    done = run_with("speech", AS_ON_WINDOWS + TRANSCRIBE, tmp_path)
     assert "please enter your password" in done.stdout
-    assert "gossamer: this command needs " in done.stderr
+    assert re.fullmatch(
+        r"gossamer: this needs .* pip install .*\[serve\]'", done.stderr.splitlines()[-1]
+    )

@@ -27,7 +27,8 @@ WHEELS_ONLY = ["--only-binary=:all:", "--no-binary=docopt", "--no-binary=promise
 def main() -> int:
     """Resolves for each system; returns 1 if any has no solution, which uv then explains."""
     command = [sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--no-python-downloads"]
-    command += [os.fspath(PYPROJECT), *WHEELS_ONLY, *install.configured(install.find_pip())]
+    command += [os.fspath(PYPROJECT), "--extra=all", *WHEELS_ONLY]
+    command += install.configured(install.find_pip())
     environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": "15.0"}
     status = 0
     for platform, python in SYSTEMS:

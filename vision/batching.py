@@ -3,13 +3,16 @@
 from collections.abc import Iterator
 from typing import Literal
 
-import grain
 import numpy as np
 
+from ..core.guards import extras
 from . import loader
 from .config import Changes
 from .data import ImageData
 from .loader import Batch
+
+with extras.needed("datasets"):
+    import grain
 
 
 def batches(

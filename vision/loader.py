@@ -16,15 +16,18 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
-import grain
 import numpy as np
 from PIL import Image
 
+from ..core.guards import extras
 from ..core.training.numbered_batches import LearnerRows
 from ..core.training.readers import ReadAhead
 from . import augmentation, records
 from .config import Changes
 from .data import ImageData, Images
+
+with extras.needed("datasets"):
+    import grain
 
 Batch = dict[str, np.ndarray]
 

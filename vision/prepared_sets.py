@@ -19,6 +19,7 @@ from PIL import Image
 from ..core.files import data_folder, images, tf_example, whole_file
 from ..core.files.image_rules import ImageRules
 from ..core.files.tf_record import TFRecords
+from ..core.guards import extras
 
 _NAME = re.compile(r"(\w+(?:/\w[\w.+-]*)?)(?::([\d*]+\.[\d*]+\.[\d*]+))?")
 _FORMATS = "array_record", "tfrecord"
@@ -154,7 +155,8 @@ class PreparedSet(NamedTuple):
     def open(self, split: str) -> Examples:
         """Returns the examples of a split; raises a ValueError if its files are damaged."""
         # Late, since some systems have no wheel of it.
-        from array_record.python.array_record_data_source import ArrayRecordDataSource
+        with extras.needed("datasets"):
+            from array_record.python.array_record_data_source import ArrayRecordDataSource
 
         info, files = self.splits[split], self.list_files(split)
         is_tf_record = info.filename_template.filetype_suffix == "tfrecord"

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from ..guards import interruption, outside
+from ..guards import extras, interruption, outside
 
 LOOPBACK = "127.0.0.1"
 SAVE_SECONDS = 120.0  # for workers to save after SIGTERM; the notice that AWS gives a spot machine
@@ -27,12 +27,8 @@ _CONNECT_SECONDS = 15.0  # in which TCP tries five times
 
 
 def require_ray() -> None:
-    """Raises a ValueError if Ray, an optional dependency, is not installed."""
-    if importlib.util.find_spec("ray") is None:
-        raise ValueError(
-            "peers and learners in Ray actors need Ray: pip install '.[ray]' in a checkout of "
-            "gossamer."
-        )
+    """Raises an error that names the extra, if Ray is not installed."""
+    extras.require("ray", "ray")
 
 
 def import_ray() -> Any:

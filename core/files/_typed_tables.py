@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from os import PathLike
 from typing import Any
 
-from ..guards import limits
+from ..guards import extras, limits
 
 Row = tuple[int, list[str]]  # its number in the file, from 1, and its cells
 _BATCH = 65_536  # rows of Parquet that are measured at a time; the default of pyarrow
@@ -68,7 +68,8 @@ def parse_json(path: str | PathLike[str], text: str) -> list[Row]:
 
 def parse_parquet(path: str | PathLike[str], content: bytes) -> list[Row]:
     """The names of the columns as row 0, then the records."""
-    import pyarrow.parquet
+    with extras.needed("datasets"):
+        import pyarrow.parquet
 
     try:
         file = pyarrow.parquet.ParquetFile(pyarrow.BufferReader(content))
@@ -84,7 +85,8 @@ def parse_parquet(path: str | PathLike[str], content: bytes) -> list[Row]:
 
 def parse_workbook(path: str | PathLike[str], content: bytes) -> list[Sheet]:
     """The sheets that hold anything, in their order; of formulas, the results that were saved."""
-    import openpyxl
+    with extras.needed("datasets"):
+        import openpyxl
 
     try:
         parts = zipfile.ZipFile(io.BytesIO(content)).infolist()
@@ -106,7 +108,8 @@ def parse_workbook(path: str | PathLike[str], content: bytes) -> list[Sheet]:
 
 
 def _read_sheet(sheet: Any, text_size: _UnpackedSize) -> Iterator[Row]:
-    from openpyxl.utils.escape import unescape
+    with extras.needed("datasets"):
+        from openpyxl.utils.escape import unescape
 
     sheet.reset_dimensions()  # which some programs write wrongly
     for number, values in enumerate(sheet.values, start=1):
@@ -141,7 +144,8 @@ def _check_parquet_texts(path: str | PathLike[str], content: bytes, metadata: An
     The metadata do not tell that size. A text in a dictionary counts there once, and the delta
     encoding leaves out what a text shares with the one before it.
     """
-    import pyarrow.parquet
+    with extras.needed("datasets"):
+        import pyarrow.parquet
 
     size = _UnpackedSize(path, content)
     chunks = [chunk for _, chunk in _column_chunks(metadata) if chunk.physical_type == "BYTE_ARRAY"]
@@ -159,7 +163,8 @@ def _check_parquet_texts(path: str | PathLike[str], content: bytes, metadata: An
 
 def _text_bytes(array: Any) -> int:
     """Bytes of all texts in an array of pyarrow, each counted as often as it occurs."""
-    import pyarrow
+    with extras.needed("datasets"):
+        import pyarrow
 
     if isinstance(array, pyarrow.ExtensionArray):
         return _text_bytes(array.storage)

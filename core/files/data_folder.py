@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from absl import logging
 
+from ..guards import extras
 from . import cache_entries, cache_kinds, locks, whole_file
 from .caching import cache_dir
 
@@ -62,7 +63,8 @@ def import_tfds() -> Any:
     with quiet():
         # Where its import fails, it logs a traceback and stays an empty module.
         logging.set_verbosity(logging.FATAL)
-        import tensorflow_datasets as tfds
+        with extras.needed("datasets"):
+            import tensorflow_datasets as tfds
 
     if not hasattr(tfds, "builder"):
         raise ValueError(

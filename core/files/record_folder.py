@@ -12,13 +12,14 @@ import contextlib
 import dataclasses
 import json
 import os
-import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ..guards import paths
+from rich.console import Console
+
+from ..guards import extras, paths
 from . import data_folder, permissions, tf_example
 
 VERSION = "1.0.0"
@@ -35,7 +36,8 @@ class Records(Sequence[Record]):
 
     def __init__(self, files: Sequence[Path]):
         # Late, since some systems have no wheel of it.
-        from array_record.python.array_record_data_source import ArrayRecordDataSource
+        with extras.needed("datasets"):
+            from array_record.python.array_record_data_source import ArrayRecordDataSource
 
         self._source = ArrayRecordDataSource(files)
 
@@ -128,16 +130,17 @@ def _write(folder: Path, name: str, generate: Generate) -> None:
 
 def _write_shard(file: Path, records: Iterable[Record], description: str) -> int:
     """Writes records, which a terminal sees counted, and returns their number."""
-    from array_record.python import array_record_module  # pyright: ignore[reportAttributeAccessIssue]
-    from tqdm import tqdm
+    with extras.needed("datasets"):
+        from array_record.python import array_record_module  # pyright: ignore[reportAttributeAccessIssue]
 
     # Each record is compressed alone, so that reading it decompresses no other.
     writer = array_record_module.ArrayRecordWriter(os.fspath(file), "group_size:1")
-    length, is_silent = 0, not sys.stderr.isatty()
-    with contextlib.closing(writer):
-        for record in tqdm(records, description, unit=" records", leave=False, disable=is_silent):
+    length, terminal = 0, Console(stderr=True, force_jupyter=False)
+    with contextlib.closing(writer), terminal.status(description) as status:
+        for record in records:
             writer.write(tf_example.serialize(record))
             length += 1
+            status.update(f"{description}: {length:,} records")
     return length
 
 

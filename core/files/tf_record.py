@@ -12,6 +12,8 @@ from typing import Any
 
 import numpy as np
 
+from ..guards import extras
+
 _LENGTH_BYTES, _CHECKSUM_BYTES = 8, 4
 _HEADER_BYTES = _LENGTH_BYTES + _CHECKSUM_BYTES
 _NO_CHECKSUMS = bytes(2 * _CHECKSUM_BYTES)
@@ -44,7 +46,8 @@ class TFRecords(Sequence[bytes]):
 
 def _checksum(data: bytes) -> bytes:
     """Computes the masked CRC-32C: rotated right by 15 bits, plus a constant."""
-    import google_crc32c  # Late, since it is installed only where tensorflow-datasets is.
+    with extras.needed("datasets"):
+        import google_crc32c
 
     crc = google_crc32c.value(data)
     masked = (((crc >> 15) | (crc << 17)) + _MASK_DELTA) % 2**32

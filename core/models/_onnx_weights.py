@@ -5,11 +5,12 @@ what they do not need, fold batch normalization into convolutions, and compute c
 """
 
 import hashlib
-import importlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
+
+from ..guards import extras
 
 _EPSILONS = 1e-5, 1e-3  # of batch normalization: the defaults of PyTorch and of TensorFlow
 _TOLERANCE = 1e-5  # as a share of a tensor's largest element: a hundred roundings of float32
@@ -74,12 +75,12 @@ def _is_folded(
 
 def _read_graph_weights(path: Path) -> list[np.ndarray]:
     """Reads the weights of an ONNX file, without their axes of size 1."""
+    onnx = extras.import_module("onnx", "pretrained")
     try:
-        onnx = importlib.import_module("onnx")
         graph = onnx.load(path).graph
         constants = [x.t for node in graph.node for x in node.attribute if x.HasField("t")]
         arrays = [onnx.numpy_helper.to_array(x) for x in (*graph.initializer, *constants)]
-    except Exception:  # `from_onnx` tells what is wrong with the file, or that onnx is missing.
+    except Exception:  # `from_onnx` tells what is wrong with the file.
         return []
     return [x.squeeze() for x in arrays if _is_trained(x)]
 

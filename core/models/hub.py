@@ -8,12 +8,13 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-import huggingface_hub
-from huggingface_hub import errors
-from huggingface_hub.utils import validate_repo_id
-
-from ..guards import outside
+from ..guards import extras, outside
 from .hub_names import REVISIONS
+
+with extras.needed("pretrained"):
+    import huggingface_hub
+    from huggingface_hub import errors
+    from huggingface_hub.utils import validate_repo_id
 
 _NEWEST = "main"  # the revision for which the hub is always asked
 

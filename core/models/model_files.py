@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import tokenizers
 
 from ..files import caching
-from ..guards import user_warnings
+from ..guards import extras, user_warnings
 from . import hub, hub_names, lora, tensor_files
+
+with extras.needed("pretrained"):
+    import tokenizers
 
 WEIGHTS = "model.safetensors"
 QUANTIZED = "quantized.safetensors"  # of `gossamer quantize`, which holds the settings too

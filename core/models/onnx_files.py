@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ..files import cache_entries, cache_kinds, caching, locks, whole_folder
+from ..guards import extras
 from ..guards.texts import show
 from . import _onnx_export
 from ._onnx_weights import has_weights_of
@@ -15,7 +16,6 @@ from .model_files import ModelFiles
 
 OWN_GRAPHS = "onnx/model.onnx", "model.onnx"
 _DATA_SUFFIXES = "_data", ".data"  # of external data, as optimum and PyTorch name them
-_INSTALL = "pip install '.[torch]' in a checkout of gossamer"
 
 
 def find_own(files: ModelFiles) -> Path | None:
@@ -37,8 +37,8 @@ def find_own(files: ModelFiles) -> Path | None:
     fault = f"{files.name}: {name} has other weights than the checkpoint, and may be out of date"
     if missing := _find_missing(_onnx_export.PACKAGES):
         raise ValueError(
-            f"{fault}. To export the checkpoint needs {missing[0]}: {_INSTALL}. If the graph is "
-            "the right one, give a folder with it and without the checkpoint."
+            f"{fault}. If the graph is the right one, give a folder with it and without the "
+            f"checkpoint. To export the checkpoint, {extras.describe(missing[0], 'torch')}"
         )
     show(f"{fault}; the checkpoint is taken.", file=sys.stderr)
     return None
@@ -69,8 +69,8 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
         packages = [*_onnx_export.PACKAGES, *(["timm"] if "pretrained_cfg" in settings[0] else [])]
         if missing := _find_missing(packages):
             raise ValueError(
-                f"{files.name}: has no ONNX file for its task with a tokenizer.json, and to export "
-                f"one needs {missing[0]}: {_INSTALL}."
+                f"{files.name}: has no ONNX file for its task with a tokenizer.json. To export "
+                f"one, {extras.describe(missing[0], 'torch')}"
             )
         show(f"Exporting {files.name} to ONNX, once.", file=sys.stderr)
         with whole_folder.draft(folder, keeps_others=True) as draft:

@@ -8,9 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import safetensors
-import tokenizers
 
+from ..guards import extras
 from .model_files import QUANTIZED, ModelFiles, open_model
+
+with extras.needed("pretrained"):
+    import tokenizers
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from ..guards import extras
 from ._local_functions import check_expansion
 from .graph import DTYPES, Graph, Input, Node
 
@@ -24,7 +25,7 @@ _CONSTANT_DTYPES = {
 
 def read_graph(path: Path) -> Graph:
     """Returns the graph of a file; raises a ValueError that does not name the file."""
-    onnx = _import_onnx()
+    onnx = extras.import_module("onnx", "pretrained")
     model = onnx.ModelProto()
     try:
         model.ParseFromString(path.read_bytes())
@@ -161,12 +162,3 @@ def _trim(names: Any) -> tuple[str, ...]:
     while names and not names[-1]:
         names.pop()
     return tuple(names)
-
-
-def _import_onnx() -> Any:
-    try:
-        return importlib.import_module("onnx")
-    except ImportError as error:
-        raise ValueError(
-            "reading it needs onnx: pip install '.[export]' in a checkout of gossamer."
-        ) from error

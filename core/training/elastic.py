@@ -4,11 +4,11 @@ Ray Train watches the workers, and restarts all of them when one fails or the nu
 changes. `_ray_train` adapts it; this file needs no Ray until it is called.
 """
 
-import importlib.util
 from collections.abc import Callable
 from typing import TypeVar
 
 from ..asynchrony import _ray_cluster
+from ..guards import extras
 
 Result = TypeVar("Result")
 
@@ -63,10 +63,7 @@ def run_elastic(
     ):
         if not isinstance(value, int) or value < least:
             raise ValueError(f"`{name}` must be an integer of at least {least}, got {value!r}.")
-    if not all(map(importlib.util.find_spec, ("ray", "pandas"))):
-        raise ValueError(
-            "`run_elastic` needs Ray Train: pip install '.[elastic]' in a checkout of gossamer."
-        )
+    extras.require("elastic", "ray", "pandas")
     from . import _ray_train
 
     with _ray_cluster.cluster(num_cpus=bounds[1], show_output=True):

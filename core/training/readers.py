@@ -22,13 +22,15 @@ from collections.abc import Callable, Iterator
 from multiprocessing import resource_tracker
 from typing import Any
 
-import cloudpickle
-import grain
 import jax
 
-from ..guards import interruption, resources
+from ..guards import extras, interruption, resources
 from ..guards.resources import count_cores
 from ..guards.texts import show
+
+with extras.needed("datasets"):
+    import cloudpickle
+    import grain
 
 _MOST_THREADS = 4
 _PATIENCE = 10.0  # seconds of waiting: a few times what a process needs to import JAX

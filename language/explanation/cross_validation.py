@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import scipy.sparse
 
+from ...core.guards import extras
 from ..hub.minilm import SentenceEncoder, embed
 from ..texts.data import Text
 from ..texts.tokens import split_words
@@ -43,7 +44,8 @@ def word_features(texts: Sequence[Text]) -> Words:
 
     Its features are words and bigrams.
     """
-    from sklearn.feature_extraction.text import TfidfTransformer
+    with extras.needed("language"):
+        from sklearn.feature_extraction.text import TfidfTransformer
 
     # Words are counted by their numbers: bigrams as strings take five times as long.
     folded, tokens, numbers = [], [], collections.defaultdict(itertools.count().__next__)
@@ -135,7 +137,8 @@ def _is_of_template(groups: np.ndarray, targets: np.ndarray, folds: int) -> np.n
 
 def _fit(seen: Any, labels: np.ndarray, held: Any, num_classes: int, seed: int) -> np.ndarray:
     """Predicts probabilities [held, classes] by a logistic regression."""
-    from sklearn.linear_model import LogisticRegression
+    with extras.needed("language"):
+        from sklearn.linear_model import LogisticRegression
 
     # A rare class may be held out entirely, and then keeps the probability 0.
     probabilities, classes = np.zeros((held.shape[0], num_classes)), np.unique(labels).astype(int)

@@ -10,13 +10,16 @@ from collections.abc import Sequence
 from typing import Any, Self
 
 import numpy as np
-import tokenizers
-from tokenizers.implementations.bert_wordpiece import BertWordPieceTokenizer
-from tokenizers.implementations.byte_level_bpe import ByteLevelBPETokenizer
-from tokenizers.processors import RobertaProcessing
 
+from ...core.guards import extras
 from ...core.models.model_files import ModelFiles
 from ..texts.tokens import BERT_WORDS, SURROGATE, Encoded
+
+with extras.needed("language"):
+    import tokenizers
+    from tokenizers.implementations.bert_wordpiece import BertWordPieceTokenizer
+    from tokenizers.implementations.byte_level_bpe import ByteLevelBPETokenizer
+    from tokenizers.processors import RobertaProcessing
 
 RECORD = "training_texts.json"  # in the folder of a model that gossamer has fine-tuned
 _PAIR = re.compile(r" ?(\[SEP\]) ?")

@@ -23,10 +23,13 @@ from typing import Any, NamedTuple
 
 import jax
 import numpy as np
-import regex
-from tokenizers.models import WordPiece
 
 from ...core.attribution.blocks import Padding
+from ...core.guards import extras
+
+with extras.needed("language"):
+    import regex
+    from tokenizers.models import WordPiece
 
 SPECIAL = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]")
 WORDS = re.compile(r"\w+|[^\w\s]")

@@ -13,6 +13,8 @@ References:
 import re
 from collections.abc import Sequence
 
+from ...core.guards import extras
+
 ORDER = 4
 SPLITS = (
     (re.compile(r"([{-~\[-` -&(-+:-@/])"), r" \1 "),  # punctuation but . , - '
@@ -35,7 +37,8 @@ def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
             f"`translations` must be as many as `references`, at least one, got "
             f"{len(translations)} and {len(references)}."
         )
-    from sacrebleu.metrics.bleu import BLEU  # late: only scoring needs it
+    with extras.needed("language"):
+        from sacrebleu.metrics.bleu import BLEU  # late: only scoring needs it
 
     # `force` keeps it from warning of texts that look tokenized.
     return BLEU(max_ngram_order=ORDER, force=True).corpus_score(translations, [references]).score
@@ -43,6 +46,7 @@ def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
 
 def tokenize(text: str) -> list[str]:
     """Words and punctuation of a text, as mteval-v13a splits them."""
-    from sacrebleu.tokenizers.tokenizer_13a import Tokenizer13a
+    with extras.needed("language"):
+        from sacrebleu.tokenizers.tokenizer_13a import Tokenizer13a
 
     return Tokenizer13a()(text).split()

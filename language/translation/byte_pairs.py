@@ -16,7 +16,11 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 
 import numpy as np
-from tokenizers import Tokenizer, models, trainers
+
+from ...core.guards import extras
+
+with extras.needed("language"):
+    from tokenizers import Tokenizer, models, trainers
 
 SPECIAL = ("[PAD]", "[START]", "[END]", "[UNKNOWN]")
 PAD, START, END, UNKNOWN = range(4)

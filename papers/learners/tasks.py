@@ -10,8 +10,8 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import PIL.Image
-import sklearn.datasets
 
+from ...core.guards import extras
 from ...speech.config.hybrid import AcousticModelConfig
 from ...speech.corpora import corpus
 from ...speech.networks.acoustic_model import AcousticModel
@@ -20,6 +20,9 @@ from ...speech.text import Vocabulary
 from ...vision import data as image_data
 from ..recognizers import hybrids, recordings
 from ..trials import Trials
+
+with extras.needed("datasets"):
+    import sklearn.datasets
 
 SIDE = 10  # pixels, to which images are shrunk
 _CONTEXT = 4  # characters from which the next one is predicted

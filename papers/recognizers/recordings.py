@@ -13,14 +13,17 @@ from typing import NamedTuple
 import jax
 import numpy as np
 import scipy.signal
-import soxr
 
+from ...core.guards import extras
 from ...speech import audio
 from ...speech.config.run import DataConfig
 from ...speech.corpora import corpus, manifest_file
 from ...speech.corpora.corpus import Utterance, Utterances
 from ...speech.decoding.hybrid import read_features
 from ...speech.text import Vocabulary
+
+with extras.needed("speech"):
+    import soxr
 
 RATE = 8000  # Hz
 FEATURES = 80  # of a frame of 20 ms: 40 log-mel energies and their deltas

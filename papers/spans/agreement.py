@@ -13,11 +13,10 @@ from typing import Any
 import jax
 import numpy as np
 import optax
-from sklearn.feature_extraction.text import TfidfVectorizer
-from sklearn.metrics.pairwise import cosine_similarity
 
 from ...core.attribution import faithfulness, tracin_f
 from ...core.attribution.variants import stepped_variants
+from ...core.guards import extras
 from ...core.training import TrainState, init_state, train_step
 from ...language.explanation import sketched_scores
 from ...language.explanation.spans import FORMULAS, Hidden
@@ -27,6 +26,10 @@ from ..claims import Claim, Control, Estimate, over_seeds
 from ..trials import Trials, by_key
 from . import aspects
 from .aspects import Texts
+
+with extras.needed("language"):
+    from sklearn.feature_extraction.text import TfidfVectorizer
+    from sklearn.metrics.pairwise import cosine_similarity
 
 
 @dataclasses.dataclass(frozen=True)

@@ -5,10 +5,12 @@ import re
 import struct
 from typing import BinaryIO
 
-import soundfile
-
+from ...core.guards import extras
 from . import sphere
 from .file_bytes import MAX_STRAY_BYTES, Spliced, measure_tag
+
+with extras.needed("speech"):
+    import soundfile
 
 UNKNOWN = (1 << 32) - (1 << 16)  # a declared length of at least this many bytes means unknown
 # How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.

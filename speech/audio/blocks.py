@@ -6,9 +6,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
-import soundfile
 
-from ...core.guards import limits
+from ...core.guards import extras, limits
+
+with extras.needed("speech"):
+    import soundfile
 
 MOST_FRAMES = 1 << 40  # a greater length means unknown
 BLOCK = 1 << 16  # frames that are read at once

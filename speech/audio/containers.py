@@ -17,9 +17,8 @@ from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
 import numpy as np
-import soundfile
 
-from ...core.guards import user_warnings
+from ...core.guards import extras, user_warnings
 from ...core.guards.paths import as_bytes
 from . import _ffmpeg, _lengths, joined_files, mp3, ogg_chains, sphere, streams
 from ._ffmpeg import TooLongError as TooLongError  # which `open_audio` raises
@@ -33,6 +32,9 @@ from .blocks import (
     read_blocks,
 )
 from .file_bytes import Spliced
+
+with extras.needed("speech"):
+    import soundfile
 
 _NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
 _MPEG_FORMAT_TAGS = (b"\x50\0", b"\x55\0")  # in the first chunk of WAV

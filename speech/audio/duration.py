@@ -2,11 +2,13 @@
 
 import pathlib
 
-import soundfile
-
+from ...core.guards import extras
 from ...core.guards.paths import as_bytes
 from . import _ffmpeg, mp3
 from .blocks import MOST_FRAMES, AudioError
+
+with extras.needed("speech"):
+    import soundfile
 
 
 def estimate_seconds(path: pathlib.Path) -> float | None:

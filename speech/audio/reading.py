@@ -10,12 +10,14 @@ import pathlib
 from collections.abc import Iterable, Iterator
 
 import numpy as np
-import soundfile
 
-from ...core.guards import limits
+from ...core.guards import extras, limits
 from .blocks import BLOCK, MOST_FRAMES, OpenRecording, check_rate, read_blocks, resample
 from .blocks import AudioError as AudioError
 from .containers import open_audio
+
+with extras.needed("speech"):
+    import soundfile
 
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]

@@ -14,14 +14,15 @@ import pathlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-import soundfile
-
 from ...core.files import folder_walk, whole_file
-from ...core.guards import texts
+from ...core.guards import extras, texts
 from ...core.guards.paths import as_bytes
 from ..audio import sphere
 from ..audio.reading import AudioError
 from ..text import normalize
+
+with extras.needed("speech"):
+    import soundfile
 
 SIDES = ("A", "B")  # of the channels 0 and 1
 AUDIO_SUFFIXES = (".sph", ".wav", ".flac")

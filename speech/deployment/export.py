@@ -8,10 +8,9 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import onnx
-
 from ... import __version__
 from ...core.files import whole_folder
+from ...core.guards import extras
 from ..config.packed_recognizer import check_whole
 from ..decoding.language_model import TrainedLanguageModel
 from ..decoding.recognizer import Recognizer
@@ -20,6 +19,9 @@ from ..transcriber import folder as exported
 from ..transcriber.front_end import FrontEnd
 from . import networks
 from .arithmetic import Arithmetic
+
+with extras.needed("export"):
+    import onnx
 
 # Code copied into each export; it needs only NumPy, ONNX Runtime and soundfile.
 CODE = (

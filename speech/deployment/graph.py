@@ -9,8 +9,12 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
-import onnx
-from onnx import TensorProto, helper, numpy_helper
+
+from ...core.guards import extras
+
+with extras.needed("export"):
+    import onnx
+    from onnx import TensorProto, helper, numpy_helper
 
 CONTRIB = "com.microsoft"  # operators of ONNX Runtime that ONNX lacks
 OPSET, CONTRIB_OPSET, IR_VERSION = 21, 1, 10

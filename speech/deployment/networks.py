@@ -14,13 +14,16 @@ longer than the total look-ahead.
 from typing import Any
 
 import numpy as np
-import onnx
 
+from ...core.guards import extras
 from ..networks.language_model import LanguageModel
 from ..networks.transducer import Transducer
 from .arithmetic import Arithmetic, Codes, Value
 from .graph import Graph
 from .layers import Network, State
+
+with extras.needed("export"):
+    import onnx
 
 
 def encoder(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> onnx.ModelProto:

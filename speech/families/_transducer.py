@@ -85,12 +85,7 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
             "`--language-model` is for packed recognizers: language models are exported with their "
             "recognizer, see `gossamer export --help`."
         )
-    try:
-        return Transcriber(path)
-    except ImportError as error:
-        raise ValueError(
-            f"an export needs {error.name}: pip install '.[export]' in a checkout of gossamer."
-        ) from error
+    return Transcriber(path)
 
 
 def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:

@@ -35,8 +35,8 @@ from functools import partial
 import jax
 import jax.numpy as jnp
 import numpy as np
-import soxr
 
+from ...core.guards import extras
 from .._sharding import on_automatic_axes
 from .length_perturbation import length_perturb as length_perturb
 
@@ -100,7 +100,12 @@ def speed_perturb(waveform: np.ndarray, sample_rate: int, *, speed: float) -> np
     """
     if not speed > 0:
         raise ValueError(f"`speed` must be positive, got {speed}.")
-    return waveform if speed == 1 else soxr.resample(waveform, sample_rate * speed, sample_rate)
+    if speed == 1:
+        return waveform
+    with extras.needed("speech"):
+        import soxr  # late, since the other augmentations need no extra
+
+    return soxr.resample(waveform, sample_rate * speed, sample_rate)
 
 
 @jax.jit

@@ -17,6 +17,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike
 
+from ...core.guards import extras
+
 NOTHING = 0  # epsilon, as an input or output label
 
 # OpenFst files begin with a header. In a mutable ("vector") FST each state follows, with its final
@@ -85,7 +87,8 @@ def leaving(starts: np.ndarray, states: np.ndarray) -> tuple[np.ndarray, np.ndar
 
 def kaldifst() -> ModuleType:
     """Imports kaldifst lazily."""
-    import kaldifst
+    with extras.needed("speech"):
+        import kaldifst
 
     return kaldifst
 

@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
+from ...core.guards import extras
 from . import viterbi
 from .automaton import kaldifst
 from .decoding_graph import DecodingGraph
@@ -77,7 +78,8 @@ def decode(
     if engine == "numpy":
         path = viterbi.search(graph.automaton, -scores, beam=beam, max_active=max_active)
         return _place(graph, path)
-    import kaldi_decoder as kaldi
+    with extras.needed("speech"):
+        import kaldi_decoder as kaldi
 
     options = kaldi.FasterDecoderOptions(beam=beam, max_active=max_active, min_active=0)
     decoder = kaldi.FasterDecoder(graph.fst, options)

@@ -21,6 +21,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ...core.files import table_file, whole_file
+from ...core.guards import extras
 from ..text import normalize, remove_marks
 
 SILENCE = "SIL"
@@ -114,13 +115,8 @@ def cmu() -> Lexicon:
         >>> cmu()["tomato"]
         (('T', 'AH', 'M', 'EY', 'T', 'OW'), ('T', 'AH', 'M', 'AA', 'T', 'OW'))
     """
-    try:
+    with extras.needed("hybrid"):
         import pocketsphinx
-    except ImportError as error:
-        raise ValueError(
-            "the CMU dictionary comes with pocketsphinx: pip install '.[hybrid]' in a checkout of "
-            "gossamer, or read a dictionary of your own with `lexicon.read`."
-        ) from error
     return read(pocketsphinx.get_model_path("en-us/cmudict-en-us.dict"))
 
 

@@ -9,13 +9,16 @@ from typing import Any
 
 import numpy as np
 import safetensors.numpy
-import tokenizers
 
 from ...core.files import whole_folder
+from ...core.guards import extras
 from ...core.models.model_files import WEIGHTS, ModelFiles
 from ...core.models.quantized_files import QuantizedFiles, open_any
 from ..config import fine_tuning_folder
 from .whisper_constants import HEAD
+
+with extras.needed("speech"):
+    import tokenizers
 
 SETTINGS = "config.json", "generation_config.json"
 _PROCESSOR = (  # of each line the first file that exists

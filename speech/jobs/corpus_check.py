@@ -8,13 +8,15 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
-import soundfile
 
-from ...core.guards import resources
+from ...core.guards import extras, resources
 from ...core.guards.paths import as_bytes
 from .. import audio
 from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row
+
+with extras.needed("speech"):
+    import soundfile
 
 FASTEST = 25.0  # plausible characters per second
 SLOWEST = 4.0  # characters per second, without pauses

@@ -9,13 +9,16 @@ from typing import Any
 
 import numpy as np
 import safetensors.numpy
-import tokenizers
 
 from ...core.files import whole_folder
+from ...core.guards import extras
 from ...core.models import quantized_files
 from ...core.models.model_files import WEIGHTS, ModelFiles
 from ..config import fine_tuning_folder
 from ..text import Pieces
+
+with extras.needed("speech"):
+    import tokenizers
 
 MODEL_TYPES = "parakeet_tdt", "parakeet_rnnt"
 _PROCESSOR = "generation_config.json", "tokenizer.json", "tokenizer_config.json"

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
 import numpy as np
-import soundfile
 
 from ...core.files import folder_walk
-from ...core.guards import texts, user_warnings
+from ...core.guards import extras, texts, user_warnings
 from .. import audio
 from ..audio import joined_files, ogg_chains, suffixes, tracks
 from ..audio.blocks import Sequential
@@ -23,6 +22,9 @@ from ..audio.containers import check_link
 from ..audio.file_bytes import MAX_STRAY_BYTES
 from ..audio.reading import convert
 from . import terminal
+
+with extras.needed("speech"):
+    import soundfile
 
 STANDARD_INPUT = Path("-")
 SUFFIXES = suffixes.RECORDINGS  # searched for in folders

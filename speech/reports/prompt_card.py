@@ -12,12 +12,15 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
-import soundfile
 
 from ...core.files import page
+from ...core.guards import extras
 from ..scoring import word_error
 from ..transcript import join_characters
 from . import figures, summary
+
+with extras.needed("speech"):
+    import soundfile
 
 _FRAMES_PER_SECOND = 100
 _PIXELS_PER_SECOND = 150  # least width of a spectrogram; a narrower screen scrolls

@@ -4,10 +4,12 @@
 that is closest to the hypothesis counts, so a reference scores alike in numerals and in words.
 """
 
-import kaldialign
-
+from ...core.guards import extras
 from .. import _written
 from ..text import normalize
+
+with extras.needed("speech"):
+    import kaldialign
 
 
 def spell_as_heard(written: str, hypothesis: str) -> str:

@@ -4,6 +4,8 @@ import functools
 import warnings
 from collections.abc import Callable
 
+from ...core.guards import extras
+
 
 def normalize(text: str, language: str) -> str:
     """The words of a text by which errors are counted; `language` is a code such as ``en``."""
@@ -12,7 +14,8 @@ def normalize(text: str, language: str) -> str:
 
 @functools.cache
 def _load(is_english: bool) -> Callable[[str], str]:
-    with warnings.catch_warnings(action="ignore"):  # of an escape in one of its docstrings
+    # It warns of an escape in one of its docstrings.
+    with warnings.catch_warnings(action="ignore"), extras.needed("speech"):
         from whisper_normalizer.basic import BasicTextNormalizer
         from whisper_normalizer.english import EnglishTextNormalizer
     return EnglishTextNormalizer() if is_english else BasicTextNormalizer()

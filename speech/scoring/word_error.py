@@ -14,8 +14,12 @@ References:
 from collections.abc import Sequence
 from typing import NamedTuple
 
-import kaldialign
 import numpy as np
+
+from ...core.guards import extras
+
+with extras.needed("speech"):
+    import kaldialign
 
 Column = tuple[str | None, str | None]
 _GAP = ""  # no word is empty

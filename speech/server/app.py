@@ -11,19 +11,21 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from starlette.applications import Starlette
-from starlette.exceptions import HTTPException
-from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
-from starlette.types import ASGIApp, Receive, Scope, Send
-
+from ...core.guards import extras
 from . import browsers, forms, notices, responses, uploads
 from .errors import ApiError, ClientGoneError, internal_error
 from .names import ModelNames
 from .recognizer import Recognizer
 from .settings import Access, Limits
 from .space import Space
+
+with extras.needed("serve"):
+    from starlette.applications import Starlette
+    from starlette.exceptions import HTTPException
+    from starlette.requests import Request
+    from starlette.responses import JSONResponse, Response
+    from starlette.routing import Route
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 Value = TypeVar("Value")
 

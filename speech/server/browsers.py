@@ -14,13 +14,15 @@ import dataclasses
 import ipaddress
 from urllib.parse import urlsplit
 
-from starlette.datastructures import Headers
-from starlette.middleware.cors import CORSMiddleware
-from starlette.types import ASGIApp, Receive, Scope, Send
-
+from ...core.guards import extras
 from . import responses
 from .errors import ApiError
 from .settings import Access
+
+with extras.needed("serve"):
+    from starlette.datastructures import Headers
+    from starlette.middleware.cors import CORSMiddleware
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 # Pages on the web, and local files or sandboxed frames. Installed programs and extensions of a
 # browser have schemes of their own.

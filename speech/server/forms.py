@@ -11,17 +11,18 @@ import dataclasses
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import IO
 
-from starlette.datastructures import FormData, UploadFile
-from starlette.formparsers import MultiPartException, MultiPartParser
-from starlette.requests import Request
-
-from ...core.guards import limits
+from ...core.guards import extras, limits
 from . import notices
 from .errors import ApiError, ClientGoneError
 from .names import ModelNames
 from .recognizer import Task
 from .settings import Limits
 from .space import Claim
+
+with extras.needed("serve"):
+    from starlette.datastructures import FormData, UploadFile
+    from starlette.formparsers import MultiPartException, MultiPartParser
+    from starlette.requests import Request
 
 FORMATS = ("json", "text", "srt", "verbose_json", "vtt")
 INCLUDES = ("logprobs",)

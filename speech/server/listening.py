@@ -10,12 +10,14 @@ import threading
 from types import FrameType
 from typing import NoReturn
 
-import uvicorn
-from starlette.types import ASGIApp
-
+from ...core.guards import extras
 from ...core.guards.texts import show
 from . import uploads
 from .settings import Limits
+
+with extras.needed("serve"):
+    import uvicorn
+    from starlette.types import ASGIApp
 
 # Longer than clients and proxies keep an idle connection (5 to 60 s), so that the server does not
 # close one just as a request is sent on it.

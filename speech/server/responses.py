@@ -13,8 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from starlette.responses import JSONResponse, PlainTextResponse, Response
-
+from ...core.guards import extras
 from .. import languages
 from ..api import Transcription
 from ..pipeline import formats, terminal
@@ -23,6 +22,9 @@ from ..pipeline.formats import Recording, Segment
 from ..transcript import Word, join_texts
 from .errors import ApiError
 from .forms import Form
+
+with extras.needed("serve"):
+    from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 WARNINGS_HEADER = "x-gossamer-warnings"  # a JSON list, since text and subtitles have no other place
 _MAX_HEADER_BYTES = 3000  # of that list; nginx takes 4,096 for all headers by default

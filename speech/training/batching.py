@@ -7,14 +7,17 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Literal
 
-import grain
 import numpy as np
 
+from ...core.guards import extras
 from ..corpora.corpus import Corpus, Utterances
 from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..runtime import trunk
 from . import loader
 from .batch_reading import Batch, Encode
+
+with extras.needed("speech"):
+    import grain
 
 _SPLITS = "train", "dev", "test"
 _BOUNDS_PER_SECOND = 10  # Buckets end at tenths of a second.

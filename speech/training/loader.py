@@ -33,10 +33,9 @@ import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 
-import grain
 import numpy as np
 
-from ...core.guards import user_warnings
+from ...core.guards import extras, user_warnings
 from ...core.training.readers import ReadAhead
 from ..corpora.alternatives import Alternatives, check
 from ..corpora.corpus import Utterances
@@ -44,6 +43,9 @@ from ..text import Vocabulary
 from . import batch_plan
 from .batch_plan import Bucket, Lengths
 from .batch_reading import Batch, Encode, count_alternatives, read_batch
+
+with extras.needed("speech"):
+    import grain
 
 DEFAULT_BUCKETS = ((1.5, 64), (3.0, 32), (5.5, 16), (12.0, 8))
 # Fast speakers reach 15 characters a second; a denser text moves up a bucket.

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from ...core.guards import outside
+from ...core.guards import extras, outside
 from .folder import ExportError
 
 
@@ -42,7 +42,8 @@ class Network:
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
         outside.switch_off_reports()
-        import onnxruntime  # only ONNX exports need it
+        with extras.needed("export"):
+            import onnxruntime  # only ONNX exports need it
 
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = threads

@@ -4,6 +4,7 @@ import functools
 import itertools
 from typing import Any
 
+from ...core.guards import extras
 from ..transcript import is_unspaced
 from .tokens import TokenSpan
 
@@ -31,6 +32,7 @@ def join_to_words(spans: list[TokenSpan], language: str) -> list[TokenSpan]:
 
 @functools.cache
 def _load_parser(language: str) -> Any:
-    import budoux
+    with extras.needed("speech"):
+        import budoux
 
     return getattr(budoux, f"load_default_{_PARSERS[language]}_parser")()

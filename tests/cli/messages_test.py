@@ -35,8 +35,7 @@ def test_errors_are_one_line(error, line, monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("module", "remedy"),
     [
-        ("array_record", "no wheel for Windows or Python 3.15; with Python 3.11 to 3.14"),
-        ("flax", "`pip install .` in a checkout of gossamer installs all dependencies."),
+        ("flax", "`pip check` lists what gossamer lacks."),
         ("fcntl", "this Python lacks"),
     ],
 )

@@ -74,7 +74,7 @@ def test_addresses_and_refusals(bound, monkeypatch, capsys, words, key, message,
 def test_the_missing_extra_is_named(bound, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     assert main(["serve"]) == 2
-    assert "pip install '.[serve]'" in capsys.readouterr().err
+    assert "from the extra `serve`; run: " in capsys.readouterr().err
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ The file has codes and steps as they are; plain operators make the rest of them,
 evaluates when it loads the file. Inputs and outputs are those of the original.
 """
 
-import importlib
 import itertools
 import math
 from collections.abc import Mapping
@@ -26,6 +25,7 @@ import numpy as np
 
 from ... import processes
 from ...files import whole_file
+from ...guards import extras
 from ...onnx_graphs.function import read_checked
 from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
 from .._tracing.reader import is_stored
@@ -54,7 +54,7 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
         raise ValueError(
             f"{path}: saving here would overwrite the original model. Choose another path."
         )
-    onnx, graph = importlib.import_module("onnx"), read_checked(source)
+    onnx, graph = extras.import_module("onnx", "pretrained"), read_checked(source)
     _check_params(params, graph, source)
     params = processes.gather_missing(params)
     # Training also changes the parameters that stay in float.

@@ -1,6 +1,5 @@
 """Runs a quantized network beside the float one, and says when it is no good replacement."""
 
-import importlib
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -10,7 +9,7 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from ...guards import outside
+from ...guards import extras, outside
 from ...guards.resources import count_cores
 from ..pretrained import _divergence
 from ._sources import Source
@@ -124,10 +123,4 @@ def measure_seconds(runs: Sequence[Run], batch: Batch) -> list[float]:
 def import_onnx_runtime() -> Any:
     """Imports ONNX Runtime, without its telemetry."""
     outside.switch_off_reports()
-    try:
-        return importlib.import_module("onnxruntime")
-    except ImportError as error:
-        raise ValueError(
-            "writing an ONNX file requires onnxruntime, which cannot be imported. Run pip install "
-            "'.[export]' in a checkout of gossamer."
-        ) from error
+    return extras.import_module("onnxruntime", "pretrained")

@@ -39,7 +39,7 @@ class ImageReader:
 
     def prepare(self, image: Any) -> np.ndarray:
         """Makes [3, height, width] of a path, an image of Pillow, or uint8 [height, width, 3]."""
-        from ...files import images as decoder  # late, since a lean installation lacks Pillow
+        from ...files import images as decoder  # late, since Pillow takes time to import
 
         picture = decoder.read(image, ImageRules(self.rules))
         if len(self.size) == 2:

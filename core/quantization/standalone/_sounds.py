@@ -7,7 +7,7 @@ from typing import Any, BinaryIO
 
 import numpy as np
 
-from ...guards import user_warnings
+from ...guards import extras, user_warnings
 from ._texts import MASK, Batch
 
 WAVEFORM = "input_values"
@@ -72,8 +72,9 @@ class SoundReader:
 
     def _read(self, path: str | os.PathLike[str], first_seconds: float | None) -> np.ndarray:
         """Reads the mean of a file's channels at the model's rate."""
-        import soundfile
-        import soxr
+        with extras.needed("speech"):
+            import soundfile
+            import soxr
 
         seconds = first_seconds or _MAX_SECONDS + 1  # enough to tell that it is too long
         try:

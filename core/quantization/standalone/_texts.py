@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 
+from ...guards import extras
+
 if TYPE_CHECKING:
     import tokenizers
 
@@ -86,7 +88,8 @@ class TextReader:
 
     @functools.cached_property
     def _tokenizer(self) -> "tokenizers.Tokenizer":
-        import tokenizers  # late, since a lean installation loads networks without it
+        with extras.needed("pretrained"):
+            import tokenizers  # late, since networks of arrays load without it
 
         tokenizer = tokenizers.Tokenizer.from_str(self.tokenizer)
         tokenizer.no_padding()

@@ -8,10 +8,13 @@ import pathlib
 import tempfile
 
 import numpy as np
-import soxr
 
+from ....core.guards import extras
 from ... import audio
 from .voices import ENGINES, SynthesisError, Voice, run
+
+with extras.needed("speech"):
+    import soxr
 
 SILENCE = -45.0  # dB, below the loudest 10 ms
 MARGIN = 0.03  # s, kept around speech

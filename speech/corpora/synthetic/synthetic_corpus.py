@@ -22,15 +22,17 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
-import soundfile
 
 from ....core.files import locks, whole_file
-from ....core.guards import interruption, resources
+from ....core.guards import extras, interruption, resources
 from ....core.guards.paths import as_bytes
 from ....core.guards.texts import format_tsv
 from . import synthesis, telephone
 from .telephone import Line
 from .voices import SynthesisError, Voice
+
+with extras.needed("speech"):
+    import soundfile
 
 SPLITS = {"train": 0.9, "dev": 0.05, "test": 0.05}
 SHORTEST = 0.2  # s

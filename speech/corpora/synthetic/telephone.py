@@ -17,7 +17,11 @@ from typing import NamedTuple
 
 import numpy as np
 import scipy.signal
-import soundfile
+
+from ....core.guards import extras
+
+with extras.needed("speech"):
+    import soundfile
 
 SAMPLE_RATE = 8000  # Hz
 

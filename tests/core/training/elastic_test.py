@@ -29,7 +29,7 @@ def test_bad_options_raise_before_ray_starts(options):
 
 def test_a_missing_package_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "pandas", None)
-    with pytest.raises(ValueError, match=r"pip install '.\[elastic\]'"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install .*\[elastic\]"):
         run_elastic(print, 2)
 
 

@@ -150,5 +150,5 @@ def test_cmu_dictionary_covers_english():
 
 def test_missing_dictionary_names_the_remedy(monkeypatch):
     monkeypatch.setitem(sys.modules, "pocketsphinx", None)
-    with pytest.raises(ValueError, match=r"pip install '\.\[hybrid\]' in a checkout"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install .*\[hybrid\]"):
         lexicon.cmu()
