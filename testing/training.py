@@ -44,6 +44,12 @@ def assert_same_training(
     default tolerances allow for differences in summation order over a few float32 updates. The
     returned weights must also agree to within 5% of the distance that training moved them.
 
+    That rule must hold for three quarters of the moved values of each array, and any tolerance that
+    you pass is added. Scalars are compared only by `rtol` and `atol`. An array with less than a
+    tenth of all values passes if it hardly moves, or moves about equally far in both runs: Adam
+    moves some of these, such as attention's key bias, in a direction that depends on rounding
+    errors.
+
     Args:
         train: a function ``train(optimizer, wrap)`` that creates a new model, trains it for a few
             steps with ``jax.jit(wrap(step))``, and returns a pytree of results, such as parameters

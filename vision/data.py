@@ -153,6 +153,18 @@ def open_data(
 ) -> ImageData:
     """Opens a data set by its name, or a folder of images.
 
+    A folder may hold JPEG (also ``.jfif``), JPEG 2000, PNG, TIFF, WebP, BMP, GIF, AVIF, TGA and
+    Netpbm files. They are read as a viewer shows them: upright, CMYK by its color profile, and
+    transparent parts on white. Only the first page of a file is read. Signed and 32-bit pixels
+    raise an error; HEIC and raw files are skipped with a warning.
+
+    The training split of a prepared dataset is "train" or "training". Its test set is the first
+    labeled split among "test", "validation", "val", "valid", "dev", "testing", "eval" and
+    "evaluation", in any letter case; without one, every tenth image of each class is held out. EXIF
+    orientation and color profiles are ignored there. Errors are raised for float32 images, a second
+    or fourth channel that is not opaque, uint16 data that uses at most 12 bits, and damaged records
+    or labels. TFRecords with zero checksums cannot be verified.
+
     Args:
         name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", any set
             of images and labels that tensorflow-datasets has prepared, or the path of a folder with

@@ -75,6 +75,11 @@ def find_matrices(
     tables, the output layer, vectors, per-channel filters and matrices with fewer than 8 rows or
     columns use AdamW.
 
+    If one einsum feeds all experts and the next one sums over them, they look like attention heads,
+    and are joined into one matrix. Annotate such experts, or keep them under a key named "experts"
+    or "moe". In Flax and Haliax annotations, the axes "layers", "*_layers", "stage", "exp" and
+    "experts" index separate matrices.
+
     Args:
         params: the parameter pytree that you pass to the optimizer, with arrays or abstract shapes
             as leaves. Keep any Flax metadata boxes, such as ``nn.Partitioned``.

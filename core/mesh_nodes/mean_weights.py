@@ -24,7 +24,10 @@ def mean_model(params: Any, opt_state: Any) -> Any:
     step's own parameters at the end of a round. With gradient compression alone, all nodes have the
     same parameters, which are returned unchanged.
 
-    You can continue training from the result.
+    You can continue training from the result. The training step recognizes it from sums over up to
+    four arrays, with a resolution of 1e-6. If these arrays have moved by less, or only in their
+    last bit, the recent updates may be applied twice. An edit that barely changes the sums costs an
+    average of those arrays.
 
     Args:
         params: the parameters returned by the training step, or an NNX or Equinox module.

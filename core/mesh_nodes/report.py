@@ -103,6 +103,12 @@ def measure_traffic(
     hundredth of its bytes. With ``optax.MultiSteps``, the count is for the microbatch that applies
     the update. Uncompressed warmup steps at the start of training are excluded.
 
+    The dense baseline counts the gradients that your script would all-reduce without gossamer, so
+    not those that an optax mask discards. On accelerators, it counts each gradient in the dtype of
+    the matmul that computes it. On CPUs, it uses the gradient's own dtype, although XLA all-reduces
+    float32 there. If one machine holds several nodes, the report also shows the traffic that leaves
+    the machine, assuming that a collective sends each byte between machines only once.
+
     Args:
         step: a function returned by ``jax.jit``, ``nnx.jit`` or ``eqx.filter_jit``, with or without
             `per_node`, or by ``jax.pmap``.

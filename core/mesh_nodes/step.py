@@ -57,6 +57,12 @@ def per_node(
     normalization and functions of a gradient that the optimizer compresses, such as its norm: these
     are computed per node. `measure_traffic` lists such differences.
 
+    If `step` runs several training steps in a ``jax.lax.scan``, a moving average (EMA) of the
+    weights is computed from parameters that are linearly interpolated between the start and the end
+    of the call. If the call runs 1,000 steps or more, the scanned step has a NaN guard, or the EMA
+    depends on the batch, each node instead updates its own EMA, and the copies are averaged after
+    every call. A NaN guard inside the scan raises an error if the EMA is an optax transform.
+
     Args:
         step: the training step. It must accept and update the state of an `across_nodes` optimizer.
         mesh: the device mesh used for training.

@@ -158,6 +158,18 @@ def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
     The operators used by encoders, vision models and recurrent networks are supported, for opset 11
     and later. Dynamic dimensions, such as the batch size, may vary between calls.
 
+    LSTM and GRU support all directions, sequence lengths and initial states. Their attributes
+    ``clip`` and ``input_forget``, and activations other than sigmoid, tanh and ReLU, raise an
+    error.
+
+    Weights inside an ``If`` become ordinary parameters. If no calibration sample reaches a branch,
+    its weights are quantized without calibration, or stay in float if the branch does not fit the
+    samples' shapes.
+
+    64-bit values are stored in 32 bits unless you set ``JAX_ENABLE_X64=1``. Computing in float64
+    triggers a warning. An integer beyond 32 bits raises an error if it is an input, is multiplied,
+    or otherwise affects an output.
+
     Args:
         path: the path of the ONNX file.
 
