@@ -14,8 +14,6 @@ from typing import Any, Literal, NamedTuple
 
 import tyro
 
-from ..core.spellings import HIDDEN
-
 _METAVARS = {int: "INT", float: "FLOAT", Path: "PATH"}
 _LONGEST_CHOICES = 40  # characters; a longer list goes into the text, where lines can break
 
@@ -29,7 +27,6 @@ class Option(NamedTuple):
     text: str  # what it does, with its default
     group: str  # the title of its section in the full help
     default: Any  # `dataclasses.MISSING` if it is required
-    is_hidden: bool
 
 
 def list_options(config_class: type, defaults: Any = None, prefix: str = "") -> Iterator[Option]:
@@ -72,7 +69,6 @@ def list_options(config_class: type, defaults: Any = None, prefix: str = "") -> 
             text=f"{text} {hint}".strip(),
             group=_find_title(config_class, field.name, is_nested=bool(prefix)),
             default=default,
-            is_hidden=HIDDEN in marks,
         )
 
 

@@ -51,7 +51,7 @@ def parse(
     if set(flags).isdisjoint(HELP_FLAGS):
         given: dict[str, Any] = {} if defaults is None else {"default": defaults}
         return tyro.cli(config_class, prog=program, args=words, **given)
-    options = [option for option in list_options(config_class, defaults) if not option.is_hidden]
+    options = list(list_options(config_class, defaults))
     show(_format_help(program, description, options, common, is_full="--help-all" in flags))
     raise SystemExit(0)
 

@@ -37,9 +37,7 @@ class Arguments:
     """Audio channel that contains the speech, starting at 1. Required for multi-channel audio."""
     audio_stream: int | None = None
     """Audio stream (track) that contains the speech, starting at 1, if the file has several."""
-    run: Annotated[Path, spellings.flag("--model", "--run", "--pretrained", metavar="MODEL")] = (
-        Path(hybrid_folder.ENGLISH.name)
-    )
+    run: Annotated[Path, spellings.MODEL] = Path(hybrid_folder.ENGLISH.name)
     """Any speech recognition model that `transcribe` accepts. Hybrid models produce the most
     precise timestamps."""
     lexicon: str | None = None

@@ -36,7 +36,7 @@ class Arguments(SearchOptions):
     Whisper."""
     output: Path
     """JSON Lines file to write. Recordings that are already in the file are skipped."""
-    corpus: Annotated[str, spellings.CORPUS] = "prompts"
+    corpus: Annotated[str, spellings.DATA] = "prompts"
     """Corpus to decode: `prompts` (bundled telephone prompts) or the path of a manifest."""
     split: Literal["train", "dev", "test"] = "train"
     """Corpus split to decode."""

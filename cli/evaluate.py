@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..core import spellings
 from ..core.files import own_files
 from ..core.guards.texts import show
 from ..speech.config import bundled, fine_tuning_folder, hybrid_folder
@@ -62,8 +61,6 @@ class Arguments(ModelOptions):
     """Run folder, packed speech model file, bundled model (`english`, `english-transducer`,
     `prompts`, `hybrid`), or the name or folder of a Parakeet or Whisper model. A report is written
     for run folders, except for hybrid models."""
-    corpus: Annotated[str | None, spellings.HIDDEN] = None
-    """The recordings of `data`."""
     data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None
     """Evaluate on this data instead of the model's own dataset: a manifest of recordings,
     `prompts`, or an image folder. Uses the test split, or all the data if there are no splits. No
@@ -111,7 +108,6 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
     has_classifier = (Path(arguments.run) / "classifier.safetensors").exists()  # or one of texts
     if has_classifier or _classifiers.has_image_classifier(arguments.run):
         return _evaluate_classifier(arguments)
-    arguments = dataclasses.replace(arguments, corpus=arguments.data or arguments.corpus, data=None)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
     from ..speech import families
@@ -122,7 +118,7 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
     if fine_tuning_folder.find_network(arguments.run) and not (arguments.tune or arguments.sclite):
         from ..speech.jobs import fine_tuning_report
 
-        if fine_tuning_report.is_own_corpus(Path(arguments.run), arguments.corpus):
+        if fine_tuning_report.is_own_corpus(Path(arguments.run), arguments.data):
             command = shlex.join(["gossamer", "evaluate", *words])
             return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
     # In these cases, transcribe as `gossamer transcribe` does, and compare with written texts.
@@ -136,13 +132,13 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
             raise ValueError(
                 "Whisper's normalizer goes with neither `--tune` nor `--sclite`; leave them out."
             )
-        return _evaluate_written.evaluate(arguments.run, arguments.corpus, options)
+        return _evaluate_written.evaluate(arguments.run, arguments.data, options)
     if (hybrid := hybrid_folder.find(arguments.run)) is not None:
         return _evaluate_hybrid(hybrid, arguments)
     # What remains is a transducer. With a folder as its data, the user may have meant images.
     folder = Path(arguments.run)
     has_no_model = folder.is_dir() and not (folder / bundled.PACKED).exists()
-    if has_no_model and arguments.corpus is not None and Path(arguments.corpus).is_dir():
+    if has_no_model and arguments.data is not None and Path(arguments.data).is_dir():
         raise ValueError(
             f"{arguments.run} holds neither an image classifier nor a recognizer; name the folder "
             "of a finished run of `gossamer train`."
@@ -158,16 +154,16 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
     language_models = arguments.load_models(model.vocabulary)
     config = stored_paths.find_all(model.config, folder)
     corpus = _load(arguments, config, folder)
-    if arguments.corpus is not None:
+    if arguments.data is not None:
         config = dataclasses.replace(
-            config, data=training_data.with_corpus(config.data, arguments.corpus)
+            config, data=training_data.with_corpus(config.data, arguments.data)
         )
     if language_models is not None and arguments.tune:
         arguments = _tune(arguments, model, language_models, config, corpus)
         language_models = arguments.weigh(language_models)
     written = training_data.find_numerals(config, corpus.test)
     # Only a run that is scored on its own corpus gets its report rewritten.
-    if arguments.corpus is None and folder.is_dir():
+    if arguments.data is None and folder.is_dir():
         result = experiment.score(
             folder,
             model,
@@ -244,8 +240,8 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     search = arguments.graph.open_run(folder, model)
     config = SpeechConfig(data=stored_paths.find_corpus(search.model.data, folder))
     corpus = _load(arguments, config, folder)
-    if arguments.corpus is not None:
-        data = training_data.with_corpus(config.data, arguments.corpus)
+    if arguments.data is not None:
+        data = training_data.with_corpus(config.data, arguments.data)
         config = SpeechConfig(data=data)
     else:
         data_digest.tell(folder, training_data.digest(corpus))
@@ -278,10 +274,10 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
     """
     from ..speech.training import training_data
 
-    if arguments.corpus is None:
+    if arguments.data is None:
         corpus = training_data.load_corpus(config)
     else:
-        corpus = training_data.load_other(config, arguments.corpus, folder)
+        corpus = training_data.load_other(config, arguments.data, folder)
     # A list without splits is loaded with all its recordings in the test split.
     is_whole = not len(corpus.train) + len(corpus.dev)
     if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):

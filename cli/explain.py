@@ -66,7 +66,7 @@ class Arguments:
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
     """JSON Lines output file for `--texts`. Defaults to explanations.jsonl in the run folder or the
     current folder."""
-    corpus: Annotated[str | None, spellings.flag("--data", "--corpus", metavar="TABLE")] = None
+    corpus: Annotated[str | None, spellings.flag("--data", metavar="TABLE")] = None
     """Table of texts and labels that the classifier was trained on. Not needed for a run folder,
     which records its dataset."""
     classes: str | None = None

@@ -33,14 +33,10 @@ _EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
 class Arguments(ModelOptions, Limits):
     """Model and server options."""
 
-    pretrained: Annotated[
-        str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
-    ] = None
+    pretrained: Annotated[str | None, spellings.MODEL] = None
     """Model to serve: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
     of a Parakeet or Whisper model, or your own run folder, model file or export. The bundled
     `english` needs no download. The default is that of `gossamer transcribe`: Parakeet."""
-    run: Annotated[Path | None, spellings.HIDDEN] = None
-    """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
     """Inference runtime. `onnx` requires a folder written by `gossamer export`."""
     vad: bool = True
@@ -68,7 +64,7 @@ class Arguments(ModelOptions, Limits):
     @property
     def model(self) -> str:
         """The name or the path of the model."""
-        return str(self.run or self.pretrained or default_model.read() or default_model.PARAKEET)
+        return str(self.pretrained or default_model.read() or default_model.PARAKEET)
 
 
 def _parse(words: list[str]) -> Arguments:
@@ -79,7 +75,7 @@ def main(words: list[str]) -> int:
     """Runs the command with the words after its name; returns the exit status."""
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
+    arguments = parse_search(_parse, words, lambda parsed: parsed.model)
     arguments.check()
     arguments.check_limits()
     key = _read_key(arguments.key_file)
@@ -93,7 +89,7 @@ def main(words: list[str]) -> int:
     # The address comes first, since loading a model may take minutes.
     may_be_public = key is not None or arguments.without_key
     with listening.bind(arguments.host, arguments.port, may_be_public=may_be_public) as listener:
-        model = arguments.run or arguments.model
+        model = arguments.model
         options = load_options(arguments, model, words)
         engine = api.load(model, runtime=arguments.runtime, **options).engine
         with contextlib.closing(SharedEngine(engine, vad=arguments.vad)) as recognizer:

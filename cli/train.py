@@ -55,7 +55,7 @@ def main(words: list[str]) -> int:
     if field not in FIELDS:
         raise ValueError(f"no field {field!r} to train; choose from {', '.join(FIELDS)}.")
     flags = {word.partition("=")[0] for word in rest}
-    if field in ("classifier", "translation") and flags & {"--quantize", "--network.quantize"}:
+    if field in ("classifier", "translation") and "--quantize" in flags:
         raise ValueError(
             f"`train {field}` has no `--quantize`, since its Transformers train in float; "
             "leave it out."

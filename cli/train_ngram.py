@@ -31,7 +31,7 @@ _COMMON = ("--data", "--order", "--output", "--words-of", "--labels-of")
 class Arguments:
     """Text, vocabulary and output."""
 
-    text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
+    text: Annotated[tuple[str, ...], spellings.DATA] = ("prompts",)
     """Training text: `prompts` (the bundled transcripts), or plain or gzipped UTF-8 files with one
     sentence per line. Every 20th sentence in the files is initially held out to tune interpolation
     weights and measure perplexity."""

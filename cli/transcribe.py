@@ -52,9 +52,7 @@ class Arguments(ModelOptions, Options):
     search for them, or `-` for standard input."""
     example: bool = False
     """Transcribe a bundled telephone prompt, by default with `english`, which needs no download."""
-    pretrained: Annotated[
-        str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
-    ] = None
+    pretrained: Annotated[str | None, spellings.MODEL] = None
     """Model to use: `parakeet`, a Whisper model such as `whisper-base`, the Hugging Face Hub name
     of a Parakeet or Whisper model, or your own run folder, model file or export. The bundled models
     are `english`, `english-transducer`, and the single-speaker `hybrid` and `prompts`. Defaults to
@@ -62,8 +60,6 @@ class Arguments(ModelOptions, Options):
     downloads 2.5 GB."""
     set_default: bool = False
     """Save `--model` as your default model for this command and `gossamer serve`."""
-    run: Annotated[Path | None, spellings.HIDDEN] = None
-    """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
     """Inference runtime. `auto` uses NumPy, which starts fastest. `onnx`
     requires a folder written by `gossamer export`."""
@@ -75,12 +71,12 @@ class Arguments(ModelOptions, Options):
         """The name or the path of the model."""
         is_only_example = self.example and not self.audio
         default = hybrid_folder.ENGLISH.name if is_only_example else default_model.PARAKEET
-        return str(self.run or self.pretrained or default)
+        return str(self.pretrained or default)
 
 
 def _parse(words: list[str]) -> Arguments:
     parsed = parse(Arguments, words, "transcribe", DESCRIPTION, common=_COMMON)
-    if parsed.run or parsed.pretrained:
+    if parsed.pretrained:
         return parsed
     if parsed.set_default:
         raise ValueError("`--set-default` needs a model; add `--model english` or its like.")
@@ -91,14 +87,14 @@ def main(words: list[str]) -> int:
     """Runs the command with the words after its name; returns the exit status."""
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
+    arguments = parse_search(_parse, words, lambda parsed: parsed.model)
     if not (arguments.audio or arguments.example or arguments.set_default):
         raise ValueError(
             "no audio file given; name one or more, as in `gossamer transcribe a.wav`."
         )
     if arguments.nbest < 1:
         raise ValueError(f"`--nbest` must be at least 1, got {arguments.nbest}.")
-    if arguments.runtime == "onnx" and not (arguments.run or os.path.isdir(arguments.model)):
+    if arguments.runtime == "onnx" and not os.path.isdir(arguments.model):
         raise ValueError(
             "`--runtime onnx` needs `--model FOLDER`, which `gossamer export` writes, as in "
             "`gossamer export prompts --output exported`."
@@ -115,7 +111,7 @@ def _transcribe(arguments: Arguments, words: list[str]) -> int:
     # Mistakes in paths and outputs are told first, since the model may need a long download.
     paths = [_EXAMPLE, *arguments.audio] if arguments.example else arguments.audio
     plan = batch.make_plan(paths, arguments, prefix="gossamer: ") if paths else None
-    name = arguments.run or arguments.model
+    name = arguments.model
     options = load_options(arguments, name, words)
     _check_nbest(arguments)
     engine = api.load(name, runtime=arguments.runtime, **options).engine

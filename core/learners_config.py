@@ -55,7 +55,7 @@ class LearnersConfig:
         8
     """
 
-    number: Annotated[int, spellings.flag("--learners", "--learners.number")] = 4
+    number: Annotated[int, spellings.flag("--learners")] = 4
     """Number of data-parallel replicas (learners); each gets its own shard of every batch."""
     algorithm: Literal["dpsgd", "ssgd", "delay_by_one"] = "dpsgd"
     """`dpsgd` averages weights with the neighbors in the topology; `ssgd` (synchronous SGD)
@@ -75,7 +75,7 @@ class LearnersConfig:
     same number."""
     engine: Annotated[
         Literal["auto", "vmap", "shard_map", "pmap", "threads", "ray"],
-        spellings.flag("--engine", "--learners.engine"),
+        spellings.flag("--engine"),
     ] = "vmap"
     """`vmap` simulates all replicas on one device; `shard_map` and `pmap` use one device per
     replica; `auto` spreads the replicas evenly over the devices. `threads` and `ray` train
@@ -93,7 +93,7 @@ class LearnersConfig:
     """Allow resuming with a different number of replicas, from the mean of the saved replicas."""
     patience: float = 1800.0
     """Timeout of multi-host training: seconds without a completed step before a process exits."""
-    readers: Annotated[int | None, spellings.flag("--readers", "--learners.readers")] = None
+    readers: Annotated[int | None, spellings.flag("--readers")] = None
     """Maximum number of data loader threads or processes when training from scratch; by default one
     per core. This does not change the batches."""
 
@@ -174,7 +174,7 @@ class CompressionConfig:
     have no such warmup."""
     of: Annotated[
         Literal["gradients", "updates"],
-        tyro.conf.arg(name="target", aliases=["--compression.of"]),
+        tyro.conf.arg(name="target"),
     ] = "gradients"
     """Compress the `gradients` before the optimizer, or the `updates` of each local optimizer."""
     every_array: bool = False

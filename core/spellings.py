@@ -1,8 +1,7 @@
 """How the command line spells the options that several commands share.
 
 A field of a configuration keeps its name, which programs and run folders use. Annotated with one of
-these spellings, it gets the flag that the same thing has in every command. The flags of earlier
-releases are aliases: they are understood, and no help shows them.
+these spellings, it gets the flag that the same thing has in every command.
 """
 
 from typing import Any
@@ -10,27 +9,20 @@ from typing import Any
 import tyro
 
 
-def flag(name: str, *earlier: str, metavar: str | None = None) -> Any:
+def flag(name: str, *aliases: str, metavar: str | None = None) -> Any:
     """Makes the annotation that spells a field `name`, at whatever depth it is nested.
 
     Args:
         name: the whole flag, such as ``--optimizer.steps``.
-        *earlier: other flags that mean the same.
+        *aliases: other flags that mean the same.
         metavar: what the help calls the value; by default its type.
     """
     bare_name = name.removeprefix("--")
-    return tyro.conf.arg(name=bare_name, prefix_name=False, aliases=earlier, metavar=metavar)
+    return tyro.conf.arg(name=bare_name, prefix_name=False, aliases=aliases, metavar=metavar)
 
 
-# In the metadata of `Annotated`, this keeps an option out of every help; it is still parsed.
-HIDDEN = "hidden from the help"
-
-START_MODEL = flag("--model", "--from", metavar="MODEL")
-# These four are all `--data`, and differ only in the flag that earlier releases had.
-RECORDINGS = flag("--data", "--data.corpus", metavar="DATA")
-CORPUS = flag("--data", "--corpus", metavar="DATA")
-TEXT = flag("--data", "--text", metavar="DATA")
-DATA_SET = flag("--data", "--data.name", metavar="DATA")
+MODEL = flag("--model", metavar="MODEL")
+DATA = flag("--data", metavar="DATA")
 LEARNING_RATE = flag("--optimizer.learning-rate", "--optimizer.peak-learning-rate")
 # A folder of results has two flags in every command, and the help shows both.
 RUN_FOLDER = flag("--run", "--output", metavar="FOLDER")

@@ -73,11 +73,11 @@ class Columns:
 class LanguageRun:
     """Text classifier training options."""
 
-    corpus: Annotated[str, spellings.CORPUS] = "sentiment"
+    corpus: Annotated[str, spellings.DATA] = "sentiment"
     """Dataset: `sentiment`, `sentiment-all`, `news`, `questions` or `spam` (downloaded with pip),
     `phrases` (generated), or the path of a table of texts and labels (CSV, TSV, JSON Lines, Parquet
     or xlsx)."""
-    encoder: Annotated[str, spellings.flag("--model", "--encoder", metavar="MODEL")] = "small"
+    encoder: Annotated[str, spellings.MODEL] = "small"
     """Encoder to use. `small` trains a Transformer from scratch. To fine-tune BERT, DistilBERT,
     RoBERTa, XLM-R or MiniLM, pass a Hugging Face Hub name or a folder; that model's dimensions
     override `--model.*`. `minilm` is all-MiniLM-L6-v2 with mean pooling, saved in the same format
@@ -90,16 +90,12 @@ class LanguageRun:
     to 256 is chosen so that 19 in 20 training texts fit."""
     batch_size: int = 32
     """Global batch size, summed over all replicas."""
-    steps: Annotated[int, spellings.flag("--optimizer.steps", "--steps")] = 800
+    steps: Annotated[int, spellings.flag("--optimizer.steps")] = 800
     """Number of training steps."""
-    peak_learning_rate: Annotated[
-        float | None, spellings.flag("--optimizer.learning-rate", "--peak-learning-rate")
-    ] = None
+    peak_learning_rate: Annotated[float | None, spellings.flag("--optimizer.learning-rate")] = None
     """Peak learning rate of the one-cycle schedule. Defaults to 2e-3 for `small`, and for a
     pretrained encoder to 0.03 divided by its hidden size (4e-5 for BERT, 8e-5 for MiniLM)."""
-    weight_decay: Annotated[float, spellings.flag("--optimizer.weight-decay", "--weight-decay")] = (
-        0.01
-    )
+    weight_decay: Annotated[float, spellings.flag("--optimizer.weight-decay")] = 0.01
     """Weight decay of AdamW."""
     masked: float = 0.1
     """Fraction of the tokens that are masked at random in training."""
@@ -118,7 +114,7 @@ class LanguageRun:
     """Steps between checkpoints."""
     run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder. Defaults to `runs/language-CORPUS`."""
-    microbatches: Annotated[int, spellings.flag("--optimizer.microbatches", "--microbatches")] = 1
+    microbatches: Annotated[int, spellings.flag("--optimizer.microbatches")] = 1
     """Number of gradient accumulation microbatches per replica's batch. More microbatches use less
     memory."""
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))

@@ -62,7 +62,7 @@ class Changes:
 class DataConfig:
     """Dataset and batching."""
 
-    name: Annotated[str, spellings.DATA_SET] = "fashion"
+    name: Annotated[str, spellings.DATA] = "fashion"
     """Dataset: `fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist`, `imagenet2012`, any
     dataset prepared by tensorflow-datasets, or a folder with one subfolder per class."""
     size: int = 32
@@ -96,19 +96,15 @@ class DataConfig:
 class NetworkConfig:
     """Model options."""
 
-    name: Annotated[NetworkName, spellings.HIDDEN] = "resnet18"
+    name: tyro.conf.Suppress[NetworkName] = "resnet18"
     """Network architecture. The ImageNet variants need 224 x 224 images."""
-    width: Annotated[float, spellings.flag("--width", "--network.width")] = 1.0
+    width: Annotated[float, spellings.flag("--width")] = 1.0
     """Width multiplier for all channel counts."""
     precision: Literal["float32", "bfloat16"] = "float32"
     """Precision of activations and matmuls. Parameters, statistics and logits stay in float32."""
-    quantize: Annotated[PolicyName | None, spellings.flag("--quantize", "--network.quantize")] = (
-        None
-    )
+    quantize: Annotated[PolicyName | None, spellings.flag("--quantize")] = None
     """Quantization policy for quantization-aware training (QAT), which starts after calibration."""
-    pretrained: Annotated[str | None, tyro.conf.arg(aliases=["--pretrained"]), spellings.HIDDEN] = (
-        None
-    )
+    pretrained: tyro.conf.Suppress[str | None] = None
     """Pretrained timm ResNet to fine-tune, as a Hugging Face Hub name (such as
     timm/resnet18.a1_in1k) or a folder. Switches other options to defaults for small datasets."""
     frozen_stages: int = 0
@@ -145,9 +141,7 @@ class OptimizerConfig:
     microbatches: int = 1
     """Number of gradient accumulation microbatches per replica's batch, to save memory. Batch norm
     statistics are computed per microbatch."""
-    clip_rate: Annotated[
-        float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
-    ] = 0.1
+    clip_rate: Annotated[float, tyro.conf.arg(name="quantizer-learning-rate")] = 0.1
     """Learning rate of the quantizers' clipping thresholds, relative to the weights' learning
     rate."""
     name: Literal["sgd", "adamw"] = "sgd"

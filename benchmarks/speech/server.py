@@ -96,7 +96,7 @@ class FasterWhisper:
 def main() -> None:
     parser = argparse.ArgumentParser(description="The server's speed and endurance.")
     parser.add_argument("list", type=Path, nargs="?", help="recordings for the table of speed")
-    parser.add_argument("--model", "--pretrained", default="whisper-base", help="our model")
+    parser.add_argument("--model", default="whisper-base", help="our model")
     parser.add_argument("--ct2", help="folder of the model for faster-whisper")
     parser.add_argument("--most", type=int, default=16, help="rows of the list, evenly spaced")
     parser.add_argument("--endurance", type=int, help="number of requests, a tenth of them faulty")

@@ -36,7 +36,7 @@ for path in sys.argv[2:]:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Whisper from a new process.")
     transcripts.add_options(parser)
-    parser.add_argument("--model", "--pretrained", default="whisper-base")
+    parser.add_argument("--model", default="whisper-base")
     parser.add_argument("--ct2", required=True, help="folder of the model for faster-whisper")
     parser.add_argument("--turns", type=int, default=3)
     options = parser.parse_args()

@@ -50,7 +50,7 @@ PRESETS = {
 class DataConfig:
     """Parallel corpus, vocabulary and batching."""
 
-    name: Annotated[str, spellings.DATA_SET] = "sentences"
+    name: Annotated[str, spellings.DATA] = "sentences"
     """Dataset: `sentences` (generated English-German pairs), `wmt14/en-de` (gigabytes, downloaded
     by tensorflow-datasets), a table with `source`, `target` and optional `split` columns, or a
     source text file whose translations are in `targets`."""
@@ -78,9 +78,7 @@ class DataConfig:
 class NetworkConfig:
     """Model options."""
 
-    name: Annotated[
-        Literal["tiny", "small", "base"], spellings.flag("--model", "--network.name")
-    ] = "small"
+    name: Annotated[Literal["tiny", "small", "base"], spellings.flag("--model")] = "small"
     """Model size, as layers/model dimension/heads/feed-forward size: tiny is 1/32/2/64, small is
     2/128/4/256, and base is 6/512/8/2048."""
     dropout: float = 0.1

@@ -14,7 +14,7 @@ from .field_checks import check_ranges
 class FineTuningData:
     """Training data and batching."""
 
-    corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
+    corpus: Annotated[str, spellings.DATA] = "prompts"
     """Manifest of recordings of up to 30 s each, or a bundled set of telephone prompts (`prompts`
     or `italian`)."""
     language: str | None = None

@@ -118,7 +118,7 @@ class HybridRun:
     """Acoustic scale of lattice-free MMI."""
     order: int = 3
     """Order of the word n-gram model estimated from the training transcripts."""
-    start_from: Annotated[Path | None, spellings.START_MODEL] = None
+    start_from: Annotated[Path | None, spellings.MODEL] = None
     """Finished float run to initialize from. Its layer sizes, lexicon, HMM states and alignment are
     reused, except that the sizes are ignored if `--model.encoder` selects a Whisper encoder that
     the run lacks. Also accepts an export or the bundled `english`; these may be quantized, and keep

@@ -17,7 +17,7 @@ from .run import OptimizerConfig, PolicyName
 class LanguageModelRun:
     """Language model training options."""
 
-    text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
+    text: Annotated[tuple[str, ...], spellings.DATA] = ("prompts",)
     """Training text: `prompts` (bundled), or plain or gzipped text files with one sentence per
     line. If a file is a manifest of recordings, its training transcripts are used."""
     labels_of: str = "prompts"
@@ -34,7 +34,7 @@ class LanguageModelRun:
         default_factory=lambda: OptimizerConfig(steps=600, peak_learning_rate=4e-3)
     )
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
-    start_from: Annotated[str | None, spellings.START_MODEL] = None
+    start_from: Annotated[str | None, spellings.MODEL] = None
     """Finished float run (folder or packed model file) to initialize from. It must have the same
     layer sizes and labels."""
     quantize: PolicyName | None = None

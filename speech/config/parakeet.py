@@ -39,7 +39,7 @@ class ParakeetOptimizer(FineTuningOptimizer):
 class ParakeetRun:
     """Parakeet fine-tuning options."""
 
-    start_from: Annotated[str, spellings.START_MODEL] = "parakeet"
+    start_from: Annotated[str, spellings.MODEL] = "parakeet"
     """Model to fine-tune: a Hugging Face Hub name, a `transformers` model folder, or a finished
     run."""
     data: ParakeetData = field(default_factory=ParakeetData)

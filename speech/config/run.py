@@ -29,7 +29,7 @@ Ramp = Literal["constant", "linear", "exponential", "inverse_sigmoid"]  # `label
 class DataConfig:
     """Training data, audio processing and batching."""
 
-    corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
+    corpus: Annotated[str, spellings.DATA] = "prompts"
     """Training data: `prompts` (bundled telephone prompts) or the path of a manifest of
     recordings."""
     language: str | None = None
@@ -244,9 +244,7 @@ class OptimizerConfig:
     microbatches: int = 1
     """Number of gradient accumulation microbatches, to save memory. Must divide the per-replica
     batch size."""
-    clip_rate: Annotated[
-        float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
-    ] = 1.0
+    clip_rate: Annotated[float, tyro.conf.arg(name="quantizer-learning-rate")] = 1.0
     """Learning rate of the quantizers' clipping thresholds, relative to the weights' learning
     rate."""
     band: int = 0
@@ -312,7 +310,7 @@ class SpeechConfig:
     optimizer: OptimizerConfig = field(default_factory=OptimizerConfig)
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
-    start_from: Annotated[str | None, spellings.START_MODEL] = None
+    start_from: Annotated[str | None, spellings.MODEL] = None
     """Trained model to initialize from, including its character set and layer sizes: `prompts`
     (bundled), a finished run folder or a packed model file. Defaults to random initialization."""
     precision: Literal["float32", "bfloat16"] = "float32"

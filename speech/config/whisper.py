@@ -22,7 +22,7 @@ WhisperOptimizer = FineTuningOptimizer
 class WhisperRun:
     """Whisper fine-tuning options."""
 
-    start_from: Annotated[str, spellings.START_MODEL] = "openai/whisper-base"
+    start_from: Annotated[str, spellings.MODEL] = "openai/whisper-base"
     """Model to fine-tune: a Hugging Face Hub name, a `transformers` model folder, or a finished
     run."""
     data: WhisperData = field(default_factory=WhisperData)

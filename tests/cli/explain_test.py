@@ -90,7 +90,7 @@ def test_only_the_run_of_a_packed_classifier_knows_its_table(tmp_path, monkeypat
         rows = [(x.text, x.label) for x in data.make_phrases(60)]
         csv.writer(file).writerows([("text", "label"), *rows])
     monkeypatch.chdir(table.parent)
-    options = "--model.size 4 --model.heads 1 --model.hidden 4 --model.layers 1 --steps 2"
+    options = "--model.size 4 --model.heads 1 --model.hidden 4 --model.layers 1 --optimizer.steps 2"
     command = f"train classifier --data {table.name} {options} --variants 1 --variant-spacing 1"
     assert main([*command.split(), "--run", str(tmp_path / "run")]) == 0
     monkeypatch.chdir(tmp_path)
@@ -118,7 +118,7 @@ def test_without_a_run_it_is_told_how_to_make_one(tmp_path, capsys):
 
 @pytest.mark.slow
 def test_an_unknown_corpus_is_told(tmp_path, capsys):
-    words = ["train", "classifier", "--corpus", "imdb", "--run", str(tmp_path / "run")]
+    words = ["train", "classifier", "--data", "imdb", "--run", str(tmp_path / "run")]
     assert main(words) == 2
     assert "no corpus 'imdb'" in capsys.readouterr().err
     assert not (tmp_path / "run").exists()

@@ -18,7 +18,7 @@ COMMANDS = [
     "train hybrid --data missing.tsv --run",
     "train whisper --model missing/model --run",
     "train parakeet --model missing/model --run",
-    "train language-model --text missing.txt --run",
+    "train language-model --data missing.txt --run",
     "train classifier --data missing.tsv --run",
     "train translation --data missing.tsv --run",
     "train vision --learners 8 --run",

@@ -16,7 +16,7 @@ TABLE = "text,label\n" + "".join(f"text {n},{'ab'[n % 2]}\n" for n in range(40))
         ("series.csv", "fit-exciton series.csv other.csv --at 4K 9K --output ."),
         ("map.csv", "fit-photocurrent map.csv --output ."),
         ("texts.csv", "suspects texts.csv --words-only --output texts.csv"),
-        ("texts.csv", "train ngram --text texts.csv --output link"),
+        ("texts.csv", "train ngram --data texts.csv --output link"),
     ],
 )
 def test_an_input_is_not_overwritten(name, command, tmp_path, monkeypatch, capsys):

@@ -30,7 +30,7 @@ def test_export_and_read_without_jax(make_recognizer, manifest, tmp_path, capsys
     assert main(["export", "small.safetensors", "--output", "small", "--overwrite"]) == 0
 
     capsys.readouterr()
-    words = ["transcribe", "--runtime", "onnx", "--run", "small"]
+    words = ["transcribe", "--modeltime", "onnx", "--model", "small"]
     assert main([*words, "--beam", "3", "--nbest", "2", "0.wav", "8.wav"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert {line.split("\t")[0] for line in lines} == {"0.wav", "8.wav"}
@@ -66,7 +66,7 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     params = transducer.initial_parameters(model.model, seed=0)
     recognizer.save(tmp_path / "tiny.safetensors", model._replace(params=params))
     (tmp_path / "text.txt").write_text("".join(f"{'ab c' * k} {'c' * k}\n" for k in range(1, 30)))
-    language_model = ["train", "language-model", "--text", "text.txt", "--labels-of"]
+    language_model = ["train", "language-model", "--data", "text.txt", "--labels-of"]
     language_model += ["tiny.safetensors", "--optimizer.steps", "2", "--model.size", "4"]
     assert main([*language_model, "--run", "lm"]) == 0
     four_bits = ["--model", "lm", "--quantize", "int4_paper"]
@@ -81,7 +81,7 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     grid = {"language_weight": (0.5,), "source_weight": (0.5, 0.0), "length_reward": (-9.0,)}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(evaluate, "GRID", grid)
-        words = ["evaluate", "tiny.safetensors", "--corpus", str(manifest), *fused, "--tune"]
+        words = ["evaluate", "tiny.safetensors", "--data", str(manifest), *fused, "--tune"]
         assert main(words) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in lines[:5]] == [
@@ -91,7 +91,7 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     assert best.startswith("best: --language-weight 0.5 --source-weight")
     (tmp_path / "tiny").mkdir()
     (tmp_path / "tiny.safetensors").rename(tmp_path / "tiny" / "recognizer.safetensors")
-    reading = ["transcribe", "--run", "tiny", "0.wav", *fused]
+    reading = ["transcribe", "--model", "tiny", "0.wav", *fused]
     assert main([*reading, "--length-reward", "-99"]) == 0
     assert capsys.readouterr().out == "\n"  # every letter costs too much
     config = dataclasses.replace(model.config, quantize="int4_paper")
@@ -99,14 +99,23 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     codes = deploy_variables(model.model.policy, transducer.initial_parameters(model.model, 0))
     (tmp_path / "tiny4").mkdir()
     recognizer.save(tmp_path / "tiny4" / "recognizer.safetensors", model._replace(params=codes))
-    reading = ["transcribe", "--run", "tiny4", "0.wav", *fused[:3], "lm4", "--source-model", "lm4"]
+    reading = [
+        "transcribe",
+        "--model",
+        "tiny4",
+        "0.wav",
+        *fused[:3],
+        "lm4",
+        "--source-model",
+        "lm4",
+    ]
     assert main([*reading, "--length-reward", "-99"]) == 0
     assert capsys.readouterr().out == "\n"
     assert main(["transcribe", "--model", "english-transducer", "0.wav", *fused]) == 2
     assert "lm: a language model of other labels" in capsys.readouterr().err
 
     os.renames("tiny", "try [/old]")  # which looks like markup
-    listing = ["alternatives", "try [/old]", "--output", "n.jsonl", "--corpus", str(manifest)]
+    listing = ["alternatives", "try [/old]", "--output", "n.jsonl", "--data", str(manifest)]
     listing += ["--beam", "3", "--number", "2"]
     assert main(listing) == 0
     lists = alternatives.read(tmp_path / "n.jsonl")

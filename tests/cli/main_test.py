@@ -87,14 +87,14 @@ def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
 
     assert main(words) == 0  # nothing is left to train; scored again
     assert main(["evaluate", "run"]) == 0
-    assert main(["evaluate", "run", "--corpus", str(manifest)]) == 0
+    assert main(["evaluate", "run", "--data", str(manifest)]) == 0
     assert "manifest: word error rate" in capsys.readouterr().out
 
-    assert main(["transcribe", "--run", "run", "--times", "0.wav", "8.wav"]) == 0
+    assert main(["transcribe", "--model", "run", "--times", "0.wav", "8.wav"]) == 0
     lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert [line["audio"] for line in lines] == ["0.wav", "8.wav"]
 
-    best = ["transcribe", "--run", "run", "--beam", "3", "--nbest", "2"]
+    best = ["transcribe", "--model", "run", "--beam", "3", "--nbest", "2"]
     assert main([*best, "0.wav", "8.wav"]) == 0
     columns = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
     names = [name for name, *_ in columns]
@@ -160,9 +160,9 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     words += [word for option in TINY.items() for word in " ".join(option).split()]
     assert main(words) == 0
     capsys.readouterr()
-    assert main(["transcribe", "--no-vad", "--run", "run", "8.wav", "--times"]) == 0
+    assert main(["transcribe", "--no-vad", "--model", "run", "8.wav", "--times"]) == 0
     whole = json.loads(capsys.readouterr().out)
-    reading = ["transcribe", "--no-vad", "--run", "run", "--stream"]
+    reading = ["transcribe", "--no-vad", "--model", "run", "--stream"]
     assert main([*reading, "8.wav", "--times"]) == 0
     assert json.loads(capsys.readouterr().out) == whole
     samples, _ = soundfile.read(tmp_path / "8.wav", dtype="int16")
@@ -178,7 +178,7 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     with pytest.MonkeyPatch.context() as patch:
         recording = io.BytesIO((tmp_path / "8.wav").read_bytes())
         patch.setattr("sys.stdin", io.TextIOWrapper(recording))
-        assert main(["transcribe", "--no-vad", "--run", "run", "-"]) == 0
+        assert main(["transcribe", "--no-vad", "--model", "run", "-"]) == 0
     assert capsys.readouterr().out == whole["text"] + "\n"
 
 
@@ -232,10 +232,10 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "such as localhost:12345,2,0": ["--cluster", "pbs", "train", "vision"],
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
-        "with `--data`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
+        "with `--data`": ["evaluate", "prompts", "--data", "absent.tsv"],
         "bundled models (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
         "(english, english-transducer, hybrid": ["transcribe", "--model", "x", "0.wav"],
-        "norun: there is no such folder;": ["transcribe", "--run", "norun", "0.wav"],
+        "norun: there is no such folder;": ["transcribe", "--model", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],
         "hybrid: a hybrid, where": ["alternatives", "hybrid", "--output", "n.jsonl"],
         "Transformers train in float": ["train", "translation", "--quantize", "int4"],

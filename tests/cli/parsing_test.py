@@ -19,54 +19,6 @@ COMMANDS = [name for name in main.COMMANDS if name not in ("train", "corpus", "b
 COMMANDS += [*TRAININGS, "bench study"]
 COMMANDS += [f"corpus {kind}" for kind in re.findall(r"^  (\w+)  +", corpus.USAGE, re.MULTILINE)]
 
-# Today's command line, and the same as earlier releases spelled it.
-EARLIER = [
-    ("transcribe a.wav --model parakeet", "transcribe a.wav --pretrained parakeet"),
-    ("serve --model parakeet", "serve --pretrained parakeet"),
-    ("align a.wav yes --model hybrid", "align a.wav yes --run hybrid"),
-    ("align a.wav yes --model hybrid", "align a.wav yes --pretrained hybrid"),
-    ("explain m --data t.csv", "explain m --corpus t.csv"),
-    ("alternatives m --output o --data l.tsv", "alternatives m --output o --corpus l.tsv"),
-    ("train ngram --output o --data a b", "train ngram --output o --text a b"),
-    (
-        "train transducer demo --data l.tsv --model r --optimizer.learning-rate 1 --learners 2",
-        "train transducer demo --data.corpus l.tsv --from r --optimizer.peak-learning-rate 1"
-        " --learners.number 2",
-    ),
-    (
-        "train transducer paper_swb300 --optimizer.learning-rate 1",
-        "train transducer paper-swb300 --optimizer.peak_learning_rate=1",
-    ),
-    *(
-        (
-            f"train {field} --data l.tsv --model r --optimizer.learning-rate 1 --engine threads",
-            f"train {field} --data.corpus l.tsv --from r --optimizer.peak-learning-rate 1"
-            " --learners.engine threads",
-        )
-        for field in ("parakeet", "whisper", "hybrid")
-    ),
-    ("train language-model --data a b --model r", "train language-model --text a b --from r"),
-    (
-        "train classifier --data t.csv --model minilm --optimizer.steps 3"
-        " --optimizer.learning-rate 1 --optimizer.weight-decay 1 --optimizer.microbatches 2",
-        "train classifier --corpus t.csv --encoder minilm --steps 3"
-        " --peak-learning-rate 1 --weight-decay 1 --microbatches 2",
-    ),
-    (
-        "train vision --data d --quantize int4 --width 2",
-        "train vision --data.name d --network.quantize int4 --network.width 2",
-    ),
-    (
-        "train translation --data d --model tiny",
-        "train translation --data.name d --network.name tiny",
-    ),
-]
-EARLIER_FLAGS = {
-    word.partition("=")[0]
-    for today, earlier in EARLIER
-    for word in set(earlier.split()) - set(today.split())
-    if word.startswith("--")
-}
 WITH_FOLDER = ["exciton", "fit-exciton f", "fit-photocurrent f", "spins", "transition f", "audit m"]
 WITH_FOLDER += ["demo", "quickstart", "paper", "bench study"]
 WITH_FOLDER += [command for command in TRAININGS if command != "train ngram"]
@@ -111,10 +63,9 @@ def find_rows(text):
     return re.findall(r"^  (--[\w.-]+)", text, re.MULTILINE)
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(("today", "earlier"), EARLIER)
-def test_an_earlier_spelling_means_the_same(today, earlier, parse):
-    assert parse(earlier) == parse(today)
+def test_the_peak_learning_rate_and_a_preset_have_two_spellings(parse):
+    plain = parse("train transducer paper_swb300 --optimizer.learning-rate 1")
+    assert parse("train transducer paper-swb300 --optimizer.peak-learning-rate 1") == plain
 
 
 @pytest.mark.sampled(2, 2)
@@ -127,8 +78,8 @@ def test_the_model_of_images_is_a_network_or_a_name_on_the_hub():
     def network(*words):
         return train_vision._parse([*words], train_vision.Arguments()).network
 
-    assert network("--model", "vgg19") == network("--network.name", "vgg19") != NetworkConfig()
-    assert network("--model", "timm/x") == network("--pretrained", "timm/x") != NetworkConfig()
+    assert network("--model", "vgg19") == NetworkConfig("vgg19")
+    assert network("--model", "timm/x") == NetworkConfig(pretrained="timm/x")
     with pytest.raises(ValueError, match=r"no network 'resnet81'; name a ResNet of timm.* vgg19"):
         network("--model", "resnet81")
 
@@ -141,8 +92,8 @@ def test_a_transducer_needs_a_preset(name, fault, capsys):
     assert f"{fault}; after `train transducer`, give one of demo, small" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("field", ["speech", "classifier", "parakeet"])
-def test_a_cluster_takes_trainings_by_either_name(field, parse, monkeypatch):
+@pytest.mark.parametrize("field", ["hybrid", "classifier", "parakeet"])
+def test_a_cluster_takes_trainings(field, parse, monkeypatch):
     joined = []
     monkeypatch.setattr(processes, "join", joined.append)
     parse(f"--cluster slurm train {field}")
@@ -151,7 +102,7 @@ def test_a_cluster_takes_trainings_by_either_name(field, parse, monkeypatch):
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_help_is_short_and_shows_no_earlier_spelling(command, read_help):
+def test_the_help_is_short(command, read_help):
     short, full = read_help(command, "--help"), read_help(command, "--help-all")
     common = find_rows(short)
     assert len(common) <= 9
@@ -159,9 +110,6 @@ def test_the_help_is_short_and_shows_no_earlier_spelling(command, read_help):
     assert ("--help-all" in short) == (len(find_rows(full)) > len(common))
     assert "default: None" not in full
     assert not re.search(r"(?m)^\w+\(.*\):$", full)  # a signature of Python as a title
-    # These two have meanings of their own elsewhere.
-    assert not find_flags(full) & (EARLIER_FLAGS - {"--run", "--text"})
-    assert not re.search(r"train (speech|language(?!-model))", full)
 
 
 @pytest.mark.sampled(2, 2)
@@ -208,7 +156,6 @@ class Run:
     """Files."""
     bits: Literal[4, 8] | None = None
     """By default float."""
-    old: Annotated[int, spellings.HIDDEN] = 0
     optimizer: Optimizer = dataclasses.field(default_factory=Optimizer)
 
 
@@ -240,9 +187,9 @@ def test_the_layout_of_a_help_with_the_defaults_of_a_preset(capsys):
     ]
 
 
-def test_hidden_options_are_parsed_and_a_file_may_be_called_help():
-    parsed = _parsing.parse(Run, ["--old", "1", "--", "--help"], "do", "")
-    assert parsed == Run((Path("--help"),), old=1)
+def test_a_file_may_be_called_help():
+    parsed = _parsing.parse(Run, ["--", "--help"], "do", "")
+    assert parsed == Run((Path("--help"),))
 
 
 def test_commands_are_listed_by_job(capsys):

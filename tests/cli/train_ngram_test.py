@@ -12,7 +12,7 @@ def test_a_pruned_model_is_smaller_and_predicts_as_printed(tmp_path, capsys):
     lines = [f"{a} and {b}" for a in ("tea", "milk", "rum") for b in ("rice", "fish", "a bun")] * 2
     lines += [f"we had {line}" for line in lines] + [f"{line} please" for line in lines]
     (tmp_path / "text.txt").write_text("\n".join(lines))
-    words = ["train", "ngram", "--text", str(tmp_path / "text.txt"), "--output"]
+    words = ["train", "ngram", "--data", str(tmp_path / "text.txt"), "--output"]
     found = []
     for name, options in {"whole": [], "small": ["--prune", "1e-2"]}.items():
         assert main([*words, str(tmp_path / f"{name}.arpa"), *options]) == 0
@@ -28,7 +28,7 @@ def test_a_pruned_model_is_smaller_and_predicts_as_printed(tmp_path, capsys):
 
 def test_rare_words_are_left_out(tmp_path, capsys):
     (tmp_path / "text.txt").write_text("\n".join(["no tea", "tea for two", "more tea", "two"]))
-    words = ["train", "ngram", "--text", str(tmp_path / "text.txt")]
+    words = ["train", "ngram", "--data", str(tmp_path / "text.txt")]
     words += ["--output", str(tmp_path / "a.arpa"), "--min-count"]
     assert main([*words, "2"]) == 0
     assert arpa.read_arpa(tmp_path / "a.arpa").words[3:] == ("tea", "two")
@@ -42,8 +42,8 @@ def test_few_sentences_are_mixed_with_many(tmp_path, capsys):
     )
     (tmp_path / "few.txt").write_text("\n".join(["press a", "press b", "press the c"]))
     words = ["train", "ngram", "--output"]
-    assert main([*words, str(tmp_path / "many.arpa"), "--text", str(tmp_path / "many.txt")]) == 0
-    words += [str(tmp_path / "mixed.arpa"), "--text", str(tmp_path / "few.txt")]
+    assert main([*words, str(tmp_path / "many.arpa"), "--data", str(tmp_path / "many.txt")]) == 0
+    words += [str(tmp_path / "mixed.arpa"), "--data", str(tmp_path / "few.txt")]
     alone = arpa.read_arpa(tmp_path / "many.arpa")
     assert main([*words, "--mix", str(tmp_path / "many.arpa")]) == 0
     assert re.search(r"many.arpa has a share of 0\.\d", capsys.readouterr().out)
@@ -56,7 +56,7 @@ def test_few_sentences_are_mixed_with_many(tmp_path, capsys):
 def test_several_models_are_mixed_with_their_shares(tmp_path):
     def train(name, *options):
         (tmp_path / name).write_text(f"say {name}\nsay {name} again\nnow say {name}\n")
-        words = ["train", "ngram", "--text", str(tmp_path / name), *map(str, options)]
+        words = ["train", "ngram", "--data", str(tmp_path / name), *map(str, options)]
         assert main([*words, "--output", str(tmp_path / f"{name}.arpa")]) == 0
         return arpa.read_arpa(tmp_path / f"{name}.arpa")
 
@@ -82,7 +82,7 @@ def test_shares_that_do_not_fit_the_models_are_refused(options, capsys):
 
 def test_every_word_of_a_text_is_in_the_model(tmp_path):
     (tmp_path / "menu.txt").write_text("billing\nsales\nsupport\n")
-    words = ["--text", str(tmp_path / "menu.txt"), "--output", str(tmp_path / "menu.arpa")]
+    words = ["--data", str(tmp_path / "menu.txt"), "--output", str(tmp_path / "menu.arpa")]
     assert main(["train", "ngram", *words]) == 0
     model = arpa.read_arpa(tmp_path / "menu.arpa")
     assert model.log_prob("billing") == pytest.approx(model.log_prob("sales"))

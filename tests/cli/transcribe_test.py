@@ -65,7 +65,7 @@ def test_a_recording_needs_no_jax(model, capsys):
 @pytest.mark.release
 def test_neither_does_a_run(make_recognizer, tmp_path):
     recognizer.save(tmp_path / "recognizer.safetensors", make_recognizer("int4_paper"))
-    modules, lines = loaded("transcribe", "--run", str(tmp_path), "--times", PATH)
+    modules, lines = loaded("transcribe", "--model", str(tmp_path), "--times", PATH)
     assert not modules.intersection(HEAVY)
     assert json.loads(lines[0])["audio"] == PATH
 
@@ -138,7 +138,7 @@ def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
     subprocess.run(["ffmpeg", "-nostdin", "-v", "error", *streams, "-c", "copy", video], check=True)
     assert main(["transcribe", "--model", "hybrid", "--audio-stream", "2", video]) == 0
     assert capsys.readouterr().out == "thank you\n"
-    assert main(["align", "--run", "hybrid", "--audio-stream", "2", video, "thank you"]) == 0
+    assert main(["align", "--model", "hybrid", "--audio-stream", "2", video, "thank you"]) == 0
     assert capsys.readouterr().out.startswith("_;a_b 1 0.0")
 
 

@@ -8,6 +8,17 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
+# README.md has the words that release 0.1.0 understood.
+RENAMED = {
+    "train speech": "train transducer",
+    "train language": "train classifier",
+    "--data.corpus": "--data",
+    "--corpus": "--data",
+    "--text": "--data",
+    "--from": "--model",
+    "--network.quantize": "--quantize",
+    "--steps": "--optimizer.steps",
+}
 
 
 @pytest.fixture
@@ -28,7 +39,7 @@ def unpack(tmp_path, odd_folder, monkeypatch) -> Callable[..., None]:
 def commands() -> dict[str, list[str]]:
     """What README.md trains, by the names of its runs: words without the run folder."""
     text = (HERE / "README.md").read_text(encoding="utf-8").replace("\\\n", " ")
-    text = text.replace("train speech ", "train transducer ")  # today's names of these commands
-    text = text.replace("train language ", "train classifier ")
+    for earlier, today in RENAMED.items():
+        text = text.replace(f" {earlier} ", f" {today} ")
     lines = r"^ *(?:both |stop )?gossamer (train .*) --run runs/(\S+)"
     return {name: words.split() for words, name in re.findall(lines, text, re.MULTILINE)}

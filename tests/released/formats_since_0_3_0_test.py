@@ -60,7 +60,7 @@ def test_recognizers_read_the_same(model, expected):
 @pytest.mark.usefixtures("expected")
 def test_recordings_stay_prepared():
     prepared = set(Path("cache").rglob("*"))
-    words = "--corpus recordings.tsv --beam 2 --number 2 --output lists.jsonl"
+    words = "--data recordings.tsv --beam 2 --number 2 --output lists.jsonl"
     assert main(["alternatives", "runs/speech", *words.split()]) == 0
     assert set(Path("cache").rglob("*")) == prepared
 

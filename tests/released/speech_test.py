@@ -43,7 +43,7 @@ def test_recognizers_read_the_same(expected, options, capsys):
 
 def test_recordings_stay_prepared_and_give_the_same_lists():
     prepared = set(Path("cache").rglob("*"))
-    words = "--corpus recordings.tsv --beam 2 --number 2 --output again.jsonl"
+    words = "--data recordings.tsv --beam 2 --number 2 --output again.jsonl"
     assert main(["alternatives", "runs/speech", *words.split()]) == 0
     assert set(Path("cache").rglob("*")) == prepared
     assert alternatives.read("again.jsonl") == alternatives.read("alternatives.jsonl")

@@ -60,7 +60,7 @@ from . import (
 RELEASE = gossamer.__version__.removesuffix(".dev0")
 PROJECT = "/home/me/project"  # stands for the working folder where a format has absolute paths
 _RECORDINGS = (
-    "--data.corpus recordings.tsv --data.buckets 1.0 4 --data.speed 1 1 "
+    "--data recordings.tsv --data.buckets 1.0 4 --data.speed 1 1 "
     "--data.join-probability 0 --data.spliced 0"
 )
 _TRANSDUCER = (
@@ -84,7 +84,7 @@ COMMANDS = {
         f"--model.size 1 --model.bottleneck 2 {_TWO_STEPS}"
     ),
     "language-model": (
-        "train language-model --text sentences.txt --model.size 4 --model.embedding-size 2 "
+        "train language-model --data sentences.txt --model.size 4 --model.embedding-size 2 "
         f"--batch-size 4 {_TWO_STEPS}"
     ),
     "vision": (
@@ -100,10 +100,11 @@ COMMANDS = {
         f"--engine vmap --statistics-images 8 {_TWO_STEPS}"
     ),
     "phrases": (
-        "train classifier --corpus phrases --model.size 4 --model.heads 1 --model.hidden 4 "
-        "--model.layers 1 --max-length 12 --steps 2 --variants 1 --variant-spacing 1 --log-every 1"
+        "train classifier --data phrases --model.size 4 --model.heads 1 --model.hidden 4 "
+        "--model.layers 1 --max-length 12 --optimizer.steps 2 --variants 1 "
+        "--variant-spacing 1 --log-every 1"
     ),
-    "bert": "train classifier --corpus texts.tsv --encoder encoder --steps 2 --log-every 1",
+    "bert": "train classifier --data texts.tsv --model encoder --optimizer.steps 2 --log-every 1",
     "numbers": (
         "train translation --data numbers.tsv --model tiny --data.vocabulary 60 "
         "--data.max-length 16 --data.batch-tokens 64 --data.buckets 1 --learners 1 --beam 2 "
@@ -111,17 +112,17 @@ COMMANDS = {
     ),
     "transition": "transition square.mcin --ising --sites 16 --measurements 40 --replicas 2",
     "whisper": (
-        "train whisper --from miniature --data.corpus spoken.tsv --data.language de --rank 4 "
+        "train whisper --model miniature --data spoken.tsv --data.language de --rank 4 "
         "--data.windows 6 --data.batch-seconds 12 --optimizer.steps 150 --interpolation 1 "
         "--optimizer.peak-learning-rate 1e-2 --validate-every 0 --log-every 1"
     ),
     "parakeet": (
-        "train parakeet --from small-parakeet --data.corpus spoken.tsv --data.windows 2.5 "
+        "train parakeet --model small-parakeet --data spoken.tsv --data.windows 2.5 "
         "--data.batch-seconds 5 --blocks 1 --rank 4 --optimizer.steps 200 --interpolation 1 "
         "--optimizer.peak-learning-rate 1e-2 --validate-every 0 --log-every 100"
     ),
     "tokens": (
-        "train language-model --text sentences.txt --labels-of small-parakeet --model.size 4 "
+        "train language-model --data sentences.txt --labels-of small-parakeet --model.size 4 "
         f"--model.embedding-size 2 --batch-size 4 {_TWO_STEPS}"
     ),
 }
@@ -155,7 +156,7 @@ def measure_recognizer(model: str) -> list[dict[str, Any]]:
 
 def measure_sides() -> list[dict[str, Any]]:
     """The n-best lists of the transducer that normalizes by sides, from the stored moments."""
-    words = "alternatives runs/sides --corpus recordings.tsv --beam 2 --number 2 --output"
+    words = "alternatives runs/sides --data recordings.tsv --beam 2 --number 2 --output"
     assert main([*words.split(), "sides.jsonl"]) == 0
     return [json.loads(line) for line in Path("sides.jsonl").read_bytes().splitlines()]
 
@@ -472,7 +473,7 @@ def write_quantized() -> None:
 
 def write_cache() -> None:
     """Writes the archive of the cache that all this has filled, with only the head of each file."""
-    words = "transcribe --run runs/hybrid --graph.arpa runs/hybrid/words.arpa recordings/8.flac"
+    words = "transcribe --model runs/hybrid --graph.arpa runs/hybrid/words.arpa recordings/8.flac"
     assert main(words.split()) == 0
     gossamer.language.Explainer("runs/bert", sketch_size=2).influence(TEXTS, [0, 1])
     for path in Path("cache").rglob("*"):

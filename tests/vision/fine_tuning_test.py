@@ -316,7 +316,6 @@ def test_quantize_takes_the_run(home, capsys):
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        (f"{TRAIN} --network.name resnet50", "`network.name` must be resnet18_imagenet"),
         (f"{TRAIN} --width 0.5", "`network.width` must be 1"),
         (f"{TRAIN} --network.frozen-stages 5", "must be in [0, 4]"),
         (f"{TRAIN} --network.frozen-stages 2 --quantize int4", "all layers must adapt"),
@@ -334,3 +333,8 @@ def test_bad_input_is_refused(command, message, home, capsys):
     assert main(command.split()) == 2
     assert message in capsys.readouterr().err
     assert not (home / "runs").exists()
+
+
+def test_a_configuration_must_name_the_pretrained_architecture(home):
+    with pytest.raises(ValueError, match=r"`network\.name` must be resnet18_imagenet"):
+        pretrained.read_variables(pretrained.open_checkpoint("timm"), "resnet50")

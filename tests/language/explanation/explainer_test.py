@@ -32,10 +32,12 @@ def run(tmp_path_factory):
     encoder = checkpoints.write(folder / "encoder", "distilbert", layers=1, spread=0.1)
     rows = [f"{x.text}\t{x.label}\n" for x in data.make_phrases(300)]
     (folder / "texts.tsv").write_text("sentence\tlabel\n" + "".join(rows))
-    words = f"--corpus {folder}/texts.tsv --encoder {encoder} --run {folder}/run --steps 200"
+    words = f"--data {folder}/texts.tsv --model {encoder} --run {folder}/run --optimizer.steps 200"
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("GOSSAMER_CACHE", str(folder / "cache"))
-        assert main(["train", "classifier", *words.split(), "--peak-learning-rate", "0.01"]) == 0
+        assert (
+            main(["train", "classifier", *words.split(), "--optimizer.learning-rate", "0.01"]) == 0
+        )
     return folder / "run"
 
 
@@ -97,7 +99,7 @@ def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch
 
 @pytest.mark.release
 def test_the_command_writes_a_page_or_lines(run, tmp_path, capsys):
-    words = ["explain", str(run / "model"), "--corpus", str(run.parent / "texts.tsv")]
+    words = ["explain", str(run / "model"), "--data", str(run.parent / "texts.tsv")]
     assert main([*words, "<b>awful</b> soup", "--label", "Negative"]) == 0
     page = (tmp_path / "explanation.html").read_text()
     assert "&lt;b&gt;" in page
@@ -155,7 +157,7 @@ def test_why_this_class_and_not_that_one(tmp_path, capsys):
     np.testing.assert_allclose(found.scores, -back.scores, atol=1e-5)
     logits = bert.logits(explainer.model, [TEXT, TEXT.replace("soup", "[MASK]")])
     np.testing.assert_allclose(found.span.score, [1, -1] @ logits @ [1, 0, -1], atol=1e-5)
-    words = ["explain", "model", TEXT, "--corpus", "t.tsv", "--label", "a", "--against", "c"]
+    words = ["explain", "model", TEXT, "--data", "t.tsv", "--label", "a", "--against", "c"]
     assert main(words) == 0
     assert "the lead of a over c" in capsys.readouterr().out
     assert "Why a and not c" in (tmp_path / "explanation.html").read_text()
@@ -202,14 +204,14 @@ def test_labels_are_classes_by_name_or_by_number(labels, classes, wanted, tmp_pa
     ("changes", "words", "message"),
     [
         ({}, ["a"], "give the table of its training texts"),
-        ({}, ["a", "--corpus", "phrases", "--classes", "a,b"], "must be 3 different names"),
-        ({}, ["!", "--corpus", "t.csv"], "at least one word"),
-        ({}, ["a", "--corpus", "missing.csv"], "missing.csv"),
-        ({"classes": ["score"]}, ["a", "--corpus", "t.csv"], "only logit stands for"),
-        ({"classes": ["score"]}, ["a", "--corpus", "scores.csv"], "is a regression"),
-        ({}, ["a", "--corpus", "t.csv", "--label", "a", "--against", "A"], "another class"),
-        (SEVERAL, ["a", "--corpus", "t.csv", "--against", "b"], "do not compete"),
-        ({"architectures": ["BertModel"]}, ["a", "--corpus", "t.csv"], "model of SetFit"),
+        ({}, ["a", "--data", "phrases", "--classes", "a,b"], "must be 3 different names"),
+        ({}, ["!", "--data", "t.csv"], "at least one word"),
+        ({}, ["a", "--data", "missing.csv"], "missing.csv"),
+        ({"classes": ["score"]}, ["a", "--data", "t.csv"], "only logit stands for"),
+        ({"classes": ["score"]}, ["a", "--data", "scores.csv"], "is a regression"),
+        ({}, ["a", "--data", "t.csv", "--label", "a", "--against", "A"], "another class"),
+        (SEVERAL, ["a", "--data", "t.csv", "--against", "b"], "do not compete"),
+        ({"architectures": ["BertModel"]}, ["a", "--data", "t.csv"], "model of SetFit"),
     ],
 )
 def test_bad_input_is_refused_before_any_work(changes, words, message, tmp_path, capsys):

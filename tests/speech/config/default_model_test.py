@@ -31,7 +31,7 @@ def chosen(*words):
 def test_a_choice_holds_until_the_next_one(tmp_path, monkeypatch):
     assert chosen() == chosen("--stream") == serve._parse([]).model == "parakeet"
     shutil.copy(bundled.shipped_file("prompts"), "mine.safetensors")
-    assert main(["transcribe", "--run", "mine.safetensors", "--set-default"]) == 0
+    assert main(["transcribe", "--model", "mine.safetensors", "--set-default"]) == 0
     assert chosen() == serve._parse([]).model == str(tmp_path / "mine.safetensors")
     assert chosen("--model", "hybrid") == "hybrid"
     with monkeypatch.context() as patch:

@@ -15,7 +15,7 @@ def test_an_export_hears_the_same_words(tmp_path, capsys):
     assert main(["export", "hybrid", "--output", str(small)]) == 0
     assert f"gossamer transcribe --model {small} recording.wav" in capsys.readouterr().err
     heard = []
-    for options in (["--model", "hybrid"], ["--run", str(small)]):
+    for options in (["--model", "hybrid"], ["--model", str(small)]):
         assert main(["transcribe", *options, RECORDING]) == 0
         heard.append(capsys.readouterr().out)
     assert "password" in heard[0]
@@ -29,7 +29,7 @@ def test_an_export_knows_the_words_of_its_language_model(tmp_path, capsys):
     small = tmp_path / "small"
     words = ["export", "hybrid", "--output", str(small), "--arpa", str(tmp_path / "few.arpa")]
     assert main(words) == 0
-    assert main(["transcribe", "--run", str(small), RECORDING]) == 0
+    assert main(["transcribe", "--model", str(small), RECORDING]) == 0
     said = "please enter your password followed by the pound key"
     assert said in capsys.readouterr().out
     assert main(words) == 2

@@ -129,7 +129,7 @@ def test_a_run_gives_its_model_and_its_pronunciations(config, trained, tmp_path)
 @pytest.mark.release
 def test_the_command_line_aligns(config, trained, tmp_path, capsys):
     soundfile.write(tmp_path / "one two.wav", speak("ab"), 8000)
-    words = ["align", "--run", str(config.run), str(tmp_path / "one two.wav")]
+    words = ["align", "--model", str(config.run), str(tmp_path / "one two.wav")]
     assert main([*words, "AB!"]) == 0
     (line,) = capsys.readouterr().out.splitlines()
     assert line.split()[0] == "one_two"
@@ -162,7 +162,7 @@ def test_the_command_line_reads(config, trained, tmp_path, capsys):
             [
                 "train",
                 "ngram",
-                "--text",
+                "--data",
                 str(text),
                 "--order",
                 "2",
@@ -175,7 +175,7 @@ def test_the_command_line_reads(config, trained, tmp_path, capsys):
         == 0
     )
     assert "30 sentences, 4 words" in capsys.readouterr().out
-    words = ["transcribe", "--no-vad", "--run", run, str(tmp_path / "one.wav")]  # tones
+    words = ["transcribe", "--no-vad", "--model", run, str(tmp_path / "one.wav")]  # tones
     assert main([*words, "--graph.arpa", str(model), "--graph.acoustic-scale", "1"]) == 0
     assert capsys.readouterr().out == "ab\n"
     assert main([*words, "--nbest", "2", "--graph.beam", "60"]) == 0
@@ -206,9 +206,9 @@ def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
     [
         (["evaluate", "{run}", "--beam", "8"], "use `--graph.beam`"),
         (["evaluate", "{run}", "--graph.beam", "0"], "`beam` must be positive"),
-        (["transcribe", "--run", "{run}", "--runtime", "onnx", "-"], "leave out `--runtime`"),
-        (["transcribe", "--run", "{run}", "--nbest", "0", "a.wav"], "`--nbest` must be"),
-        (["transcribe", "--run", "{run}", "--graph.arpa", "none.arpa", "-"], "none.arpa"),
+        (["transcribe", "--model", "{run}", "--modeltime", "onnx", "-"], "leave out `--modeltime`"),
+        (["transcribe", "--model", "{run}", "--nbest", "0", "a.wav"], "`--nbest` must be"),
+        (["transcribe", "--model", "{run}", "--graph.arpa", "none.arpa", "-"], "none.arpa"),
     ],
 )
 def test_the_command_line_refuses(config, trained, capsys, options, message):

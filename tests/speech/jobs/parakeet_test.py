@@ -93,7 +93,7 @@ def test_two_processes_are_one_run(train, free_address, monkeypatch):
 
 @pytest.mark.release
 def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeets, monkeypatch):
-    listing = "--corpus list.tsv --beam 2 --number 2 --output lists.jsonl"
+    listing = "--data list.tsv --beam 2 --number 2 --output lists.jsonl"
     assert main(["alternatives", str(parakeets["tdt"]), *listing.split()]) == 0
     words = (
         "--optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners 2 "

@@ -100,7 +100,7 @@ def test_adapters_or_codes_train_on_four_bits_and_merge_for_transformers(train, 
 
 @pytest.mark.release
 def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monkeypatch, capsys):
-    listing = f"alternatives {miniature} --corpus list.tsv --beam 2 --number 2 --output n.jsonl"
+    listing = f"alternatives {miniature} --data list.tsv --beam 2 --number 2 --output n.jsonl"
     assert main(listing.split()) == 0
     words = (
         "--rank 0 --optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners 2 "

@@ -103,10 +103,10 @@ def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recordin
     lstm = ["--run", output, "--optimizer.steps=40", "--model.size=16", "--model.embedding-size=8"]
     lstm += ["--optimizer.learning-rate=0.1", "--batch-size=4"]
     words = ["--output", output] if kind == "ngram" else lstm
-    assert main(["train", kind, "--text", str(text), "--labels-of", model, *words]) == 0
+    assert main(["train", kind, "--data", str(text), "--labels-of", model, *words]) == 0
     capsys.readouterr()
     options = ["--bits=32", "--no-vad", "--beam=8", "--language-model", output]
-    assert main(["transcribe", "--run", model, *options, "--language-weight=3", recording]) == 0
+    assert main(["transcribe", "--model", model, *options, "--language-weight=3", recording]) == 0
     assert "zed" in capsys.readouterr().out.lower()
     assert main(["transcribe", "--model=prompts", *options[2:], recording]) == 2
 
@@ -200,8 +200,8 @@ def test_wrong_options_get_one_line_before_any_work(
     monkeypatch.setattr(quantized_weights, "load", None)
     (tmp_path / "text").write_text("some words\nother words\n")
     (tmp_path / "unspellable").write_text("\n")
-    assert main(["train", "ngram", "--text", "text", "--output", "words.arpa"]) == 0
-    assert main(["transcribe", "--example", "--run", str(parakeets["tdt"]), *words.split()]) == 2
+    assert main(["train", "ngram", "--data", "text", "--output", "words.arpa"]) == 0
+    assert main(["transcribe", "--example", "--model", str(parakeets["tdt"]), *words.split()]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert message in line
 

@@ -163,7 +163,7 @@ def test_alignment_and_evaluation_take_texts_as_written(
     assert ends[0] - 0.3 < words[2].start < ends[1] < words[2].end < ends[3] + 0.3
     rows = f"{PATH}\t{TEXT.upper()}\ttest\nprice.wav\tnot scored\ttrain\n"
     (tmp_path / "list.tsv").write_text(f"audio\ttext\tsplit\n{rows}")
-    assert main(["evaluate", whisper_tiny, "--corpus", str(tmp_path / "list.tsv")]) == 0
+    assert main(["evaluate", whisper_tiny, "--data", str(tmp_path / "list.tsv")]) == 0
     assert "word error rate 0.0%" in capsys.readouterr().out
 
 
@@ -184,7 +184,7 @@ def test_a_number_in_digits_is_scored_as_its_words(
     for price, is_right in (("twenty five", True), ("twenty six", False)):
         listing = tmp_path / f"{price}.tsv"
         listing.write_text(f"audio\ttext\nprice.wav\tthank you {price} dollars thank you\n")
-        assert main(["evaluate", whisper_tiny, "--corpus", str(listing)]) == 0
+        assert main(["evaluate", whisper_tiny, "--data", str(listing)]) == 0
         assert ("word error rate 0.0%" in capsys.readouterr().out) == is_right
 
 

@@ -64,7 +64,9 @@ def damage(folder, source, change, *, has_checksum):
 
 
 def refuse(folder, capsys):
-    assert main(["transcribe", "--run", str(folder), str(SPEECH / "prompts/agent-pass.flac")]) == 2
+    assert (
+        main(["transcribe", "--model", str(folder), str(SPEECH / "prompts/agent-pass.flac")]) == 2
+    )
     printed = capsys.readouterr()
     assert (printed.out, printed.err.count("\n")) == ("", 1)
     return printed.err
