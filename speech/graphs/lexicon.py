@@ -108,7 +108,7 @@ def cmu() -> Lexicon:
     """The CMU dictionary that comes with pocketsphinx, without stress.
 
     Raises:
-        ValueError: if pocketsphinx is not installed.
+        ModuleNotFoundError: if pocketsphinx is not installed.
 
     Example:
         >>> from gossamer.speech.graphs.lexicon import cmu

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import jax
 
 from ...files import whole_file
+from ...guards import extras
 from ...models.onnx_files import OWN_GRAPHS
 from ..files import onnx_file
 from ..pretrained.network import for_inference
@@ -123,7 +124,7 @@ def _open_float(source: Source, answer: Callable[..., Any], batch: Batch) -> tup
     try:
         run = _comparison.in_onnx_runtime(source.path, source)
         run(batch)
-    except ValueError:
+    except (ValueError, extras.MissingExtraError):
         return "gossamer", _comparison.in_jax(answer, jax.device_put(source.network.params))
     return ONNX_RUNTIME, run
 
