@@ -1,9 +1,9 @@
 """Studies that change parts of a training: their configurations, and a file of their errors."""
 
-import fcntl
 import json
 from pathlib import Path
 
+import filelock
 import numpy as np
 
 from ...core.files import whole_file
@@ -25,8 +25,7 @@ def read_results(path: Path) -> dict[str, list[int]]:
 
 def store_result(name: str, errors: np.ndarray, path: Path) -> None:
     """Adds a run's word errors to the file; other processes may do so at the same time."""
-    with open(path.with_suffix(".lock"), "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with filelock.FileLock(path.with_suffix(".lock")):
         known = read_results(path) | {name: [int(number) for number in errors]}
         lines = [f"  {json.dumps(key)}: {json.dumps(known[key])}" for key in sorted(known)]
         whole_file.write_text(path, "{\n" + ",\n".join(lines) + "\n}\n")

@@ -7,7 +7,6 @@ beside the next gradient. `ray_runtime` starts and watches the actors.
 
 import concurrent.futures
 import contextlib
-import fcntl
 import functools
 import os
 import pathlib
@@ -15,6 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import filelock
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -217,7 +217,5 @@ def _turn():
     if not folder:
         yield
         return
-    pathlib.Path(folder).mkdir(parents=True, exist_ok=True)
-    with open(pathlib.Path(folder) / "learners.lock", "w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)  # released by closing, also by death
+    with filelock.FileLock(pathlib.Path(folder) / "learners.lock"):
         yield

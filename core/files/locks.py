@@ -7,7 +7,6 @@ Both kinds are locks of the operating system, which end with their process howev
 """
 
 import contextlib
-import errno
 import functools
 import hashlib
 import inspect
@@ -23,6 +22,8 @@ from . import permissions
 
 LOCK = ".lock"  # of `one_at_a_time`, in its folder
 WRITER_LOCK = ".gossamer.lock"  # of `sole_writer`, in its folder while a process is at work there
+# A writer tries for so long, since it may have opened the file just as its holder removed it.
+_RETRY_SECONDS = 0.5
 
 # The thread of this process that holds each writer's lock, so that its calls may be nested.
 _holders: dict[Path, int] = {}
@@ -135,59 +136,47 @@ def describe_use(folder: str | os.PathLike[str]) -> str:
 def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
     """Holds the lock of a file that exists only meanwhile; InUseError if another one holds it."""
     thread = threading.get_ident()
-    if _holders.get(lock) == thread:  # a nested call; `flock` would refuse a second descriptor
+    if _holders.get(lock) == thread:  # a nested call; a second lock would be refused
         yield
         return
+    with contextlib.ExitStack() as stack:
+        # If writing fails as well, the block will say why. An export may lack filelock.
+        with contextlib.suppress(OSError, ImportError):
+            if makes_folder:
+                lock.parent.mkdir(parents=True, exist_ok=True)
+            stack.enter_context(_temporary_lock(lock, refusal))
+            _holders[lock] = thread
+            stack.callback(_holders.pop, lock)
+        yield
+
+
+@contextlib.contextmanager
+def _temporary_lock(path: Path, refusal: str) -> Iterator[None]:
+    """Locks a file, and removes it at the end; NFS tells other machines of no lock on a folder."""
+    import filelock
+
+    lock = filelock.FileLock(
+        path,
+        timeout=_RETRY_SECONDS,
+        mode=path.parent.stat().st_mode & 0o666,  # Whoever may write the folder may lock it.
+        fallback_to_soft=False,  # whose lock would outlast a killed process
+    )
     try:
-        descriptor = _acquire(lock, makes_folder=makes_folder)
-    except BlockingIOError:
+        lock.acquire()
+    except filelock.Timeout:
         raise InUseError(refusal) from None
-    except (OSError, ImportError):  # If writing fails as well, the block will say why.
-        descriptor = None
-    if descriptor is None:
-        yield
-        return
-    _holders[lock] = thread
-    try:
-        yield
-    finally:
-        del _holders[lock]
-        with contextlib.suppress(OSError):
-            # Another process may have replaced the file, see `runs.folder_lock`.
-            if os.path.samestat(os.fstat(descriptor), lock.stat()):
-                lock.unlink()  # while it is still locked, see `_acquire`
-        os.close(descriptor)
-
-
-def _acquire(lock: Path, *, makes_folder: bool) -> int:
-    """Opens and locks a file; BlockingIOError if it is locked already.
-
-    It takes a file, since NFS tells other machines of no lock on a folder; and `flock` in place of
-    the package filelock, which an exported recognizer lacks.
-    """
-    import fcntl  # not on Windows
-
-    while True:
-        if makes_folder:
-            lock.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        if not isinstance(error, PermissionError):  # a file system without locks
+            path.unlink(missing_ok=True)
+        raise
+    with contextlib.ExitStack() as stack:
+        stack.callback(lock.release)
+        os.truncate(path, 0)  # A dead holder's lease would make this process look frozen.
+        locked = path.stat()
         try:
-            descriptor = os.open(lock, os.O_RDWR | os.O_CREAT, 0o666)
-        except PermissionError:  # another user's file, which all but NFS lock for reading too
-            descriptor = os.open(lock, os.O_RDONLY)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            os.close(descriptor)
-            if error.errno == errno.EACCES:  # as a share of Windows reports a held lock
-                raise BlockingIOError from error
-            if not isinstance(error, BlockingIOError):  # a file system without locks
-                lock.unlink(missing_ok=True)
-            raise
-        # The last holder may have removed the file after this process opened it.
-        with contextlib.suppress(FileNotFoundError):
-            if os.path.samestat(os.fstat(descriptor), lock.stat()):
-                # A dead holder's lease would make this process look frozen.
-                with contextlib.suppress(OSError):
-                    os.ftruncate(descriptor, 0)
-                return descriptor
-        os.close(descriptor)
+            yield
+        finally:
+            with contextlib.suppress(OSError):
+                # Another process may have replaced the file, see `runs.folder_lock`.
+                if os.path.samestat(locked, path.stat()):
+                    path.unlink()  # while it is locked, so that nobody else holds the removed file

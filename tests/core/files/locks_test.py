@@ -94,6 +94,26 @@ def test_a_lock_on_a_file_that_its_holder_has_just_removed_does_not_count(tmp_pa
         assert (tmp_path / locks.WRITER_LOCK).exists()
 
 
+@pytest.mark.parametrize(("folder", "file"), [(0o700, 0o600), (0o775, 0o664)])
+def test_whoever_may_write_the_folder_may_lock_it(folder, file, tmp_path):
+    tmp_path.chmod(folder)
+    with locks.sole_writer(tmp_path):
+        assert (tmp_path / locks.WRITER_LOCK).stat().st_mode & 0o777 == file
+
+
+@pytest.mark.slow
+def test_a_refused_writer_leaves_the_lease_and_the_next_holder_clears_it(tmp_path, start_worker):
+    worker, file = start_worker("sole_writer", tmp_path), tmp_path / locks.WRITER_LOCK
+    file.write_text("lease")
+    with pytest.raises(locks.InUseError):
+        enter(locks.sole_writer, tmp_path)
+    assert file.read_text() == "lease"
+    worker.kill()
+    worker.wait()
+    with locks.sole_writer(tmp_path):
+        assert file.read_text() == ""
+
+
 def test_work_goes_on_where_a_file_system_has_no_locks(tmp_path, monkeypatch):
     def refuse(*_):
         raise OSError(errno.ENOLCK, "No locks available")
