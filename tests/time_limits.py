@@ -1,14 +1,12 @@
-"""A plugin of pytest that gives each test a time limit, so that no wait lasts for ever.
+"""Gives each test the time limit of its tier, which pytest-timeout enforces.
 
-At the limit a signal fails the test where it waits, and its fixtures end what they have started.
+At the limit its signal fails the test where it waits, and fixtures end what they have started.
 Python heeds no signal inside XLA or another extension. So a little later a thread of `faulthandler`
 prints where all threads are and ends the process; pytest-xdist then names the test, and goes on.
 """
 
-import contextlib
 import faulthandler
 import os
-import signal
 import sys
 
 import pytest
@@ -20,69 +18,29 @@ GRACE = 0.2  # the share of its limit in which a failed test may clean up
 TERMINAL = pytest.StashKey[int]()  # a descriptor of the standard error that is not captured
 
 
-def pytest_addoption(parser):
-    parser.addoption(
-        "--time-limit",
-        type=float,
-        metavar="SECONDS",
-        help="of each test, in place of that of its tier; 0 for none",
-    )
-
-
 def pytest_configure(config):
     config.stash[TERMINAL] = os.dup(sys.__stderr__.fileno())
     config.add_cleanup(lambda: os.close(config.stash[TERMINAL]))
 
 
+@pytest.hookimpl(trylast=True)  # once the tiers are marked
+def pytest_collection_modifyitems(config, items):
+    if config.getoption("timeout") is None:
+        for item in items:
+            item.add_marker(pytest.mark.timeout(find_limit(item)))
+
+
 def find_limit(item):
-    """The seconds that a test's setup, its call and its teardown may each take."""
-    if (chosen := item.config.getoption("time_limit")) is not None:
-        return chosen
     if item.get_closest_marker("release"):
         return RELEASE_SECONDS
     return SLOW_SECONDS if item.get_closest_marker("slow") else FIRST_SECONDS
 
 
-@contextlib.contextmanager
-def limited(item):
-    seconds = find_limit(item)
-
-    def fail(*_):
-        pytest.fail(f"{item.nodeid} has taken more than {seconds:g} s; see --time-limit.")
-
-    signal.signal(signal.SIGALRM, fail)
-    if seconds:
-        signal.setitimer(signal.ITIMER_REAL, seconds)
-        terminal = item.config.stash[TERMINAL]
-        faulthandler.dump_traceback_later(seconds * (1 + GRACE), file=terminal, exit=True)
-    try:
-        yield
-    finally:
-        cancel()
+# These two hooks return None, so pytest-timeout sets and cancels its own timer as well.
+def pytest_timeout_set_timer(item, settings):
+    terminal = item.config.stash[TERMINAL]
+    faulthandler.dump_traceback_later(settings.timeout * (1 + GRACE), file=terminal, exit=True)
 
 
-def cancel():
-    signal.setitimer(signal.ITIMER_REAL, 0)
+def pytest_timeout_cancel_timer():
     faulthandler.cancel_dump_traceback_later()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup(item):
-    with limited(item):
-        return (yield)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item):
-    with limited(item):
-        return (yield)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item):
-    with limited(item):
-        return (yield)
-
-
-def pytest_enter_pdb():
-    cancel()

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from . import time_limits
+
 pytestmark = pytest.mark.slow
 
 IN_PYTHON = """
@@ -33,7 +35,8 @@ def test_is_stuck():
 
 def run_pytest(source, folder):
     (folder / "hanging_test.py").write_text(source)
-    command = [sys.executable, "-m", "pytest", "-p", "tests.time_limits", "--time-limit", "5"]
+    command = [sys.executable, "-m", "pytest", "-p", "pytest_timeout", "-p", "tests.time_limits"]
+    command += ["--timeout", "5"]
     variables = {
         "PYTHONPATH": os.fspath(Path(__file__).parents[1]),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
@@ -42,9 +45,15 @@ def run_pytest(source, folder):
     return subprocess.run(command, capture_output=True, text=True, **options)
 
 
+def test_a_test_has_the_limit_of_its_tier(request):
+    if request.config.getoption("timeout") is not None:
+        pytest.skip("--timeout replaces the limits of the tiers")
+    assert request.node.get_closest_marker("timeout").args == (time_limits.SLOW_SECONDS,)
+
+
 def test_a_wait_in_python_fails_and_the_next_test_runs(tmp_path):
     done = run_pytest(IN_PYTHON, tmp_path)
-    assert "hanging_test.py::test_waits has taken more than 5 s" in done.stdout
+    assert "hanging_test.py::test_waits - Failed: Timeout" in done.stdout
     assert "1 failed, 1 passed" in done.stdout
 
 
