@@ -16,12 +16,14 @@ Every function here escapes the text that it is given, unless that text is `Mark
 """
 
 import base64
-import html
 import io
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from string import Template
 from typing import TYPE_CHECKING
+
+import markupsafe
+from markupsafe import Markup
 
 from ... import __version__
 from . import whole_file
@@ -40,30 +42,20 @@ HEAD = """<!doctype html>
 _POLICY = "default-src 'none'; img-src data:; media-src data:; style-src 'unsafe-inline'"
 
 
-class Markup(str):
-    """Text that is HTML already, and is not escaped again.
-
-    Operations on it, such as ``+`` or an f-string, give plain text: combine parts by `markup`, or
-    put them in a list.
-    """
-
-
 Content = str | Iterable["Content"]  # text, `Markup`, or several of them in order
 
 
 def escape(content: Content) -> Markup:
     """Content as HTML: text is escaped, `Markup` is kept, and several parts are joined."""
-    if isinstance(content, Markup):
-        return content
     if isinstance(content, str):
-        return Markup(html.escape(content))
-    return Markup("".join(map(escape, content)))
+        return markupsafe.escape(content)
+    return Markup().join(map(escape, content))
 
 
 def markup(template: str, *values: Content | float) -> Markup:
     """Fills the ``{}`` of an HTML `template` as `str.format` does, and escapes the `values`."""
     escaped = [value if isinstance(value, float | int) else escape(value) for value in values]
-    return Markup(template.format(*escaped))
+    return Markup(template).format(*escaped)
 
 
 def render(
@@ -184,7 +176,7 @@ def fill(frame: Path, **fields: str) -> str:
     Args:
         frame: the file; ``$head`` and ``$style`` in it become the first lines and the style that
             all pages share, ``$version`` that of gossamer.
-        fields: markup; whatever came from outside must have passed through `html.escape`.
+        fields: markup; whatever came from outside must have passed through `escape`.
     """
     style = Path(__file__).with_name("page.css").read_text(encoding="utf-8").rstrip()
     text = frame.read_text(encoding="utf-8")

@@ -33,7 +33,7 @@ def test_definitions():
 
 
 TEXT = "<x a='{0}'>&\"$title"
-ESCAPED = "&lt;x a=&#x27;{0}&#x27;&gt;&amp;&quot;$title"
+ESCAPED = "&lt;x a=&#39;{0}&#39;&gt;&amp;&#34;$title"
 
 
 @pytest.mark.slow
@@ -57,8 +57,8 @@ def test_each_part_escapes_text_once(part, times):
     assert "<x" not in nested
 
 
-def test_markup_that_is_joined_with_text_is_text_again():
-    assert page.escape(page.Markup("<b>") + "<i>") == "&lt;b&gt;&lt;i&gt;"
+def test_markup_that_is_joined_with_text_escapes_the_text():
+    assert page.escape(page.Markup("<b>") + "<i>") == "<b>&lt;i&gt;"
 
 
 def test_a_page_escapes_its_fields_and_allows_only_its_own_script():
