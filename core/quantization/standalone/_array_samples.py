@@ -9,6 +9,8 @@ In both, an array that is no sample, such as a scalar, goes to every call as it 
 """
 
 import math
+import zipfile
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,13 +19,13 @@ import numpy as np
 
 from ...files import text_file
 from ...onnx_graphs.graph import Input
-from . import _array_file, _batch_axes, _batching
+from . import _batch_axes, _batching
 from ._batch_axes import Axes, Shapes
 from ._batching import Samples
 from ._texts import MASK, Batch
 
 _MOST_ROWS, _MOST_MASKED_ROWS = 1024, 5000  # Those with a mask may be of few tokens each.
-# Of large samples fewer are read: 111 images of 3 x 224 x 224, like the hundred of a folder.
+# Of large samples fewer are used: 111 images of 3 x 224 x 224, like the hundred of a folder.
 _MOST_ELEMENTS, _LEAST_ROWS = 2**24, 32
 
 
@@ -32,21 +34,21 @@ def read(path: Path, inputs: Sequence[Input], run: Callable[[Batch], Any] | None
 
     `run` is the network, if its batch axis may be another than the first without being named.
     """
-    headers = _array_file.read_headers(path)
-    members = {x.name: x.name for x in inputs}  # the names in the file
-    if len(headers) == len(inputs) == 1:  # whatever its name
-        members = {inputs[0].name: next(iter(headers))}
-    shapes = {name: headers[x].shape for name, x in members.items() if x in headers}
+    stored = _load(path, [x.name for x in inputs])
+    whole = {x.name: stored[x.name] for x in inputs if x.name in stored}
+    if len(stored) == len(inputs) == 1:  # whatever its name
+        whole = {inputs[0].name: next(iter(stored.values()))}
+    shapes = {name: x.shape for name, x in whole.items()}
     # An array with one axis more than its input shows that the file holds whole calls.
     stacked = [x for x in inputs if x.shape and len(shapes.get(x.name, ())) == len(x.shape) + 1]
     axes = {}
     if len(shapes) == len(inputs) and stacked:
         axes = _find_call_axes(inputs, shapes)
     elif len(shapes) == len(inputs):
-        axes = _choose_batch_axes(path, members, inputs, shapes, run)
+        axes = _choose_batch_axes(path, whole, inputs, shapes, run)
     numbers = {shapes[name][axis] for name, axis in axes.items()}
     if len(numbers) != 1 or 0 in numbers:
-        found = ", ".join(f"{name} {list(x.shape)}" for name, x in headers.items())
+        found = ", ".join(f"{name} {list(x.shape)}" for name, x in stored.items())
         raise ValueError(
             f"{path}: the calibration file must contain an array for each model input "
             f"({', '.join(map(str, inputs))}), got {found or 'no arrays'}. All arrays must have "
@@ -58,7 +60,7 @@ def read(path: Path, inputs: Sequence[Input], run: Callable[[Batch], Any] | None
     most = _MOST_MASKED_ROWS if MASK in axes and not stacked else _MOST_ROWS
     most = min(most, max(_MOST_ELEMENTS // max(largest, 1), _LEAST_ROWS))
     rows = _batching.choose(range(given), most)
-    arrays = _read_arrays(path, members, axes, rows)
+    arrays = _take_rows(path, whole, axes, rows)
 
     sampled = {name: arrays[name] for name in axes}
     if stacked:
@@ -71,16 +73,25 @@ def read(path: Path, inputs: Sequence[Input], run: Callable[[Batch], Any] | None
     return Samples([arrays | batch for batch in batches], used, given)
 
 
-def _read_arrays(path: Path, members: Mapping[str, str], axes: Axes, rows: Sequence[int]) -> Batch:
-    """Reads some rows of the arrays that hold samples, and the others whole."""
-    headers, arrays = _array_file.read_headers(path), {}
-    for name, member in members.items():
-        is_numeric = headers[member].dtype.kind in "biuf"
-        if is_numeric and name in axes:
-            arrays[name] = _array_file.read_rows(path, member, rows, axes[name])
-        elif is_numeric:
-            arrays[name] = _array_file.read_whole(path, member)
-        if not is_numeric or not np.isfinite(arrays[name]).all():
+def _load(path: Path, names: Sequence[str]) -> Batch:
+    """Reads the arrays of these names, or all arrays if the file lacks one of them."""
+    try:
+        with path.open("rb") as content, np.load(content) as file:
+            has_all = set(names) <= set(file)
+            return {name: np.asarray(file[name]) for name in file if name in names or not has_all}
+    except (EOFError, TypeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
+        raise ValueError(
+            f"{path}: not a readable .npz file. Save the calibration samples as arrays of numbers, "
+            "with `numpy.savez`."
+        ) from error
+
+
+def _take_rows(path: Path, whole: Batch, axes: Axes, rows: Sequence[int]) -> Batch:
+    """Takes some rows of the arrays that hold samples, and the others whole."""
+    arrays = {}
+    for name, array in whole.items():
+        arrays[name] = array.take(rows, axes[name]) if name in axes else array
+        if array.dtype.kind not in "biuf" or not np.isfinite(arrays[name]).all():
             raise ValueError(
                 f"{path}: all values in the array {name} must be finite numbers. Remove the "
                 "calibration samples that contain NaN, infinity or non-numeric data."
@@ -90,7 +101,7 @@ def _read_arrays(path: Path, members: Mapping[str, str], axes: Axes, rows: Seque
 
 def _choose_batch_axes(
     path: Path,
-    members: Mapping[str, str],
+    whole: Batch,
     inputs: Sequence[Input],
     shapes: Shapes,
     run: Callable[[Batch], Any] | None,
@@ -110,7 +121,7 @@ def _choose_batch_axes(
         if fixed_rows == 1:
             return axes
         rows = _batching.choose(range(number), _batch_axes.PROBE_ROWS)
-        arrays = _read_arrays(path, members, axes, rows)
+        arrays = _take_rows(path, whole, axes, rows)
         try:
             if _batch_axes.are_independent(run, arrays, axes, fixed_rows):
                 return axes

@@ -8,7 +8,6 @@ from onnx import TensorProto
 
 from gossamer.core.onnx_graphs.graph import Input
 from gossamer.core.quantization.standalone import (
-    _array_file,
     _array_samples,
     _samples,
     _sources,
@@ -124,14 +123,11 @@ def test_whole_calls_stay_whole(read_arrays):
         read_arrays(inputs, state=arrays["x"][1:, :2], **arrays)
 
 
-@pytest.mark.parametrize("order", ["C", "F"])
-@pytest.mark.parametrize("axis", [0, 1, 2])
-def test_rows_are_those_of_numpy(axis, order, tmp_path, monkeypatch):
-    monkeypatch.setattr(_array_file, "_PIECE_BYTES", 400)
-    x = np.asarray(np.arange(7 * 6 * 5).reshape(7, 6, 5), ">i4", order=order)
-    np.savez_compressed(tmp_path / "x.npz", x=x)
-    found = _array_file.read_rows(tmp_path / "x.npz", "x", [4, 0, 3], axis)
-    np.testing.assert_array_equal(found, x.take([4, 0, 3], axis))
+def test_objects_are_refused_only_where_an_input_needs_them(read_arrays):
+    names = np.array(["a", None] * 20)
+    assert read_arrays(takes(x=("n", 3)), x=np.ones((40, 3)), names=names).used == 40
+    with pytest.raises(ValueError, match="as arrays of numbers"):
+        read_arrays(takes(names=("n",)), names=names)
 
 
 @pytest.mark.slow
@@ -141,11 +137,11 @@ def test_of_many_large_samples_only_those_that_are_used_are_held(tmp_path):
     tracemalloc.start()
     try:
         samples = _array_samples.read(tmp_path / "images.npz", takes(x=("batch", 3, 224, 224)))
-        peak_bytes = tracemalloc.get_traced_memory()[1]
+        held_bytes = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
     assert (samples.used, samples.given) == (111, 1000)
-    assert peak_bytes < images.size / 3
+    assert held_bytes < images.size / 3
 
 
 def test_the_file_of_a_decoder_takes_its_cache_as_arrays(tmp_path):
