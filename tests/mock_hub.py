@@ -3,10 +3,14 @@
 import hashlib
 import http.server
 import json
+from pathlib import Path
 
 
 class MockHub(http.server.ThreadingHTTPServer):
-    """Serves what `publish` was given; a repository named ``*/gated`` wants a login."""
+    """Serves what `publish` was given; a repository named ``*/gated`` wants a login.
+
+    One named like ``*/status-429`` is answered with that status.
+    """
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -19,6 +23,21 @@ class MockHub(http.server.ThreadingHTTPServer):
         """Adds a commit with the bytes of some files, and moves the branch main to it."""
         revisions = self.repositories.setdefault(repository, {})
         revisions |= dict.fromkeys(("main", commit, tag), (commit, files))
+
+    def transfer_by_xet(self, monkeypatch):
+        """Stands in for the transfer alone, so that the client lays out its cache as by default."""
+        from huggingface_hub import constants, file_download
+
+        def transfer(*, incomplete_path, xet_file_data, **_):
+            commits = (x for revisions in self.repositories.values() for x in revisions.values())
+            contents = {
+                hashlib.sha256(x).hexdigest(): x for _, files in commits for x in files.values()
+            }
+            Path(incomplete_path).write_bytes(contents[xet_file_data.file_hash])
+
+        self.has_xet = True
+        monkeypatch.setattr(constants, "HF_HUB_DISABLE_XET", False)
+        monkeypatch.setattr(file_download, "xet_get", transfer)
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
@@ -34,6 +53,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         revision, _, name = rest.partition("/")
         if repository.endswith("/gated"):
             return self.answer(401, {"X-Error-Code": "GatedRepo"})
+        if status := repository.partition("/status-")[2]:
+            return self.answer(int(status), {"X-Error-Message": "its reason"})
         if repository not in self.server.repositories:
             return self.answer(404, {"X-Error-Code": "RepoNotFound"})
         if revision not in self.server.repositories[repository]:

@@ -7,6 +7,7 @@ what they do not need, fold batch normalization into convolutions, and compute c
 import hashlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -77,12 +78,22 @@ def _read_graph_weights(path: Path) -> list[np.ndarray]:
     """Reads the weights of an ONNX file, without their axes of size 1."""
     onnx = extras.import_module("onnx", "pretrained")
     try:
-        graph = onnx.load(path).graph
+        graph = onnx.load(path, load_external_data=False).graph
         constants = [x.t for node in graph.node for x in node.attribute if x.HasField("t")]
-        arrays = [onnx.numpy_helper.to_array(x) for x in (*graph.initializer, *constants)]
+        arrays = [_read_tensor(onnx, x, path.parent) for x in (*graph.initializer, *constants)]
     except Exception:  # `from_onnx` tells what is wrong with the file.
         return []
     return [x.squeeze() for x in arrays if _is_trained(x)]
+
+
+def _read_tensor(onnx: Any, tensor: Any, folder: Path) -> np.ndarray:
+    """Reads a tensor of the graph in `folder`, also from external data in the hub's cache."""
+    for entry in tensor.external_data:
+        if entry.key == "location" and Path(entry.value).name == entry.value:
+            # onnx refuses links, of which that cache consists. The numbers are only compared.
+            file = (folder / entry.value).resolve()
+            folder, entry.value = file.parent, file.name
+    return onnx.numpy_helper.to_array(tensor, str(folder))
 
 
 def _is_trained(x: np.ndarray) -> bool:

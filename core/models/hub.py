@@ -6,9 +6,11 @@ that is in the cache opens without a request, unless its revision is given as ``
 
 import re
 from collections.abc import Sequence
+from http import HTTPStatus
 from pathlib import Path
 
 from ..guards import extras, outside
+from ..guards.texts import one_line
 from .hub_names import REVISIONS
 
 with extras.needed("pretrained"):
@@ -52,8 +54,8 @@ def find_file(repository: str, name: str, revision: str | None = None) -> Path |
         if _is_missing_file(error):
             return None
         raise ValueError(
-            f"{name} of {repository} could not be downloaded: {_explain(error, revision)} Once it "
-            "was, no connection is needed."
+            f"{name} of {repository} could not be downloaded: {_explain(error, revision)} Once "
+            "downloaded, it needs no connection."
         ) from None
 
 
@@ -83,7 +85,8 @@ def cache_folder() -> Path:
 
 def known_sha256(path: Path) -> str | None:
     """The SHA-256 of a large file in the hub's cache, which keeps it under that name."""
-    blob = path.resolve()
+    # Only the first link has that name: the next may lead to a store that goes by another hash.
+    blob = path.parent / path.readlink() if path.is_symlink() else path
     is_named_so = blob.parent.name == "blobs" and re.fullmatch("[0-9a-f]{64}", blob.name)
     return blob.name if is_named_so else None
 
@@ -124,9 +127,39 @@ def _explain(error: Exception, revision: str | None) -> str:
                 "the hub has no such model; check the name, and for a private one log in by "
                 "`hf auth login`."
             )
-        case errors.LocalEntryNotFoundError():
-            return "the hub is out of reach or has no such model; check name and connection."
-    return (str(error).splitlines() or [type(error).__name__])[0]
+        case errors.LocalEntryNotFoundError() if isinstance(error.__cause__, Exception):
+            # The client reports any failed request as a file that the cache lacks.
+            return _explain(error.__cause__, revision)
+        case errors.OfflineModeIsEnabled():
+            return (
+                "it is not in the cache, and offline mode is on; unset HF_HUB_OFFLINE and "
+                "TRANSFORMERS_OFFLINE."
+            )
+        case errors.HfHubHTTPError() if error.response is not None:
+            return _explain_status(error.response.status_code, error.server_message)
+    reason = (str(error).strip().splitlines() or [type(error).__name__])[0]
+    # The HTTP client is requests or httpx, by the version of huggingface_hub.
+    if type(error).__module__.startswith(("requests", "httpx")):
+        return f"the hub is out of reach ({reason:.200}); check the connection and any proxy."
+    return reason
+
+
+def _explain_status(status: int, server_message: str | None) -> str:
+    """What it means that the hub answers with an HTTP status, with the remedy."""
+    answer = f"{status}: {one_line(server_message):.200}" if server_message else status
+    if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        return (
+            f"the hub denies access ({answer}); log in by `hf auth login` or HF_TOKEN, with a "
+            "token that may read this model."
+        )
+    if status == HTTPStatus.TOO_MANY_REQUESTS:
+        return (
+            f"the hub limits your requests ({answer}); wait a few minutes, or log in by "
+            "`hf auth login` for a higher limit."
+        )
+    if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return f"the hub has a fault ({answer}); try again later."
+    return f"the hub refuses the request ({answer})."
 
 
 def pinned_revisions(*repositories: str) -> dict[str, str]:

@@ -136,14 +136,27 @@ class _Reader:
     def _locate(self, location: str) -> Path:
         """Finds a file of weights. A stranger's model must not read a user's other files."""
         path = self._path.parent / location
-        # The hub's cache links a model and its weights to two files in another folder.
-        folders = self._path.parent.resolve(), self._path.resolve().parent
+        folders = _list_own_folders(self._path)
         is_plain = not Path(location).is_absolute() and ".." not in Path(location).parts
         if not (is_plain and any(path.resolve().is_relative_to(x) for x in folders)):
             raise ValueError(f"its weights must lie in its own folder, but it names {location!r}.")
         if not path.is_file():
             raise ValueError(f"its weights are in {location!r}, which must lie beside it.")
         return path
+
+
+def _list_own_folders(model: Path) -> list[Path]:
+    """Lists the folders to which a link beside a model may lead.
+
+    The hub's cache links each file to ``models--NAME/blobs``, and from there a large one on to a
+    folder below ``blobs``, which all repositories share.
+    """
+    folders = [model.parent.resolve(), model.resolve().parent]
+    if model.is_symlink():
+        blobs = (model.parent / model.readlink()).parent.resolve()
+        if blobs.match("*--*/blobs"):
+            folders += [blobs, blobs.parents[1] / "blobs"]
+    return folders
 
 
 def _constant(node: Node) -> np.ndarray | None:

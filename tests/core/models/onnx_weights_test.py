@@ -1,6 +1,7 @@
 """What an export computes ahead does not outdate its graph; any training does."""
 
 import numpy as np
+import onnx
 import pytest
 
 from gossamer.core.models._onnx_weights import has_weights_of
@@ -41,3 +42,13 @@ def test_a_change_of_any_tensor_is_noticed(name, graph):
 def test_a_new_head_and_another_network_are_noticed(graph):
     assert not has_weights_of(graph, CHECKPOINT | {"head.weight": draw(2, 8)})
     assert not has_weights_of(graph, {"weight": draw(7, 7)})
+
+
+def test_external_data_behind_a_link_are_compared_too(graph, tmp_path):
+    options = {"save_as_external_data": True, "location": "weights", "size_threshold": 0}
+    onnx.save(onnx.load(graph), graph, convert_attribute=True, **options)
+    (tmp_path / "blobs").mkdir()  # as in the hub's cache
+    blob = (tmp_path / "weights").rename(tmp_path / "blobs" / "digest")
+    (tmp_path / "weights").symlink_to(blob)
+    assert has_weights_of(graph, CHECKPOINT)
+    assert not has_weights_of(graph, CHECKPOINT | {"head.weight": draw(5, 8, seed=3)})

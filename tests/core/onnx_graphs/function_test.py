@@ -287,3 +287,23 @@ def test_external_data_are_read_from_the_folder_of_the_model_alone(tmp_path):
         path.write_bytes(model.SerializeToString())
         with pytest.raises(ValueError, match=words):
             gossamer.from_onnx(path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_xet", [(), ("weights",), ("model.onnx", "weights")])
+def test_external_data_in_the_cache_of_the_hub(tmp_path, mock_hub, monkeypatch, by_xet):
+    options = {"save_as_external_data": True, "location": "weights"}
+    original = onnx_models.write_perceptron(tmp_path / "model.onnx", **options)
+    files = {name: (tmp_path / name).read_bytes() for name in ("model.onnx", "weights")}
+    mock_hub.publish("a/b", "1" * 40, files)
+    mock_hub.transfer_by_xet(monkeypatch)
+    for name in files:
+        mock_hub.has_xet = name in by_xet
+        folder = hub.download("a/b", name).parent
+    _, params = gossamer.from_onnx(folder / "model.onnx")
+    jax.tree.map(np.testing.assert_array_equal, params, gossamer.from_onnx(original)[1])
+
+    (folder / "weights").unlink()
+    (folder / "weights").symlink_to(tmp_path / "weights")
+    with pytest.raises(ValueError, match="its own folder"):
+        gossamer.from_onnx(folder / "model.onnx")
