@@ -6,7 +6,6 @@ rule here. A form that was refused, such as a title row, is simply read by all.
 """
 
 import enum
-import re
 import unicodedata
 
 # What a spreadsheet shows, and exports, for a formula that failed: in English, then as the German,
@@ -18,8 +17,8 @@ ERROR_CELLS = frozenset(
     )
 )
 
-# The soft hyphen and the word joiners only tell a typesetter where a line may break, and where not.
-_LINE_BREAK_HINTS = re.compile("[\xad\u2060\ufeff]")
+# Soft hyphens, word joiners and no-break spaces only tell a typesetter where a line may break.
+_LINE_BREAK_HINTS = str.maketrans("\xa0\u202f", "  ", "\xad\u2060\ufeff")
 _SPLIT_NAMES = {
     **dict.fromkeys(("validation", "valid", "val", "development", "eval"), "dev"),
     "training": "train",
@@ -79,7 +78,7 @@ class TableRules(enum.IntEnum):
         """Whether a list of recordings means what it does in the toolkit that wrote it.
 
         This covers lhotse's speakers, languages and overlaps, Common Voice's ``clips`` and
-        ``locale``, and splits such as ``validation``.
+        ``locale``, splits such as ``validation``, and the ``&amp;`` of subtitles.
         """
         return self >= TableRules.V0_11
 
@@ -88,15 +87,15 @@ class TableRules(enum.IntEnum):
         """Whether a soft hyphen, or a like invisible character, leaves its word whole."""
         return self >= TableRules.V0_11
 
-    def drop_soft_hyphens(self, text: str) -> str:
-        """Returns a text without soft hyphens and word joiners, if the rules ignore them."""
-        return _LINE_BREAK_HINTS.sub("", text) if self.ignores_soft_hyphens else text
+    def drop_break_hints(self, text: str) -> str:
+        """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
+        return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text
 
     def clean(self, cell: str) -> str:
         """Gives a text or a name composed accents and no soft hyphens; ``#N/A`` becomes empty."""
         if self < TableRules.V0_4:
             return cell
-        cell = self.drop_soft_hyphens(cell)
+        cell = self.drop_break_hints(cell)
         return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)
 
 

@@ -9,6 +9,7 @@
 Each is converted to the same columns, see `manifest_file`.
 """
 
+import html
 import json
 import os
 import pathlib
@@ -54,6 +55,7 @@ _TITLE_LINES = 20  # of titles and comments that may stand above a header
 _TIMES = ("start", "end", "duration")
 # Columns whose accents are composed. Paths must keep the form that they have on the disk.
 _WORDS = ("text", "speaker")
+_ENTITY = re.compile(r"&#?\w{1,32};")  # of HTML, which subtitles leave in a transcript
 # 01:02:03.5 or 02:03.5; with a comma in subtitles, and with days from a workbook.
 _CLOCK_TIME = re.compile(
     r"(?:(?P<days>\d{1,3}) days?, )?(?:(?P<hours>\d{1,3}):(?=[0-5]?\d:))?(?P<minutes>\d{1,4}):"
@@ -184,13 +186,15 @@ def _rename(record: Columns) -> Columns:
 
 
 def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
-    """Reads the split and Common Voice's columns as their toolkits do, in place.
+    """Reads the split, entities and Common Voice's columns as their toolkits do, in place.
 
     `clips` is the folder of that name beside the list, if any. Common Voice keeps its recordings
     there, and lists only their names.
     """
     if isinstance(columns.get("split"), str):
         columns["split"] = fold_split(columns["split"])
+    if isinstance(columns.get("text"), str):
+        columns["text"] = _ENTITY.sub(lambda entity: html.unescape(entity[0]), columns["text"])
     if "locale" in columns and "language" not in columns:
         columns["language"] = columns.pop("locale")
     audio = columns.get("audio")
@@ -290,7 +294,7 @@ def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
         (
             number,
             files_by_stem.get(name, folder / name),
-            rules.drop_soft_hyphens(texts[-1]) if texts else "",
+            rules.drop_break_hints(texts[-1]) if texts else "",
         )
         for number, (name, *texts) in cells
     ]
@@ -321,7 +325,7 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
             lines.append((number, ValueError(f"{name:.80} must have {rule} in `segments`.")))
             continue
         audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
-        text = rules.drop_soft_hyphens(text)
+        text = rules.drop_break_hints(text)
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
         columns |= zip(("start", "end", "channel"), part, strict=False)
         if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # the end of the recording
@@ -339,7 +343,7 @@ def _librispeech(
         for name, text in _read_pairs(transcripts).items():
             audio = (transcripts.parent / f"{name}.flac").relative_to(path)
             speaker = re.split("[-_]", name)[0]
-            text = rules.drop_soft_hyphens(text)
+            text = rules.drop_break_hints(text)
             columns = {"name": name, "audio": str(audio), "text": text, "speaker": speaker}
             lines.append((len(lines) + 1, columns))
     return lines

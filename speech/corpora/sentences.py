@@ -196,7 +196,7 @@ def _read_source(source: str, language: str | None, rules: TableRules) -> list[s
             return [row.text for row in training]
         lines = [str(written[row.name]["text"]) for row in training]
     if language is None:
-        return [" ".join(rules.drop_soft_hyphens(line).split()) for line in lines]
+        return [" ".join(rules.drop_break_hints(line).split()) for line in lines]
     if language == "en":
         numbered = enumerate(lines, start=1)
         changed = {number: line for number, line in numbered if english_rules.loses_letters(line)}

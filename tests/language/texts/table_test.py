@@ -31,6 +31,6 @@ def test_refusals(tmp_path, content, message):
         table.read(path, ("a", "b"))
 
 
-def test_soft_hyphens_are_no_part_of_a_text_or_a_label(tmp_path):
-    (tmp_path / "a.csv").write_text("text,label\nwon\xadder\xadful,pos\xaditive\n", "utf-8")
-    assert table.read(tmp_path / "a.csv", ["text", "label"])[0].cells == ("wonderful", "positive")
+def test_soft_hyphens_and_no_break_spaces_make_no_other_text_or_label(tmp_path):
+    (tmp_path / "a.csv").write_text("text,label\nwon\xadder\xadful,very\xa0good\n", "utf-8")
+    assert table.read(tmp_path / "a.csv", ["text", "label"])[0].cells == ("wonderful", "very good")
