@@ -20,6 +20,7 @@ from ..guards import resources, user_warnings
 SETS = ("amx", "vnni", "avx512", "avxvnni", "avx2", "dotprod", "plain")  # best first; see sets.h
 LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
+HUGE_PAGE = 2 << 20  # bytes
 MAX_INPUTS = 2**31 // (255 * 128)  # most inputs whose sum cannot overflow int32
 FLOAT_INPUTS, ROUNDED_INPUTS, CODE_INPUTS = range(3)  # kinds of inputs, see calls.h
 NO_ACTIVATION, RELU, GELU, SILU = range(4)  # of an `Epilogue`, see calls.h
@@ -89,7 +90,7 @@ def pack(codes: np.ndarray, bits: int) -> Packed:
     Up to 4 bits take half a byte.
     """
     bits = 4 if bits <= 4 else 8
-    return Packed(np.ascontiguousarray(pack_lines(np.asarray(codes), bits, np)), bits, codes.shape)
+    return Packed(_align(pack_lines(np.asarray(codes), bits, np)), bits, codes.shape)
 
 
 def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
@@ -243,6 +244,20 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     joined = unsigned[..., 0, :] | unsigned[..., 1, :] << 4 if bits == 4 else unsigned[..., 0, :]
     by_block = arrays.moveaxis(joined, (-2, -3), (-4, -1))  # [..., blocks, lines, WIDE, 4]
     return by_block.reshape(*leading, blocks, lines, LINE)
+
+
+def _align(lines: np.ndarray) -> np.ndarray:
+    """Copies bytes to the start of a cache line or, if they are many, of a huge page.
+
+    NumPy aligns to 16 bytes, so each line of a weight would straddle two of the cache.
+    """
+    # NumPy asks Linux for huge pages from this size on, and gets them for the aligned part only.
+    boundary = HUGE_PAGE if lines.size >= 2 * HUGE_PAGE else LINE
+    room = np.empty(lines.size + boundary, np.uint8)
+    start = -room.ctypes.data % boundary
+    aligned = room[start : start + lines.size].reshape(lines.shape)
+    aligned[...] = lines
+    return aligned
 
 
 def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:

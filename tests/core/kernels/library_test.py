@@ -369,6 +369,12 @@ def test_a_recursion_is_that_of_numpy(monkeypatch):
     np.testing.assert_allclose(ours, last, atol=2e-6)
 
 
+@pytest.mark.parametrize(("inputs", "boundary"), [(5, library.LINE), (2048, library.HUGE_PAGE)])
+def test_packed_weights_are_aligned(inputs, boundary):
+    lines = library.pack(np.ones((inputs, 2048), np.int8), 8).lines
+    assert lines.ctypes.data % boundary == 0
+
+
 def test_layout_of_four_bits():
     """Two outputs in a byte, 16 apart; four inputs of an output side by side; codes plus eight."""
     codes = np.zeros((5, 17), int)
