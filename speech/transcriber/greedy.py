@@ -106,9 +106,8 @@ class GreedySearch:
         if label:
             self._labels.append(label)
             self._emissions.append(Emission(self._frame, duration, float(log_probs[label])))
-            row = np.zeros(1, int)  # the predictor's table has a single one, its own parent
-            self._table.append(row, row, np.array([label]))
-            self._table.catch_up(row)
+            self._table.append([0], [0], [label])  # its single row is its own parent
+            self._table.catch_up([0])
         self._in_frame = self._in_frame + 1 if label and not duration else 0
         self._frame += duration if label else max(duration, 1)
         return bool(label)

@@ -4,7 +4,7 @@ A prefix is its parent plus one label, so equal sequences are the same object.  
 states are cached in tables with one row per recently used prefix, and computed in batches.
 """
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -94,38 +94,53 @@ class Recombination:
 
 
 class Table:
-    """A network's cached states and output `vectors` ``[rows, width]``, one row per prefix."""
+    """A network's cached states and output `vectors` ``[rows, width]``, one row per prefix.
 
-    def __init__(self, network: StepNetwork, num_rows: int):
-        self._network = network
+    Args:
+        network: a predictor or a language model.
+        num_rows: of the table.
+        convert: applied to the network's vectors before they are stored.
+    """
+
+    def __init__(
+        self,
+        network: StepNetwork,
+        num_rows: int,
+        convert: Callable[[np.ndarray], np.ndarray] = np.asarray,
+    ):
+        self._network, self._convert = network, convert
         self.vectors = np.zeros((num_rows, network.width), np.float32)
         self._states = [np.zeros((num_rows, size), np.float32) for size in network.sizes]
-        self._tokens = np.zeros(num_rows, np.int64)
-        self.is_behind = np.zeros(num_rows, bool)  # rows whose last label is not yet processed
+        # The rows whose last label is not yet processed, each with its parent's row and that label.
+        self.behind: dict[int, tuple[int, int]] = {}
 
     def start(self, row: int) -> None:
         """Initializes a row to the empty sequence."""
         for state in self._states:
             state[row] = 0
-        self._tokens[row] = 0
-        self.catch_up(np.array([row]))
+        self.append([row], [row], [0])
+        self.catch_up([row])
 
-    def append(self, rows: np.ndarray, parents: np.ndarray, labels: np.ndarray) -> None:
-        """Sets rows to their parents plus one label; the network runs later, in `catch_up`."""
-        for state in self._states:
-            state[rows] = state[parents]
-        self._tokens[rows] = labels
-        # Until then the outputs are 0, which is an upper bound of any log probability.
-        self.vectors[rows] = 0
-        self.is_behind[rows] = True
+    def append(self, rows: list[int], parents: list[int], labels: list[int]) -> None:
+        """Sets rows to their parents plus one label; the network runs later, in `catch_up`.
 
-    def catch_up(self, rows: np.ndarray) -> None:
-        """Runs the network over the last labels of rows."""
-        states = [state[rows] for state in self._states]
-        self.vectors[rows], states = self._network(self._tokens[rows], states)
+        The parents must have caught up, and keep their rows until then.
+        """
+        for row, parent, label in zip(rows, parents, labels, strict=True):
+            self.behind[row] = parent, label
+            self.vectors[row] = 0  # until then; an upper bound of any log probability
+
+    def catch_up(self, rows: list[int]) -> None:
+        """Runs the network over the last labels of those `rows` that are behind."""
+        work = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
+        if not work:
+            return
+        children, parents, labels = np.array(work, np.int64).T.copy()
+        states = [state.take(parents, axis=0) for state in self._states]
+        vectors, states = self._network(labels, states)
+        self.vectors[children] = self._convert(vectors)
         for state, new in zip(self._states, states, strict=True):
-            state[rows] = new
-        self.is_behind[rows] = False
+            state[children] = new
 
 
 class Rows:

@@ -8,6 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.wire import hlo
 from gossamer.speech import decoding
 from gossamer.speech.decoding.beam import Fusion, beam_search
 
@@ -152,22 +153,39 @@ def test_fusion_does_not_keep_the_search_at_the_last_frame():
 
 
 @pytest.mark.slow
-def test_a_step_copies_nothing_that_grows_with_the_frames():
-    def count_bytes(num_frames):
-        inputs = random_frames(0, (num_frames,))
-        program = build(beam=4).trace(random_model(0), *inputs).jaxpr
-        loop = next(equation for equation in program.eqns if equation.primitive.name == "while")
-        # Only the history is updated in place.
-        equations = loop.params["body_jaxpr"].eqns
-        results = [
-            x
-            for step in equations
-            if not step.params.get("name", step.primitive.name).startswith("dynamic_update")
-            for x in step.outvars
+@pytest.mark.parametrize(
+    "options",
+    [{"beam": 4}, {"beam": 4, "fused": True}, {"search": decoding.greedy_decode}],
+    ids=["beam", "fusion", "greedy"],
+)
+def test_a_step_writes_nothing_that_grows_with_the_frames(options):
+    # Compiled programs are counted, since XLA may add copies of its own.
+    def count_bytes_in_loops(num_frames):
+        inputs = random_frames(0, (num_frames, num_frames))
+        program = hlo.read(build(**options).lower(random_model(0), *inputs).compile())
+        bodies = [
+            program.computations[instruction.called[0]]
+            for computation in program.computations.values()
+            for instruction in computation.instructions
+            if instruction.kind == "while"
         ]
-        return sum(x.aval.size * x.aval.dtype.itemsize for x in results)
+        assert bodies
+        return sum(
+            hlo.num_bytes(instruction.shape)
+            for body in bodies
+            for instruction in body.instructions
+            if writes_its_result(instruction, program)
+        )
 
-    assert count_bytes(1000) == count_bytes(10)
+    assert count_bytes_in_loops(10_000) == count_bytes_in_loops(1_000)
+
+
+def writes_its_result(instruction, program):
+    """False for an instruction that passes arrays on, or updates a part of one in place."""
+    if instruction.kind == "fusion":
+        instruction = program.computations[instruction.called[0]].instructions[-1]
+    passing = {"parameter", "get-tuple-element", "tuple", "bitcast", "while", "call"}
+    return instruction.kind not in {*passing, "dynamic-update-slice", "scatter"}
 
 
 def test_can_be_had_from_decoding():

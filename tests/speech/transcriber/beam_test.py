@@ -1,7 +1,9 @@
 """The search on the host against the one in JAX, with the same networks."""
 
+import cProfile
 import functools
 import math
+import tracemalloc
 
 import jax
 import jax.numpy as jnp
@@ -170,6 +172,36 @@ def test_a_stream_keeps_only_the_frames_that_it_needs():
         parts.feed(case.encoded[start : start + 3], is_last=start == 57)
         assert len(parts._encoded) < 30
     assert parts.best() == whole.best()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["greedy", "beam", "fusion"])
+def test_a_late_frame_costs_what_an_early_one_does(kind):
+    # Each frame calls for the next label of 1, 2, 3, and the predictor objects to a repetition.
+    case = Case(0, blank_bias=3.0)
+    case.encoded = np.eye(SIZE, dtype=np.float32)[[1, 2, 3] * 4]
+    case.predictor.embedding, case.predictor.output = np.eye(VOCABULARY, SIZE), -3 * np.eye(SIZE)
+    case.predictor.recurrent *= 0
+    case.output = np.eye(SIZE, VOCABULARY) * [0, 20, 20, 20]
+    search = case.search(beam=4, models=case.fused((0.6, -0.3) if kind == "fusion" else ()))
+    if kind == "greedy":
+        search = GreedySearch(case.predictor, case.joiner)
+
+    def count_work():
+        """Returns the calls and the peak of new bytes while the utterance is fed once more."""
+        profile = cProfile.Profile()
+        tracemalloc.start()
+        profile.runcall(search.feed, case.encoded)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        return sum(entry.callcount for entry in profile.getstats()), peak
+
+    # The least of several, since a list or a dict that is enlarged causes a single peak.
+    early = np.min([count_work() for _ in range(3)], axis=0)
+    search.feed(np.tile(case.encoded, (200, 1)))
+    late = np.min([count_work() for _ in range(3)], axis=0)
+    assert len(search.best()[0].labels) > 2000
+    np.testing.assert_array_less(late, 1.5 * early)
 
 
 def test_a_stream_shows_what_it_holds():

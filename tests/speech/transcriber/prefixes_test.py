@@ -1,7 +1,6 @@
 import gc
 import weakref
 
-import numpy as np
 import pytest
 
 from gossamer.speech.transcriber.prefixes import Prefix, Recombination, Rows, Table
@@ -56,14 +55,15 @@ def test_a_table_runs_when_it_is_asked():
     network = Sums()
     table = Table(network, 4)
     table.start(0)
-    table.append(np.array([1, 2]), np.array([0, 0]), np.array([5, 7]))
-    table.append(np.array([3]), np.array([0]), np.array([9]))
-    assert table.is_behind.tolist() == [False, True, True, True]
-    table.catch_up(np.array([1, 3]))
+    table.append([1, 2], [0, 0], [5, 7])
+    table.append([3], [0], [9])
+    assert set(table.behind) == {1, 2, 3}
+    table.catch_up([0, 1, 3])
+    table.catch_up([1])
     assert network.runs == 2
     assert table.vectors[:, 0].tolist() == [0, 10, 0, 18]
-    table.append(np.array([0]), np.array([1]), np.array([1]))
-    table.catch_up(np.array([0]))
+    table.append([0], [1], [1])
+    table.catch_up([0])
     assert table.vectors[0] == 12
 
 
