@@ -6,17 +6,22 @@ import math
 import os
 import shutil
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from ...core.files import whole_folder
 from ...core.quantization.files import packed_file
+from ...core.runs import run_folder
 from ..config import private_paths, stored_paths
+from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import ENGLISH, GRAPH, LEXICON, PACKED, PRETRAINED
 from ..config.run import PolicyName, SpeechConfig
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
+from ..decoding.word_decoder import WordDecoder
 from ..graphs import decoding_graph, lexicon
+from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.lexicon import Lexicon
 from ..networks.policies import named_policy
 from ..networks.rounding import round_network
@@ -57,27 +62,59 @@ def export(
             a pronunciation, or the network cannot be quantized.
     """
     folder, path = Path(folder), Path(path)
-    is_export = (path / PACKED).exists() and not (path / "seed").exists()  # else it is a run
-    names = ("config.json", PACKED, LEXICON, GRAPH) if is_export else ()
-    whole_folder.check_export(path, names, overwrite=overwrite)
+    _check_target(path, overwrite=overwrite)
     model = packed_hybrid.read(folder / PACKED)
     search = word_search.open_run(folder, language_model=language_model, model=model)
     scale = search.acoustic_scale if acoustic_scale is None else acoustic_scale
     graph = dataclasses.replace(search.graph, acoustic_scale=scale)
     known = lexicon.read(folder / LEXICON, language=None)
-    spoken = Lexicon({**graph.lexicon.pronunciations, **known.pronunciations})
     rounded = None if quantize is None else _round(folder, quantize)
     data = private_paths.hide_data(stored_paths.find_corpus(model.data, folder))
     config = private_paths.hide_hybrid_run(json.loads((folder / "config.json").read_bytes()), data)
     with whole_folder.draft(path) as part:
-        (part / "config.json").write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
         if rounded is None:
             _copy_model(folder / PACKED, part / PACKED, data.corpus)
         else:
             hybrid.save(part / PACKED, rounded._replace(data=data))
-        lexicon.write(part / LEXICON, spoken)
-        decoding_graph.write(part / GRAPH, graph, small=True)
+        _write_words(part, config, graph, known)
     return {file.name: file.stat().st_size for file in sorted(path.iterdir())}
+
+
+def save(path: str | os.PathLike[str], trained: hybrid.Hybrid, decoder: WordDecoder) -> None:
+    """Writes a script's hybrid as an export, which replaces an earlier export at `path`.
+
+    Raises:
+        ValueError: if `path` exists and holds anything else.
+    """
+    _check_target(Path(path), overwrite=True)
+    run = HybridRun(
+        trained.data,
+        trained.config,
+        lexicon=decoder.alignment.lexicon_name,
+        pdfs=trained.tying.num_pdfs,
+        quantize=trained.quantize,
+    )
+    config = private_paths.hide_hybrid_run(run_folder.as_json(run), trained.data)
+    with whole_folder.draft(path) as part:
+        hybrid.save(part / PACKED, trained)
+        _write_words(part, config, decoder.graph, decoder.alignment.lexicon)
+
+
+def _check_target(path: Path, *, overwrite: bool) -> None:
+    """Refuses an existing `path`, unless it holds only an export and `overwrite` is set."""
+    is_export = (path / PACKED).exists() and not (path / "seed").exists()  # else it is a run
+    names = ("config.json", PACKED, LEXICON, GRAPH) if is_export else ()
+    whole_folder.check_export(path, names, overwrite=overwrite)
+
+
+def _write_words(
+    folder: Path, config: dict[str, Any], graph: DecodingGraph, known: Lexicon
+) -> None:
+    """Writes the graph, all pronunciations, and the configuration that names their lexicon."""
+    (folder / "config.json").write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
+    spoken = Lexicon({**graph.lexicon.pronunciations, **known.pronunciations})
+    lexicon.write(folder / LEXICON, spoken)
+    decoding_graph.write(folder / GRAPH, graph, small=True)
 
 
 def _copy_model(source: Path, target: Path, corpus: str) -> None:

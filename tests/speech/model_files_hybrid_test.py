@@ -1,0 +1,79 @@
+"""A DBLSTM goes from a stored recognizer into a script, and back into one for the commands."""
+
+import dataclasses
+
+import jax
+import pytest
+
+import gossamer
+from gossamer import speech
+from gossamer.cli.main import main
+from gossamer.speech.corpora.corpus import PROMPTS
+
+pytestmark = pytest.mark.slow
+
+SAID = "please enter your password followed by the pound key"
+
+
+@pytest.fixture(scope="module")
+def corpus():
+    whole = speech.open_data("prompts")
+    first = whole.test.texts.index(SAID)
+    return dataclasses.replace(whole, train=whole.test[first : first + 1])
+
+
+@pytest.fixture(scope="module")
+def decoder(corpus):
+    return speech.WordDecoder(speech.align_frames(corpus, model="hybrid"))
+
+
+@pytest.fixture(scope="module")
+def trained():
+    return speech.load_trainable("hybrid")
+
+
+def test_the_module_reads_the_words_and_predicts_the_states_of_its_alignment(
+    trained, corpus, decoder
+):
+    options = {"batch_size": 1, "num_buckets": 1, "alignment": decoder.alignment}
+    batch = next(speech.batches(corpus, **options))
+
+    @jax.jit
+    def predict(variables, waveform, waveform_paddings):
+        inputs = speech.features.extract(waveform, waveform_paddings=waveform_paddings)
+        return trained.model.apply(variables, *inputs)
+
+    logits = predict(trained.variables, batch["waveform"], batch["waveform_paddings"])
+    texts = [corpus.train.texts[index] for index in batch["index"]]
+    assert decoder.decode(logits, batch["target_paddings"]) == texts
+    is_right = logits.argmax(-1) == batch["targets"]
+    assert is_right.mean(where=batch["target_paddings"] == 0) > 0.5  # among 400 states
+
+
+@pytest.mark.parametrize("is_float", [False, True])
+def test_the_commands_open_a_saved_dblstm(is_float, trained, corpus, decoder, tmp_path, capsys):
+    model, variables = trained.model, trained.variables
+    if is_float:
+        model, variables = model.copy(policy=None), gossamer.round_weights(model, variables)
+    for _ in range(2):  # A script that runs again replaces its own folder.
+        speech.save(tmp_path / "mine", model, variables, corpus, decoder=decoder)
+    recording = str(PROMPTS / "agent-pass.flac")
+    assert main(["transcribe", "--model", str(tmp_path / "mine"), recording]) == 0
+    assert capsys.readouterr().out.strip() == SAID
+    assert speech.load_trainable(tmp_path / "mine").model == model
+
+
+def test_bad_input_is_refused_and_nothing_is_written(trained, corpus, decoder, tmp_path):
+    model, variables, path = trained.model, trained.variables, tmp_path / "mine"
+    with pytest.raises(ValueError, match=r"`decoder` must have the \d+ states of `model`"):
+        speech.save(path, model, variables, corpus)
+    with pytest.raises(ValueError, match="`decoder` must have the 7 states"):
+        speech.save(path, model.copy(num_pdfs=7), variables, corpus, decoder=decoder)
+    with pytest.raises(ValueError, match="`variables` must hold params/"):
+        speech.save(path, model, gossamer.replicate(variables, 2), corpus, decoder=decoder)
+    (tmp_path / "notes.txt").touch()
+    with pytest.raises(ValueError, match="exists, and is no export"):
+        speech.save(tmp_path, model, variables, corpus, decoder=decoder)
+    assert [file.name for file in tmp_path.iterdir()] == ["notes.txt"]
+    with pytest.raises(ValueError, match="english has Whisper's encoder"):
+        speech.load_trainable("english")
