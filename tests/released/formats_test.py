@@ -37,7 +37,7 @@ def read_result(run):
     ],
 )
 def test_recognizers_read_the_same(model, options, capsys):
-    words = f"--times --nbest 2 {options} --run {model} recordings/8.flac recordings/at.flac"
+    words = f"--times --nbest 2 {options} --model {model} recordings/8.flac recordings/at.flac"
     assert main(["transcribe", *words.split()]) == 0
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     texts = Path("texts", f"{model.replace('/', '-')}.jsonl").read_text().splitlines()

@@ -23,11 +23,11 @@ def unpacked(unpack):
 @pytest.mark.parametrize(
     ("expected", "options"),
     [
-        ("speech", "--beam 2 --run runs/speech"),
-        ("speech4", "--beam 2 --run runs/speech4"),
-        ("exported-speech", "--beam 2 --runtime onnx --run exported/speech"),
-        ("exported-speech4", "--beam 2 --runtime onnx --run exported/speech4"),
-        ("hybrid", "--run runs/hybrid --graph.arpa words.arpa.gz"),
+        ("speech", "--beam 2 --model runs/speech"),
+        ("speech4", "--beam 2 --model runs/speech4"),
+        ("exported-speech", "--beam 2 --modeltime onnx --run exported/speech"),
+        ("exported-speech4", "--beam 2 --modeltime onnx --run exported/speech4"),
+        ("hybrid", "--model runs/hybrid --graph.arpa words.arpa.gz"),
     ],
 )
 def test_recognizers_read_the_same(expected, options, capsys):

@@ -148,7 +148,7 @@ def train(run: str, folder: str | None = None) -> None:
 
 def measure_recognizer(model: str) -> list[dict[str, Any]]:
     """The two best transcripts of two recordings, with their times and scores."""
-    options = f"--times --nbest 2 {RECOGNIZERS[model]} --run {model}".split()
+    options = f"--times --nbest 2 {RECOGNIZERS[model]} --model {model}".split()
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         assert main(["transcribe", *options, "recordings/8.flac", "recordings/at.flac"]) == 0
     return [json.loads(line) for line in printed.getvalue().splitlines()]
