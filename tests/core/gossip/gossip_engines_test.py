@@ -59,9 +59,10 @@ def test_battery(family, n, engine):
     again, state = run(mixed, arguments[1], state)
 
     w = FAMILIES[family](n).matrix()
-    for name, expected in mix_densely(w, params).items():
+    updated = {name: params[name] + updates[name] for name in params}
+    for name, expected in mix_densely(w, updated).items():
         # One product and n + 1 sums of numbers of size 4, each off by half a unit of 2^-23.
-        np.testing.assert_allclose(mixed[name], expected + updates[name], rtol=1e-6, atol=2e-6)
+        np.testing.assert_allclose(mixed[name], expected, rtol=1e-6, atol=2e-6)
     simulate = learners.parallelize(one_update(transform), n)
     if (family, n) != ("complete", 8):  # an all-reduce sums in an order of its own
         assert_trees_equal(
