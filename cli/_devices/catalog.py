@@ -7,6 +7,8 @@ import optax
 
 from ...core.gossip import gossip, topology
 from ...core.gradient_compression import diloco, low_rank_adamw, muloco, scalecom, sparse_adamw
+from ...core.gradient_compression.error_feedback import error_feedback
+from ...core.gradient_compression.sparsification import local_top_k
 from . import exchanges, fields, four_bits, networks
 from .check import Check
 from .exchanges import LEARNING_RATE
@@ -52,6 +54,10 @@ CHECKS = OF_THE_README | {
     "low_rank_adamw": _on_nodes(lambda _: low_rank_adamw(LEARNING_RATE)),
     "ring_of_four": _simulated(_gossip),
     "scalecom_of_four": _simulated(lambda _: optax.chain(scalecom(100), optax.sgd(0.1))),
+    "local_top_k_of_four": _simulated(
+        lambda _: optax.chain(error_feedback(local_top_k(), 100), optax.sgd(0.1))
+    ),
+    "three_transforms": Check(exchanges.train_as_the_tour, _TRAINING, "local AdamW"),
     "attention": _quantized(networks.Attention(), (16, 16), "bfloat16"),
     "convolution": _quantized(networks.convolution(), (4, 8, 8)),
     "transducer_loss": Check(fields.differentiate_transducer, _FULL_PRECISION, "cross-entropy"),

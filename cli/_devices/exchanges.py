@@ -9,10 +9,12 @@ import numpy as np
 import optax
 
 from ...core import learners
-from ...core.gossip import gossip
+from ...core.gossip import gossip, topology
+from ...core.gradient_compression import sparse_adamw
 from ...core.mesh_nodes.meshes import make_mesh
 from ...core.mesh_nodes.optimizer import across_nodes
 from ...core.mesh_nodes.step import per_node
+from ...core.quantization import round_weights, straight_through
 from . import networks
 from .check import Devices, Timed, Trial, draw_normal
 
@@ -63,6 +65,35 @@ def train_simulated_learners(optimizer: Optimizer, devices: Devices) -> Trial:
     state, results = networks.train(step, start(optimizer(n)), batch, _STEPS)
     dense = start(optax.chain(gossip.all_reduce(), optax.adamw(LEARNING_RATE)))
     return Trial(results, _continue(step, state, batch), functools.partial(step, dense, batch))
+
+
+def train_as_the_tour(devices: Devices) -> Trial:
+    """Trains with the three transforms under `shard_map`, on up to two sites of two hosts."""
+    num_hosts = min(2, len(devices))
+    mesh = jax.sharding.Mesh(np.reshape(devices, (-1, num_hosts)), ("site", "host"))
+    each = jax.P(mesh.axis_names)
+    model = networks.EqualLayers()
+    rows = draw_normal(mesh.size, _ROWS // mesh.size, networks.FEATURES)
+    variables = networks.draw_variables(model, rows)
+    batch = jax.device_put(rows, jax.NamedSharding(mesh, each))
+
+    @jax.jit
+    @jax.shard_map(mesh=mesh, in_specs=each, out_specs=each)
+    def step(*arguments: Any) -> Any:
+        results = networks.train_step(*jax.tree.map(lambda x: x[0], arguments))
+        return jax.tree.map(lambda x: x[None], results)
+
+    tx = sparse_adamw(LEARNING_RATE, rate=20, axis_name="site")
+    tx = gossip.dpsgd(tx, topology.ring(num_hosts), axis_name="host")
+    tx = straight_through(tx, model.apply, rows[0])
+    start = networks.create_state(model, variables, tx)
+    # The first step must recognize these weights as the rounding of its floats.
+    start = start.replace(params=round_weights(tx, start.opt_state))
+    state, results = networks.train(step, learners.replicate(start, mesh), batch, _STEPS)
+
+    plain = networks.create_state(model, variables, optax.adamw(LEARNING_RATE))
+    plain_step = functools.partial(step, learners.replicate(plain, mesh), batch)
+    return Trial(results, _continue(step, state, batch), plain_step)
 
 
 def _continue(step: Callable[..., Any], state: Any, batch: jax.Array) -> Timed:

@@ -24,6 +24,15 @@ class Perceptron(nn.Module):
         return nn.Dense(FEATURES)(nn.gelu(nn.Dense(4 * FEATURES)(x)))
 
 
+class EqualLayers(nn.Module):
+    """Three layers of one shape on ``[..., FEATURES]``, which optimizers stack on accelerators."""
+
+    @nn.compact
+    def __call__(self, x: jax.Array) -> jax.Array:
+        """Returns outputs in the shape of `x`."""
+        return sum((nn.Dense(FEATURES)(x) for _ in range(3)), jnp.zeros_like(x))
+
+
 class Attention(nn.Module):
     """Self-attention on ``[batch, time, FEATURES]``, in bfloat16."""
 

@@ -116,7 +116,7 @@ def mix(
 
     def pull(weights, step):
         axis = surroundings.resolve(str(axis_name))
-        # AWC can send all arrays at once. In ATC, each array is sent when its update is ready.
+        # AWC's one message travels beside the gradient. ATC would wait while it is being packed.
         return mixing.pull(weights, topology, step, axis, together=order == "awc")
 
     return mix_by(pull, topology.num_learners, axis_name, order, elementwise=True)

@@ -28,7 +28,7 @@ import numpy as np
 from ..jax_tools import trees
 from ..programs import collective_order
 from ..replicas import collectives, savings, surroundings
-from ..replicas.buckets import map_once, map_packed
+from ..replicas.buckets import map_once, map_packed, map_small_packed
 from ..replicas.collectives import share_step
 from ..replicas.non_finite import leave_out_bad as leave_out_bad  # released under this path
 from ..replicas.reductions import divided_mean, rounded
@@ -58,9 +58,8 @@ def pull(
         step: the step number, an int32 scalar that is equal on all replicas. It selects the matrix
             W of a time-varying topology.
         axis_name: the name of the replica axis.
-        together: whether to pack all arrays into one message. Use it if they become available at
-            the same time; by default, each array is sent as soon as it has been computed. The
-            result is the same.
+        together: whether to pack all arrays into one message. By default, only small arrays share
+            one, which saves a copy of the large ones. The result is the same.
 
     Returns:
         The pytree (W - I) x, in at least float32.
@@ -78,6 +77,8 @@ def pull(
         is_packed = together and not is_uniform and have_devices(axis_name)
         if is_packed or collectives.use_gloo(axis_name):
             return functools.partial(map_packed, move, axis_name=axis_name)
+        if have_devices(axis_name):
+            return functools.partial(map_small_packed, move)
         return functools.partial(map_once, move, axis_name=axis_name)
 
     if surroundings.are_simulated(axis_name) and (table := _tabulate_senders(topology)) is not None:

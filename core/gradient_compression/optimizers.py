@@ -26,7 +26,7 @@ import jax.numpy as jnp
 import optax
 
 from ..jax_tools import annotations, trees
-from ..replicas import frozen
+from ..replicas import frozen, stacks
 from . import subspaces
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
 from .sparsification import clt_k
@@ -384,7 +384,7 @@ def _scale_by_factored_rms(
         step = jnp.asarray(optax.safe_increment(state.step))
         # Match the trees by leaf order, since their sharding annotations may differ.
         leaves = map(jax.tree.leaves, (updates, state.rows, state.columns))
-        scaled = [scale(*arrays, step) for arrays in zip(*leaves, strict=True)]
+        scaled = stacks.map_alike(lambda *arrays: scale(*arrays, step), *leaves)
         directions = jax.tree.structure(updates).unflatten(x.direction for x in scaled)
         rows = jax.tree.structure(state.rows).unflatten(x.rows for x in scaled)
         columns = jax.tree.structure(state.columns).unflatten(x.columns for x in scaled)

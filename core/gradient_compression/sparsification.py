@@ -35,7 +35,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..replicas import buckets, collectives, reductions
+from ..jax_tools import varying
+from ..replicas import buckets, collectives, reductions, stacks
 from . import selection
 from .error_feedback import Compressor, Mask, Rate, Reduced, all_reduce_bytes, error_feedback
 from .selection import CHUNKWISE, SORTED, Selection
@@ -164,8 +165,10 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
         def broadcast(x):  # The other replicas add zeros to the leader's indices.
             return collectives.psum(jnp.where(is_leader, x, jnp.zeros_like(x)), axis_name)
 
-        indices = buckets.map_packed(broadcast, _choose(selection, arrays, rates), axis_name)
-        return _mean_at(_locate(selection, indices, arrays, rates), arrays, memory, axis_name)
+        groups = stacks.Groups(arrays, rates)
+        stacked = groups.stack(arrays)
+        indices = buckets.map_packed(broadcast, groups.map(selection.choose, stacked), axis_name)
+        return _mean_at(selection, indices, stacked, groups, memory, axis_name)
 
     def traffic(arrays, rates, num_learners):
         return all_reduce_bytes(_message_bytes(selection, arrays, rates), num_learners)
@@ -195,13 +198,9 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
         all_positions = _locate(
             selection, buckets.map_packed(gather, indices, axis_name), arrays, rates
         )
-        n = jax.lax.axis_size(axis_name)
-        means = [
-            _scatter(x, where.reshape(-1), value.reshape(-1)) / n
-            for x, where, value in zip(
-                arrays, all_positions, buckets.map_packed(gather, values, axis_name), strict=True
-            )
-        ]
+        all_values = buckets.map_packed(gather, values, axis_name)
+        sums = _add_in_order(arrays, all_positions, all_values)
+        means = [x / jax.lax.axis_size(axis_name) for x in sums]
         return Reduced(means, _without(arrays, positions), memory)
 
     def traffic(arrays, rates, num_learners):
@@ -313,7 +312,9 @@ def random_k(seed: int = 0) -> Compressor:
             selection.random_in_chunks(key, x.size, selection.to_chunk(rate))
             for key, x, rate in zip(keys, arrays, rates, strict=True)
         ]
-        return _mean_at(_locate(CHUNKWISE, indices, arrays, rates), arrays, memory, axis_name)
+        groups = stacks.Groups(arrays, rates)
+        stacked = groups.stack(arrays)
+        return _mean_at(CHUNKWISE, groups.stack(indices), stacked, groups, memory, axis_name)
 
     def traffic(arrays, rates, num_learners):
         counts = [CHUNKWISE.count(x.size, r) for x, r in zip(arrays, rates, strict=True)]
@@ -348,32 +349,67 @@ def _message_bytes(selection: Selection, arrays, rates) -> int:
     )
 
 
-def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
-    """Averages the elements at `positions`, which must be equal on all replicas."""
-    values = _values(arrays, positions)
-    means = buckets.map_packed(
-        lambda x: reductions.mean_over_learners(x, axis_name), values, axis_name
+def _mean_at(
+    selection: Selection, indices, arrays, groups: stacks.Groups, memory, axis_name: str
+) -> Reduced:
+    """Averages the elements at `indices`, which must be equal on all replicas.
+
+    `indices` and `arrays` are the stacks of `groups`, whose labels are the compression ratios.
+    """
+    positions = groups.map(
+        lambda x, own, rate: selection.locate(own, x.size, rate), arrays, indices
     )
-    return Reduced(_scatter_all(arrays, positions, means), _without(arrays, positions), memory)
+    values = groups.map(lambda x, where, _: _take(x, where), arrays, positions)
+    mean = functools.partial(reductions.mean_over_learners, axis_name=axis_name)
+    means = buckets.map_packed(mean, values, axis_name)
+    sent = groups.map(lambda x, where, mean, _: _scatter(x, where, mean), arrays, positions, means)
+    rest = groups.map(lambda x, where, _: _clear(x, where), arrays, positions)
+    return Reduced(groups.unstack(sent), groups.unstack(rest), memory)
 
 
 def _values(arrays, positions) -> list[jax.Array]:
     """Gathers the elements at `positions` from each flattened array."""
-    return [x.reshape(-1)[where] for x, where in zip(arrays, positions, strict=True)]
+    return list(map(_take, arrays, positions))
 
 
 def _without(arrays, positions) -> list[jax.Array]:
     """Sets the elements at `positions` to zero, which leaves the unsent part of each array."""
-    return [
-        x.reshape(-1).at[where].set(0.0, unique_indices=True).reshape(x.shape)
-        for x, where in zip(arrays, positions, strict=True)
-    ]
+    return list(map(_clear, arrays, positions))
+
+
+def _add_in_order(arrays, positions, values) -> list[jax.Array]:
+    """Sums the replicas' `values` at their `positions`, both [replicas, k] for each array.
+
+    A single scatter would add to a repeated position in an order that varies on GPUs
+    (https://openxla.org/xla/determinism). Each replica would round the sum differently, and their
+    weights would drift apart. One replica's positions are distinct, so the replicas take turns.
+    """
+
+    def add_replica(sums, message):
+        rows = zip(sums, *message, strict=True)
+        return [x.at[where].add(value, unique_indices=True) for x, where, value in rows], None
+
+    zeros = [jnp.zeros(x.size, x.dtype) for x in arrays]
+    sums, _ = varying.scan(add_replica, zeros, (positions, values))
+    return [total.reshape(x.shape) for total, x in zip(sums, arrays, strict=True)]
 
 
 def _scatter_all(arrays, positions, values) -> list[jax.Array]:
     return list(map(_scatter, arrays, positions, values))
 
 
+@jax.jit  # Here and below, arrays of equal shape share one trace.
+def _take(x: jax.Array, where: jax.Array) -> jax.Array:
+    return x.reshape(-1)[where]
+
+
+@jax.jit
+def _clear(x: jax.Array, where: jax.Array) -> jax.Array:
+    return x.reshape(-1).at[where].set(0.0, unique_indices=True).reshape(x.shape)
+
+
+@jax.jit
 def _scatter(x: jax.Array, where: jax.Array, values: jax.Array) -> jax.Array:
-    """Returns zeros shaped like `x`, with `values` added at the flat positions `where`."""
-    return jnp.zeros(x.size, values.dtype).at[where].add(values).reshape(x.shape)
+    """Returns zeros shaped like `x`, with `values` at the distinct flat positions `where`."""
+    zeros = jnp.zeros(x.size, values.dtype)
+    return zeros.at[where].add(values, unique_indices=True).reshape(x.shape)

@@ -22,6 +22,16 @@ def precise(function: Callable[_Inputs, _Result]) -> Callable[_Inputs, _Result]:
     return call
 
 
+def find_platform() -> str:
+    """Returns "cpu", "gpu" or "tpu" for the program that is being traced.
+
+    Without a mesh this is JAX's default, so only speed may depend on the answer. Unlike
+    ``jax.lax.platform_dependent``, it saves tracing the code of the other platforms.
+    """
+    device = jax.sharding.get_abstract_mesh().abstract_device
+    return jax.default_backend() if device is None else device.platform
+
+
 def unfused(x: jax.Array) -> jax.Array:
     """Returns `x`, and makes a GPU write it and its gradient to memory instead of fusing them.
 

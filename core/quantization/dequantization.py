@@ -1,6 +1,5 @@
 """A quantized weight as the floats that its codes stand for."""
 
-import dataclasses
 import math
 from typing import Any
 
@@ -60,10 +59,9 @@ def _splits_group(recipe: Recipe) -> bool:
 
 def _dequantize(weight: Any) -> jax.Array:
     if is_trainable(weight) and isinstance(weight.rounding, Recipe):
-        # No product takes these codes, so packing them would be in vain.
-        unpacked = dataclasses.replace(weight.rounding, packs=False)
-        weight = dataclasses.replace(weight, rounding=unpacked)
-    stored = as_stored(weight)
+        stored = weight.rounding.round(weight.weight, weight.weight_clips, for_products=False)
+    else:
+        stored = as_stored(weight)
     if stored.layout is None:
         raise ValueError(
             "cannot dequantize weights from a file written by gossamer 0.2.0, because that format "

@@ -25,10 +25,10 @@ import jax.numpy as jnp
 import optax
 
 from ..guards import user_warnings
-from ..jax_tools import trees
+from ..jax_tools import accelerators, trees
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
-from ..replicas import chain_order, outer_loop
+from ..replicas import branches, chain_order, in_place, outer_loop, stacks
 from ._tracing.lora import merge as merge_adapters
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
@@ -36,10 +36,14 @@ from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .dequantization import as_floats, warn_of_split_groups
 from .policy import Policy, low_bits
 from .qat import find_function, quantize
+from .quantizer import with_gradients_of
 
 # Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
 # from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
 _SAME_ROUNDING = 1e-5
+# Quantized weights on one device. Up to here, a GPU rounds them twice in every step instead of
+# branching; see `_choose_quantized`. That takes an H100 a few milliseconds at its peak rates.
+_MOST_ROUNDED_TWICE = 2**27
 _MAP_THE_FUNCTION = (
     "pass `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
     "and `update` outside `shard_map`"
@@ -182,18 +186,15 @@ class Rounding:
         by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
         values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
         adapters = self._quantized.plan.find_adapters()
-        merged = merge_adapters(adapters, values)
+        merged = values | merge_adapters(adapters, values)
 
-        def round_one(name: str, weight: Any) -> jax.Array:
-            if not is_trainable(weight):
-                return weight
-            if name not in adapters:
-                return as_floats(weight)
-            # The model adds the adapter's term again.
-            term = merged[name] - weight.weight
-            return as_floats(dataclasses.replace(weight, weight=merged[name])) - term
-
-        return structure.unflatten(round_one(name, weight) for name, weight in by_name.items())
+        names = [name for name, weight in by_name.items() if is_trainable(weight)]
+        sums = [dataclasses.replace(by_name[name], weight=merged[name]) for name in names]
+        for name, rounded in zip(names, _map_weights(as_floats, sums), strict=True):
+            if name in adapters:  # The model adds the adapter's term again.
+                rounded -= merged[name] - values[name]
+            by_name[name] = rounded
+        return structure.unflatten(by_name.values())
 
     def read_state(self, opt_state: optax.OptState) -> Any:
         """Applies `attach` to the float weights in an optimizer state, or to plain parameters."""
@@ -340,7 +341,7 @@ class _Transform(NamedTuple):
 
         state = self._widen_state(state)
         weights = self.rounding.attach(state.float_params)
-        floats = map_weights(functools.partial(_choose_floats, state.step == 0), weights, params)
+        floats = _choose_floats(state.step == 0, weights, params)
         gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
         changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
         floats = optax.apply_updates(floats, changes)
@@ -389,20 +390,66 @@ def _widen(array: jax.Array) -> jax.Array:
     return array.astype(jnp.float32) if _is_narrow(array) else array
 
 
-def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) -> jax.Array:
-    """Returns the state's float weight, unless the user has replaced it before the first step."""
-    if not is_trainable(kept):
-        return _choose_unquantized(kept, parameter)
+def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others: Any) -> list[Any]:
+    """Maps a function over weights. Those that are rounded alike share a trace, or a stack."""
+
+    def without_name(weight: Trainable) -> Trainable:
+        if not isinstance(weight.rounding, Recipe):
+            return weight
+        return dataclasses.replace(weight, rounding=dataclasses.replace(weight.rounding, site=""))
+
+    return stacks.map_alike(function, [without_name(weight) for weight in weights], *others)
+
+
+def _choose_floats(is_first_step: jax.Array, weights: Any, params: optax.Params) -> optax.Params:
+    """Returns the state's floats, except for those that the user has replaced in `params`."""
+    leaves, structure = jax.tree.flatten(weights, is_trainable)
+    given = structure.flatten_up_to(params)
+    places = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
+    chosen = _choose_quantized(
+        is_first_step, [leaves[i] for i in places], [given[i] for i in places]
+    )
+    by_place = dict(zip(places, chosen, strict=True))
+    return structure.unflatten(
+        by_place[i] if i in by_place else _choose_unquantized(leaf, given[i])
+        for i, leaf in enumerate(leaves)
+    )
+
+
+def _choose_quantized(
+    is_first_step: jax.Array, weights: list[Trainable], params: list[jax.Array]
+) -> list[jax.Array]:
+    """Returns the state's float weights, unless the user has replaced them before the first step.
+
+    After `init`, the user may have loaded pretrained weights, or just quantized the weights. Only
+    rounding the state's floats tells these cases apart.
+    """
+    # These have the derivatives of the result, and vary over the same `shard_map` axes.
+    pairs = zip(weights, params, strict=True)
+    sources = [jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs]
+    kept, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
+    kept = branches.vary_like(kept, sources)
+
+    def choose(floats: list[jax.Array]) -> list[jax.Array]:
+        current = [dataclasses.replace(x, weight=y) for x, y in zip(weights, floats, strict=True)]
+        return _map_weights(functools.partial(_adopt, is_first_step), current, given)
+
+    # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
+    is_small = sum(x.size for x in kept) <= _MOST_ROUNDED_TWICE and all(map(stacks.is_whole, kept))
+    if is_small and accelerators.find_platform() == "gpu":
+        chosen = choose(kept)
+    else:
+        chosen = in_place.only_if(is_first_step, choose, kept)
+    return list(map(with_gradients_of, chosen, sources))
+
+
+@jax.jit
+def _adopt(is_first_step: jax.Array, kept: Trainable, parameter: jax.Array) -> jax.Array:
+    """In the first step, takes the elements of a parameter that are not the floats' rounding."""
     given = parameter.astype(kept.weight.dtype)
-
-    def choose_first() -> jax.Array:
-        # After `init`, the user may have quantized the weights, or loaded pretrained weights.
-        rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
-        is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
-        return jnp.where(is_rounded, kept.weight, given)
-
-    # Under `shard_map`, both branches must vary over the same axes, so each reads both arrays.
-    return jax.lax.cond(is_first_step, choose_first, lambda: jnp.where(True, kept.weight, given))
+    rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
+    is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
+    return jnp.where(is_first_step & ~is_rounded, given, kept.weight)
 
 
 def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:

@@ -9,8 +9,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from . import shards, surroundings
+from . import shards, stacks, surroundings
 from .surroundings import have_devices
+
+# Elements. Copying as many floats into a vector and back takes less time than starting a message.
+_LARGEST_PACKED = 2**14
+_FEWEST_REPEATS = 6  # of shapes, from which sharing their kernels saves compile time; see `split`
 
 
 def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) -> Any:
@@ -52,6 +56,18 @@ def map_packed(
     return map_vectors(move, tree)
 
 
+def map_small_packed(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
+    """``jax.tree.map`` of an elementwise exchange; small or equal arrays share a message."""
+    leaves, structure = jax.tree.flatten(tree)
+    groups = stacks.Groups(leaves)
+    arrays = groups.stack(leaves)
+    packed = map_vectors(move, [x if x.size <= _LARGEST_PACKED else None for x in arrays])
+    moved = [
+        move(x) if result is None else result for x, result in zip(arrays, packed, strict=True)
+    ]
+    return structure.unflatten(groups.unstack(moved))
+
+
 def map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
     """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector."""
     leaves, structure = jax.tree.flatten(tree)
@@ -74,7 +90,9 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
         return jnp.split(vector, starts[1:], axis=-1)
 
-    if sum(sizes) > np.iinfo(np.int32).max:  # more than the offsets below can count
+    # The offsets below have 32 bits, and their branch costs as much as a few kernels.
+    num_repeats = len(shapes) - len(set(shapes))
+    if sum(sizes) > np.iinfo(np.int32).max or num_repeats < _FEWEST_REPEATS:
         return list(map(_unpack, at_known_offsets(vector), shapes))
     starts = starts.astype(np.uint32)
 

@@ -1,13 +1,15 @@
 """Keeps one replica's NaN or infinite gradients from reaching the others."""
 
 import contextlib
+import contextvars
+import functools
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import optax
 
-from . import accumulation, chain_order, frozen, surroundings
+from . import accumulation, chain_order, frozen, stacks, surroundings
 
 # An optimizer state is "exposed" if gradients reach it before they are checked for NaN. This named
 # scope marks a check that follows such a state, so that `across_nodes` can find it in the jaxpr.
@@ -17,6 +19,8 @@ _ACCUMULATORS = (
     *(optax.TraceState, optax.EmaState, optax.FactoredState, optax.ApplyEvery),
     *(optax.MultiStepsState, optax.contrib.MuonState, optax.contrib.ScheduleFreeState),
 )
+# Inside `update_if_good`: the arrays that it has checked.
+_CHECKED = contextvars.ContextVar[tuple[Any, ...]]("checked_gradients", default=())
 
 
 def leave_out_bad(updates: Any) -> Any:
@@ -43,6 +47,9 @@ def leave_out_bad(updates: Any) -> Any:
             "or `local_steps` as the inner optimizer."
         )
         scope = jax.named_scope(AFTER_EXPOSED_STATE)
+    # Only the very same arrays need no second check: any transform in between could make a NaN.
+    if {*map(id, jax.tree.leaves(updates))} <= {*map(id, _CHECKED.get())}:
+        return updates
     with scope:
         return _zero_if_bad(updates)
 
@@ -57,8 +64,12 @@ def update_if_good(
 ) -> tuple[Any, Any]:
     """Runs an optimizer's update, with zeros in place of a non-finite gradient."""
     gradients = leave_out_bad(gradients)
-    with surroundings.guarded():
-        return optimizer.update(gradients, state, params, **extra_args)
+    token = _CHECKED.set(tuple(jax.tree.leaves(gradients)))
+    try:
+        with surroundings.guarded():
+            return optimizer.update(gradients, state, params, **extra_args)
+    finally:
+        _CHECKED.reset(token)
 
 
 def _find_exposed_state(states: Any) -> str | None:
@@ -102,9 +113,9 @@ def _zero_if_bad(updates: Any) -> Any:
     # the computation of their gradients if nothing else uses them.
     with_frozen = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
     updates = frozen.hide(updates)
-    # x - x is zero for finite x, and NaN otherwise. Summing it compiles to fewer kernels than
-    # `isfinite(x).all()`, and needs no temporary array of booleans.
-    finite = jnp.array([jnp.isfinite(jnp.sum(x - x)) for x in jax.tree.leaves(updates)], bool)
+    arrays = [jnp.asarray(x) for x in jax.tree.leaves(updates)]
+    groups = ([arrays[i] for i in group] for group in stacks.find_groups(arrays))
+    finite = jnp.array([_are_finite(group) for group in groups], bool)
 
     def all_by_scan(finite: jax.Array) -> jax.Array:
         # The initial carry comes from `finite`, since `shard_map` requires it to vary by replica.
@@ -117,3 +128,10 @@ def _zero_if_bad(updates: Any) -> Any:
     # constant as large as `updates` on GPUs.
     updates = jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
     return frozen.put_back(updates, with_frozen)
+
+
+def _are_finite(arrays: list[jax.Array]) -> jax.Array:
+    """Tells whether all elements of some arrays of one shape are finite, in a single reduction."""
+    # x - x is zero for finite x, and NaN otherwise. Summing it compiles to fewer kernels than
+    # `isfinite(x).all()`, and needs no temporary array of booleans.
+    return jnp.isfinite(jnp.sum(functools.reduce(jnp.add, (x - x for x in arrays))))

@@ -63,7 +63,8 @@ def _list_unguarded_callers() -> list[FrameType]:
     return _OUTSIDE_GUARD.get() or list(callers())
 
 
-def _is_for_nodes() -> bool:
+def is_for_nodes() -> bool:
+    """Whether `across_nodes` runs or examines the update that is being traced."""
     return are_nodes() or _IS_SURVEY.get()
 
 
@@ -75,14 +76,14 @@ def announce(axis_name: str | None) -> None:
 
 def _needs_agreement(should_skip: accumulation.ShouldSkip) -> bool:
     never_skips = should_skip is optax.skip_not_finite and is_guarded()
-    return not never_skips and not _is_for_nodes()
+    return not never_skips and not is_for_nodes()
 
 
 def _check_skips() -> None:
-    if not accumulation.may_skip_alone(_list_unguarded_callers(), not _is_for_nodes()):
+    if not accumulation.may_skip_alone(_list_unguarded_callers(), not is_for_nodes()):
         return
     remedy = "Remove `should_skip_update_fn`; non-finite gradients are already ignored."
-    if _is_for_nodes():
+    if is_for_nodes():
         raise ValueError(
             "`optax.MultiSteps` must not skip updates based on a node's local gradient, because "
             f"the other nodes would wait for the node that skipped. {remedy}"
@@ -96,7 +97,7 @@ def _check_skips() -> None:
 
 def log_outside_nodes(message: str) -> None:
     """Logs a risk once, unless the optimizer is inside `across_nodes`, which deals with it."""
-    if not _is_for_nodes():
+    if not is_for_nodes():
         log_once(message)
 
 

@@ -77,7 +77,7 @@ def find_input_factors(matrices: jax.Array, taps: int = 1) -> jax.Array:
 
 
 @functools.partial(
-    jax.jit, static_argnames=("quantizer", "layout", "convolution", "balances_inputs")
+    jax.jit, static_argnames=("quantizer", "layout", "convolution", "balances_inputs", "packs")
 )
 def round_rotated(
     parameter: jax.Array,
@@ -85,8 +85,12 @@ def round_rotated(
     layout: Layout,
     convolution: str,
     balances_inputs: bool,
+    packs: bool = True,
 ) -> Stored:
-    """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps."""
+    """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps.
+
+    Without `packs`, the result is only fit for `stored.all_numbers`, and not for products.
+    """
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
@@ -113,14 +117,16 @@ def round_rotated(
         rotation=rotation,
         convolution=convolution,
     )
-    return pack_for_training(stored, steps, matrices)
+    if packs:
+        return pack_for_training(stored, steps, matrices)
+    values = unpacked.replace(_times_steps(codes, steps))
+    return dataclasses.replace(stored, codes=values, numbers=matrices)
 
 
 def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Array) -> Stored:
     """Packs the codes of a weight with their steps; gradients go straight to `matrices`."""
     codes = stored.codes
-    values = codes.codes if steps is None else codes.codes * jnp.repeat(steps, GROUP, axis=-2)
-    numbers = dequantize(codes.replace(values))
+    numbers = dequantize(codes.replace(_times_steps(codes.codes, steps)))
     if stored.smoothing is not None:
         # Back to the basis of `matrices`. Only gradients are multiplied by these numbers, so
         # the default precision is enough, which unlike `from_code_basis` uses tensor cores.
@@ -130,3 +136,8 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
     bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
     packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))
     return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))
+
+
+def _times_steps(codes: jax.Array, steps: jax.Array | None) -> jax.Array:
+    """Multiplies codes ``[..., in, out]`` by the steps of their groups, if they have any."""
+    return codes if steps is None else codes * jnp.repeat(steps, GROUP, axis=-2)

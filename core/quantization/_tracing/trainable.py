@@ -54,8 +54,11 @@ class Recipe:
     edition: Edition = CURRENT_EDITION.in_files
     balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
 
-    def round(self, weight: jax.Array, clips: Params) -> Stored:
-        """Returns the codes, with gradients for the weight and its clips."""
+    def round(self, weight: jax.Array, clips: Params, *, for_products: bool = True) -> Stored:
+        """Returns the codes, with gradients for the weight and its clips.
+
+        Codes that are not `for_products` are only dequantized, so they are never packed.
+        """
         if isinstance(self.quantizer, Stepped):
             rounder = functools.partial(
                 rotation.round_rotated,
@@ -63,10 +66,12 @@ class Recipe:
                 layout=self.layout,
                 convolution=self.convolution,
                 balances_inputs=self.balances_inputs,
+                packs=for_products,
             )
             stored = sharding.like_weight(rounder, weight)
         else:
-            stored = weights.round_weight(weight, clips, self.quantizer, self.layout, self.packs)
+            packs = self.packs and for_products
+            stored = weights.round_weight(weight, clips, self.quantizer, self.layout, packs)
         return dataclasses.replace(
             stored, activation=self.activation, site=self.site, edition=self.edition
         )

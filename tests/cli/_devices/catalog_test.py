@@ -8,7 +8,7 @@ from gossamer.cli._devices import catalog, comparison
 
 from . import stand_ins
 
-ON_NODES = "diloco", "muloco", "sparse_adamw", "dpsgd", "low_rank_adamw"
+ON_NODES = "diloco", "muloco", "sparse_adamw", "dpsgd", "low_rank_adamw", "three_transforms"
 CASES = [(name, 1) for name in catalog.CHECKS] + [(name, 4) for name in ON_NODES]
 
 

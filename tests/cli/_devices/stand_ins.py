@@ -7,6 +7,7 @@ import jax
 import jax.numpy as jnp
 from jax._src.interpreters import mlir
 
+from gossamer.core.jax_tools import accelerators
 from gossamer.core.kernels import calls
 
 PRODUCTS = jax.lax.dot_general_p, jax.lax.conv_general_dilated_p
@@ -57,6 +58,7 @@ def changing_operands(primitives, change):
         mock.patch.dict(rules),
         mock.patch.object(calls, "register", return_value=False),
         mock.patch.object(jax.lax, "platform_dependent", as_on_a_gpu),
+        mock.patch.object(accelerators, "find_platform", return_value="gpu"),
     ):
         for primitive in primitives:
             replace_rule(primitive)

@@ -224,15 +224,15 @@ def test_low_precision_parameters_travel_in_their_dtype():
     run = learners.parallelize(one_update(transform), 4, engine="shard_map")
     text = str(jax.make_jaxpr(run)(tree, tree, state))
     permutes = [line for line in text.splitlines() if "= ppermute[" in line]
-    assert len(permutes) == 2 * len(SHAPES)
+    assert len(permutes) == 2
     assert all(":bf16[" in line for line in permutes)
 
 
 @pytest.mark.sampled(0)
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("engine", ENGINES)
-def test_old_weights_travel_as_one_message_on_devices(engine, order):
-    """AWC packs the arrays of each dtype; the bits are those of unpacked ones."""
+def test_small_arrays_travel_as_one_message_on_devices(engine, order):
+    """The arrays of each dtype are packed; the bits are those of unpacked ones."""
     transform = gossip.mix(topology.ring(4), order=order)
     x, u = (
         {"wide": random_tree(seed, 4), "narrow": random_tree(seed, 4, jnp.bfloat16)}
@@ -242,7 +242,7 @@ def test_old_weights_travel_as_one_message_on_devices(engine, order):
     run = learners.parallelize(one_update(transform), 4, engine=engine)
     if engine != "vmap":
         permutes = str(jax.make_jaxpr(run)(x, u, state)).count("= ppermute[")
-        assert permutes == 2 * (2 if order == "awc" else 2 * len(SHAPES))
+        assert permutes == 2 * 2
     simulated, _ = learners.parallelize(one_update(transform), 4)(x, u, state)
     assert_trees_equal(run(x, u, state)[0]["wide"], simulated["wide"])
 

@@ -10,6 +10,7 @@ from gossamer.core import learners
 from gossamer.core.gradient_compression import sparsification
 from gossamer.core.gradient_compression.error_feedback import error_feedback
 from gossamer.core.gradient_compression.selection import CHUNKWISE, SORTED
+from gossamer.core.jax_tools import jaxprs
 from gossamer.core.training import loop
 
 N, SIZE, RATE = 4, 120, 6.0
@@ -64,6 +65,21 @@ def test_local_top_k_gathers_the_choices_of_all():
     np.testing.assert_allclose(mean[0], sent.mean(0), rtol=1e-6, atol=1e-7)
     np.testing.assert_array_equal(rest, x - sent)
     assert SIZE / RATE < np.count_nonzero(mean[0]) <= N * SIZE / RATE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["local_top_k", "clt_k", "gtop_k", "global_top_k", "random_k"])
+def test_no_scatter_adds_twice_to_one_element(name):
+    """A GPU would add in any order, so that each replica rounded the mean differently."""
+
+    def mean(x):
+        return getattr(sparsification, name)().reduce([x], [RATE], (), 0, "learner").mean
+
+    program = jax.make_jaxpr(mean, axis_env=[("learner", N)])(draws()[0]).jaxpr
+    scatters = [x for x in jaxprs.walk(program) if x.primitive is jax.lax.scatter_add_p]
+    assert scatters
+    # One replica selects SIZE / RATE distinct elements.
+    assert {x.invars[2].aval.size for x in scatters} == {SIZE / RATE}
 
 
 def test_global_top_k_knows_the_mean():

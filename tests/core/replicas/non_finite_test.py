@@ -86,3 +86,33 @@ def test_across_nodes_protects_the_state(fresh_log):
 def test_simulated_replicas_that_could_fall_out_of_step_are_logged(fresh_log):
     trace(optax.apply_if_finite(gossamer.dpsgd(ADAM, RING), 5))
     assert "stays out of step" in fresh_log.text
+
+
+def spoil_on_replica_one():
+    def spoil(updates, _):
+        factor = jax.numpy.where(jax.lax.axis_index("learner") == 1, np.nan, 1.0)
+        return updates | {"bias": updates["bias"].at[0].multiply(factor)}
+
+    return optax.stateless(spoil)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("spoils_gradients", [False, True])
+def test_a_nan_that_the_inner_optimizer_makes_reaches_no_replica(spoils_gradients):
+    links = [gossamer.scalecom(1), optax.sgd(1.0)]
+    links.insert(0 if spoils_gradients else 2, spoil_on_replica_one())
+    tx = gossamer.dpsgd(optax.chain(*links), RING)
+    step = jax.vmap(lambda x: tx.update(x, tx.init(x), x)[0], axis_name="learner")
+    # One of the four replicas contributes nothing, in any array.
+    for updates in jax.jit(step)(WEIGHTS).values():
+        np.testing.assert_allclose(np.mean(updates, 0), -0.75, rtol=1e-6)
+
+
+@pytest.mark.slow
+def test_nested_transforms_check_the_same_gradients_once():
+    def count_checks(inner):
+        tx = gossamer.dpsgd(inner, RING)
+        step = jax.vmap(lambda x: tx.update(x, tx.init(x), x), axis_name="learner")
+        return str(jax.make_jaxpr(step)(WEIGHTS)).count("is_finite")
+
+    assert count_checks(gossamer.sparse_adamw(0.1)) == count_checks(ADAM) > 0

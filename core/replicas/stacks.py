@@ -1,0 +1,111 @@
+"""Processes arrays of equal type as one stack, so that a GPU or TPU launches few kernels.
+
+A model has many layers but few shapes. An operation that a transform repeats for each layer is
+compiled and launched once for each shape if the layers are stacked. Stacking costs a copy, so it is
+left out where it would not pay: on CPUs, for large arrays, and for sharded ones.
+"""
+
+import collections
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from ..jax_tools import accelerators
+from . import surroundings
+
+# Elements. An H100 takes about 5 microseconds to copy as many floats, the time of two launches.
+_LARGEST_STACKED = 2**21
+# Elements of a whole stack. This bounds its temporary arrays to 256 MB each.
+_LARGEST_STACK = 2**26
+
+
+class Groups:
+    """Divides items, which are pytrees of arrays, into groups that can be stacked.
+
+    Args:
+        items: one pytree for each layer.
+        labels: a value for each item. Only items with equal labels share a group.
+    """
+
+    def __init__(self, items: Sequence[Any], labels: Sequence[Hashable] | None = None):
+        self._labels = labels
+        if accelerators.find_platform() == "cpu":  # It has no launches, and shares equal kernels.
+            self._indices = [[index] for index in range(len(items))]
+        else:
+            self._indices = find_groups(items, labels)
+
+    def stack(self, items: Sequence[Any]) -> list[Any]:
+        """Returns one pytree for each group; only groups of several items get a leading axis."""
+
+        def stack_group(first: Any, *others: Any) -> Any:
+            return jax.tree.map(lambda *x: jnp.stack(x), first, *others) if others else first
+
+        return [stack_group(*(items[i] for i in group)) for group in self._indices]
+
+    def map(self, function: Callable[..., Any], *stacks: Sequence[Any]) -> list[Any]:
+        """Applies a function of single items to results of `stack`, and returns stacks.
+
+        If there are labels, the function gets the group's label as its last argument.
+        """
+
+        def map_group(group: list[int], *arguments: Any) -> Any:
+            label = () if self._labels is None else (self._labels[group[0]],)
+
+            def of_item(*arguments: Any) -> Any:
+                return function(*arguments, *label)
+
+            return (of_item if len(group) == 1 else jax.vmap(of_item))(*arguments)
+
+        return [map_group(*row) for row in zip(self._indices, *stacks, strict=True)]
+
+    def unstack(self, stacks: Sequence[Any]) -> list[Any]:
+        """Undoes `stack`."""
+        items = {}
+        for group, stack in zip(self._indices, stacks, strict=True):
+            if len(group) == 1:
+                items[group[0]] = stack
+                continue
+            arrays, structure = jax.tree.flatten(stack)
+            rows = zip(*map(jnp.unstack, arrays), strict=True)
+            items.update(zip(group, map(structure.unflatten, rows), strict=True))
+        return [items[i] for i in range(len(items))]
+
+
+def map_alike(function: Callable[..., Any], *columns: Sequence[Any]) -> list[Any]:
+    """Returns ``list(map(function, *columns))``, with one call for each group of equal types."""
+    groups = Groups(list(zip(*columns, strict=True)))
+    return groups.unstack(groups.map(function, *map(groups.stack, columns)))
+
+
+def find_groups(items: Sequence[Any], labels: Sequence[Hashable] | None = None) -> list[list[int]]:
+    """Groups the indices of small, unsharded items by type and label; other items stay alone."""
+    labels = [None] * len(items) if labels is None else labels
+    groups = collections.defaultdict(list)
+    counts = collections.Counter[Hashable]()
+    for index, (item, label) in enumerate(zip(items, labels, strict=True)):
+        arrays, structure = jax.tree.flatten(item)
+        size = max((array.size for array in arrays), default=0)
+        if not 0 < size <= _LARGEST_STACKED or not all(map(is_whole, arrays)):
+            groups[index].append(index)
+            continue
+        kind = label, structure, *map(jax.typeof, arrays)
+        groups[kind, counts[kind] // (_LARGEST_STACK // size)].append(index)
+        counts[kind] += 1
+    return list(groups.values())
+
+
+def is_whole(array: jax.Array) -> bool:
+    """Tells whether an array is known to lie on one device, as inside ``jax.shard_map``.
+
+    Joining arrays that are sharded in different ways would move them between devices. Under
+    `across_nodes`, no array counts: it also follows each array separately through the optimizer.
+    """
+    if surroundings.is_for_nodes():
+        return False
+    mesh = jax.sharding.get_abstract_mesh()
+    mesh = jax.typeof(array).sharding.mesh if mesh.empty else mesh
+    if mesh.empty:  # `jax.jit` may still be given shardings.
+        return jax.device_count() == 1
+    return all(size == 1 or axis in mesh.manual_axes for axis, size in mesh.shape.items())
