@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from ..core import spellings
 from ..core.files import locks, own_files, whole_file
+from ..core.guards import extras
 from ..core.guards.texts import show
 from ..core.runs.progress import Amount
 from ._parsing import parse
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
 
 DESCRIPTION = """Train an image classifier on four simulated nodes with dense all-reduce, ScaleCom,
 gossip, and DiLoCo with 4-bit quantization-aware training (QAT). Compare accuracy, traffic and model
-size, then transcribe a recording. It downloads nothing, and takes about a minute on two cores.
+size. With the extra `speech`, then transcribe a recording. It downloads nothing, and takes about a
+minute on two cores.
 
 examples:
   gossamer quickstart
@@ -61,8 +63,12 @@ def main(words: list[str]) -> int:
         show(f"\n{report.for_terminal(results)}")
 
         show("\n2. Transcribing a recording with the bundled 4-bit RNN-T:\n")
-        transcript = _transcribe()
-        show(transcript)
+        try:
+            transcript = _transcribe()
+            show(transcript)
+        except extras.MissingExtraError as error:
+            transcript = None
+            show(f"Skipped, since {error}")
 
         page = report.render(results, transcript, shlex.join(["gossamer", "quickstart", *words]))
         for result in results:

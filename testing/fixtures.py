@@ -1,8 +1,7 @@
 """Pytest fixtures with simulated devices and tiny speech data; list this in `pytest_plugins`."""
 
-import functools
-import importlib.resources
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import jax
@@ -10,11 +9,13 @@ import numpy as np
 import pytest
 
 from .. import speech
+from ..speech import features
 from .simulation import simulate_devices
 
 _NODES, _DEVICES_OF_A_NODE = 2, 4
-_DIGITS = "12345678"  # one for each device
-_SAMPLE_RATE = 8000  # Hz
+# A batch of bundled telephone prompts. It is stored, since reading audio needs the extra `speech`.
+_SPOKEN_DIGITS = Path(__file__).with_name("spoken_digits.npz")
+_VOCABULARY_SIZE = 15  # the blank, and the letters of "one" to "eight"
 
 
 def pytest_configure() -> None:
@@ -39,9 +40,8 @@ def simulated_mesh(session_mesh: jax.sharding.Mesh) -> Iterator[jax.sharding.Mes
 @pytest.fixture
 def speech_batch() -> dict[str, np.ndarray]:
     """Eight spoken digits at 8 kHz, padded as `speech.batches` does, without a device axis."""
-    return next(
-        speech.batches(_open_digits(), batch_size=len(_DIGITS), num_buckets=1, shuffle=False)
-    )
+    with np.load(_SPOKEN_DIGITS) as arrays:
+        return dict(arrays)
 
 
 @pytest.fixture
@@ -50,21 +50,10 @@ def tiny_transducer(speech_batch: dict[str, np.ndarray]) -> tuple[Any, Any]:
     config = speech.TransducerConfig(
         encoder_layers=1, encoder_size=8, embedding_size=8, predictor_size=8, joiner_size=8
     )
-    model = speech.Transducer(config, len(_open_digits().vocabulary))
+    model = speech.Transducer(config, _VOCABULARY_SIZE)
 
     def initialize(batch: dict[str, Any]) -> Any:
-        inputs = speech.features.extract(batch["waveform"])
+        inputs = features.extract(batch["waveform"])
         return model.init(jax.random.key(0), *inputs, batch["labels"])
 
     return model, jax.jit(initialize)(speech_batch)
-
-
-@functools.cache
-def _open_digits() -> "speech.Corpus":
-    """Reads some of the bundled telephone prompts, and writes nothing to the cache folder."""
-    folder = importlib.resources.files(speech) / "prompts/digits"
-    examples = [
-        {"speech": speech.audio.read(f"{folder}/{digit}.flac", _SAMPLE_RATE), "text": digit}
-        for digit in _DIGITS
-    ]
-    return speech.open_data({"train": examples}, source_rate=_SAMPLE_RATE)

@@ -29,7 +29,7 @@ def for_terminal(results: Sequence[Result]) -> str:
     return "\n".join([table, "", *notes])
 
 
-def render(results: Sequence[Result], transcript: str, command: str) -> str:
+def render(results: Sequence[Result], transcript: str | None, command: str) -> str:
     """Returns the page; the first result is that of dense training, the last is in four bits."""
     dense, small = results[0], results[-1]
     train, development, held_out = (len(split.labels) for split in training.read_splits())
@@ -46,11 +46,7 @@ def render(results: Sequence[Result], transcript: str, command: str) -> str:
             page.lead("Evaluated on the validation set, with the average of the nodes' weights."),
             page.image(curves, "Validation loss and accuracy against steps and bytes sent"),
         ),
-        page.section(
-            "Speech-to-text",
-            page.lead("The bundled 4-bit RNN-T's transcript of a telephone prompt:"),
-            page.markup("<p>“{}”</p>", transcript),
-        ),
+        "" if transcript is None else _show_transcript(transcript),
         page.section("Training script", page.markup("<pre>{}</pre>", program)),
         title="Quickstart",
         topic="quickstart",
@@ -73,6 +69,14 @@ def render(results: Sequence[Result], transcript: str, command: str) -> str:
             }
         ),
         footer=[page.command_line(command), page.markup("<p>Images: {}.</p>", ATTRIBUTION)],
+    )
+
+
+def _show_transcript(transcript: str) -> page.Markup:
+    return page.section(
+        "Speech-to-text",
+        page.lead("The bundled 4-bit RNN-T's transcript of a telephone prompt:"),
+        page.markup("<p>“{}”</p>", transcript),
     )
 
 

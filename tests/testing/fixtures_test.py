@@ -55,6 +55,22 @@ def test_asking_too_late_names_the_remedy():
 
 
 @pytest.mark.slow
+def test_the_stored_batch_is_what_the_loader_makes_of_the_prompts(speech_batch, tiny_transducer):
+    """To store it anew, pass `made` to `np.savez_compressed` as keywords."""
+    folder = Path(speech.__file__).with_name("prompts") / "digits"
+    examples = [
+        {"speech": speech.audio.read(folder / f"{digit}.flac", 8000), "text": digit}
+        for digit in "12345678"
+    ]
+    corpus = speech.open_data({"train": examples}, source_rate=8000)
+    made = next(speech.batches(corpus, batch_size=8, num_buckets=1, shuffle=False))
+    assert speech_batch.keys() == made.keys()
+    for name, array in made.items():
+        np.testing.assert_array_equal(speech_batch[name], array, strict=True)
+    assert tiny_transducer[0].vocabulary_size == len(corpus.vocabulary)
+
+
+@pytest.mark.slow
 def test_the_tiny_transducer_reads_the_spoken_digits(speech_batch, tiny_transducer):
     model, variables = tiny_transducer
 
