@@ -112,7 +112,7 @@ def python(tmp_path_factory):
         succeed(found.stdout.strip(), "-m", "venv", "--without-pip", folder / "env")
         install_colabs_versions(folder / "env")
         build_wheel(folder / "source", folder)
-        run_first_cell(FOLDER / "images.ipynb", python)
+        run_first_cell(FOLDER / "check.ipynb", python)
         yield python
 
 
@@ -133,12 +133,14 @@ def test_programs_compile_for_a_t4(python, tmp_path, monkeypatch):
     succeed(python, script, "--gpu", "T4", *T4_PROGRAMS, cwd=tmp_path)
 
 
-def installs_onnx(path):
-    return "[pretrained]" in read_first_cell(path)
+def replaces_protobuf(path):
+    return any(f"[{extra}]" in read_first_cell(path) for extra in ("datasets", "pretrained"))
 
 
-# It comes last, since onnx replaces the protobuf with which the other notebooks must work.
-@pytest.mark.parametrize("path", sorted(NOTEBOOKS, key=installs_onnx), ids=lambda path: path.stem)
+# These come last, since the other notebooks must work with Colab's protobuf.
+@pytest.mark.parametrize(
+    "path", sorted(NOTEBOOKS, key=replaces_protobuf), ids=lambda path: path.stem
+)
 def test_notebook_runs(path, python, tmp_path, request):
     if has_extra(path):
         succeed(python, "-m", "pip", "uninstall", "--yes", "gossamer", cwd=tmp_path)

@@ -17,6 +17,7 @@ from typing import Any
 
 # One that can install elsewhere, since version 22.3.
 HAS_PIP = "import pip; assert [int(x) for x in pip.__version__.split('.')[:2]] >= [22, 3]"
+PIP = "pip>=22.3"  # With a bound, since CI lets uv choose the lowest versions.
 QUIET = ("--disable-pip-version-check", "--no-input")
 UV = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
 SECTIONS = ("global", "install", ":env:")  # of pip's configuration; a later one wins
@@ -31,10 +32,10 @@ def main(arguments: list[str]) -> int:
     print("Installing uv, which installs the rest ...", flush=True)
     if run(*pip, "install", "--quiet", "--no-deps", "--no-compile", "uv"):
         print(f"Installing {' '.join(arguments)} ...", flush=True)
-        if run(*UV, *configured(pip), "pip", *arguments):
+        if run(*UV, *configured(pip), PIP, *arguments):
             return 0
     print("Installing by pip, which may take some minutes ...", flush=True)
-    return 0 if run(*pip, "install", "pip", *arguments) else 1
+    return 0 if run(*pip, "install", PIP, *arguments) else 1
 
 
 def find_pip() -> list[str]:
