@@ -48,7 +48,7 @@ class Arguments(ModelOptions, Options):
     """Model and runtime options."""
 
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
-    """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
+    """Audio files (WAV, FLAC, Ogg, MP3, M4A, AMR, WMA, video and others), folders to
     search for them, or `-` for standard input."""
     example: bool = False
     """Transcribe a bundled telephone prompt, by default with `english`, which needs no download."""

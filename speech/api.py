@@ -10,10 +10,11 @@ from typing import Any, BinaryIO, Literal, get_args
 
 import numpy as np
 
+from ..core.audio import reading, tracks
 from ..core.files import whole_file
 from ..core.guards import user_warnings
 from . import families
-from .audio import channel_choice, reading, tracks
+from .audio import channel_choice
 from .config import default_model
 from .pipeline import formats, inputs
 from .pipeline.engine import Engine, Result

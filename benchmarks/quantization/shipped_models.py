@@ -27,10 +27,10 @@ import soundfile
 import gossamer
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.cli import quantize
+from gossamer.core.audio import reading
 from gossamer.core.files import table_file
 from gossamer.core.quantization.standalone import _answers, _sources
 from gossamer.core.quantization.standalone._sounds import WAVEFORM, SoundReader
-from gossamer.speech.audio import reading
 from gossamer.speech.scoring.word_error import word_error_rate
 
 RATE = 16_000

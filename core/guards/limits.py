@@ -14,7 +14,7 @@ NUMBERS = 20_000_000  # cells of a table of measurements
 DIGITS = 100  # consecutive ones, in numeric files
 SAMPLE_RATES = 1_000, 1_000_000  # Hz, of recordings
 MODEL_RATES = 1_000, 96_000  # Hz, of a recognizer's input
-HOURS = 200  # of a recording that ffmpeg decodes
+HOURS = 200  # of a recording that FFmpeg decodes
 UNPACKED = 64_000_000, 100  # decompressed size: a base in bytes, plus a multiple of bytes read
 
 # Of the server. Its options change the first three.

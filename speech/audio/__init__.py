@@ -1,5 +1,5 @@
-"""Audio files and waveforms: reading, resampling, cutting at pauses, and batching."""
+"""Waveforms: reading, choosing channels, cutting at pauses, and batching."""
 
-from .reading import AudioError as AudioError
-from .reading import read as read
-from .reading import stream as stream
+from ...core.audio.reading import AudioError as AudioError
+from ...core.audio.reading import read as read
+from ...core.audio.reading import stream as stream

@@ -8,9 +8,9 @@ from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
+from ...core.audio import containers
+from ...core.audio.reading import MAX_SECONDS
 from .. import audio
-from ..audio import containers
-from ..audio.reading import MAX_SECONDS
 
 _FULL_SCALE = 32768  # of 16-bit samples
 

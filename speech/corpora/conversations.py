@@ -14,11 +14,11 @@ import pathlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
+from ...core.audio import sphere
+from ...core.audio.reading import AudioError
 from ...core.files import folder_walk, whole_file
 from ...core.guards import extras, texts
 from ...core.guards.paths import as_bytes
-from ..audio import sphere
-from ..audio.reading import AudioError
 from ..text import normalize
 
 with extras.needed("speech"):

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from ..audio import reading
+from ...core.audio import reading
 from ..config.run import DataConfig
 from ..text import Vocabulary, normalize, remove_marks
 from . import records

@@ -17,9 +17,9 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from ...core.audio import suffixes
 from ...core.files import folder_walk, table_file, table_source, text_file
 from ...core.files.table_rules import CURRENT_RULES, TableRules, fold_split
-from ..audio import suffixes
 from . import lhotse_cuts
 
 Columns = dict[str, Any]  # by name, without empty ones

@@ -27,6 +27,7 @@ with extras.needed("export"):
 CODE = (
     "__init__.py",
     "core/__init__.py",
+    "core/audio",
     "core/files/__init__.py",
     "core/files/folder_walk.py",
     "core/files/locks.py",

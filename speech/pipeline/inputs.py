@@ -13,14 +13,13 @@ from typing import Any, BinaryIO, NamedTuple, cast
 
 import numpy as np
 
+from ...core.audio import joined_files, ogg_chains, suffixes, tracks
+from ...core.audio.blocks import Sequential
+from ...core.audio.file_bytes import MAX_STRAY_BYTES
+from ...core.audio.reading import convert
 from ...core.files import folder_walk
 from ...core.guards import extras, texts, user_warnings
 from .. import audio
-from ..audio import joined_files, ogg_chains, suffixes, tracks
-from ..audio.blocks import Sequential
-from ..audio.containers import check_link
-from ..audio.file_bytes import MAX_STRAY_BYTES
-from ..audio.reading import convert
 from . import terminal
 
 with extras.needed("speech"):
@@ -134,8 +133,8 @@ def open_file(
 ) -> list[Iterator[np.ndarray]]:
     """Opens the rest of a binary file as `open_tracks` opens a path; errors call it `name`.
 
-    It is copied to a temporary file first, since decoders seek, and ffmpeg needs a path. The copy
-    loses its name once the tracks are open, and its space when they are closed.
+    It is copied to a temporary file first, since decoders seek. The copy loses its name once the
+    tracks are open, and its space when they are closed.
     """
     if not isinstance(file.read(0), bytes):
         raise audio.AudioError(f"{name}: is open as text; open it with the mode 'rb'.")
@@ -295,7 +294,11 @@ def _follow_links(
             link.seek(0)
         with Sequential(cast(Any, link)) as sound:
             channels = channels or sound.channels
-            check_link(path, number, sound, sound.samplerate, channels)  # each is resampled
+            if sound.channels != channels:
+                raise audio.AudioError(
+                    f"{path}: its stream {number} has {sound.channels} channel(s), and its first "
+                    f"{channels}; leave out `--stream`."
+                )
             for block in convert(path, sound, sample_rate, size=terminal.PIECE):
                 yield block
                 if link.is_dry and _BLOCK_CODECS.search(sound.subtype):

@@ -114,7 +114,7 @@ class _Server(uvicorn.Server):
     """A server whose end no client can put off.
 
     uvicorn's own deadline only cancels tasks. The process would still wait for its threads, and
-    neither the engine nor ffmpeg can be interrupted.
+    the engine cannot be interrupted.
     """
 
     def __init__(self, config: uvicorn.Config, shutdown_timeout: float):

@@ -2,7 +2,7 @@
 
 Python's warnings belong to the whole process, and each is shown only once. A server has to tell
 every client of its own. So while `route_warnings` is active, a warning goes to the list that
-`collect` has opened in the same task or thread. So does a message of the logger `gossamer.speech`.
+`collect` has opened in the same task or thread. So does a logged message about an upload.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ def route_warnings() -> Iterator[None]:
                 show_in_log(message, category, filename, *others)
 
         warnings.showwarning = show
-        logger = logging.getLogger("gossamer.speech")
+        logger = logging.getLogger("gossamer")
         logger.addFilter(_tell_instead_of_logging)
         try:
             yield
@@ -50,7 +50,9 @@ def route_warnings() -> Iterator[None]:
 
 
 def _tell_instead_of_logging(record: logging.LogRecord) -> bool:
-    """Tells the current request's client; returns whether there is none, so that it is logged."""
+    """Tells the current request's client of its upload; returns whether to log instead."""
+    if UPLOAD_PREFIX not in record.getMessage():  # it may name paths of the server
+        return True
     tell(record.getMessage().removeprefix("gossamer: "))
     return _collected.get(None) is None
 

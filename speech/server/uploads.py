@@ -16,9 +16,9 @@ from typing import IO
 
 import numpy as np
 
+from ...core.audio import containers, duration, reading, tracks
+from ...core.audio.blocks import BLOCK, MOST_FRAMES, AudioError, OpenRecording
 from ...core.guards import limits
-from ..audio import containers, reading, tracks
-from ..audio.blocks import BLOCK, MOST_FRAMES, AudioError, OpenRecording
 from . import notices
 from .errors import ApiError, ClientGoneError
 from .settings import Limits
@@ -26,14 +26,13 @@ from .space import Claim
 
 _MEMORY_BYTES = 4_000_000  # of samples, about a minute at 16 kHz; more go to a temporary file
 _SAMPLE_BYTES = np.dtype(np.float32).itemsize
-_FFMPEG_BYTES_PER_SECOND = 2 * 48_000  # at which `open_audio` stops ffmpeg's output for an upload
-
-# The room that ffmpeg gets at first, in seconds of sound, and its growth if that is too little.
-# Most requests are shorter. The attempts that fail decode at most 4/3 of a longer one in vain.
-_FIRST_SECONDS, _GROWTH = 120.0, 4
 
 # The only temporary files with a name, which would outlive a process that ends at once.
 _copies: set[Path] = set()
+
+
+class _TooLongError(Exception):
+    """An upload holds more sound than is allowed."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,9 +71,9 @@ class Sound:
 
 
 def count_most_bytes(bounds: Limits, sample_rate: int) -> int:
-    """Counts the temporary bytes of the largest request: upload, copy, ffmpeg's output, samples."""
+    """Counts the temporary bytes of the largest request: the upload, its copy, and samples."""
     sample_bytes = math.ceil(bounds.max_seconds * sample_rate) * _SAMPLE_BYTES
-    return 2 * bounds.max_bytes + _count_ffmpeg_bytes(bounds.max_seconds) + sample_bytes
+    return 2 * bounds.max_bytes + sample_bytes
 
 
 def remove_copies() -> None:
@@ -103,13 +102,11 @@ def decode(
     """
     with _copy(upload, claim) as path, contextlib.ExitStack() as on_error:
         samples = on_error.enter_context(tempfile.SpooledTemporaryFile(_MEMORY_BYTES))
-        upload_bytes = claim.num_bytes
 
         def decode_track(number: int | None) -> Track:
             start, num_channels = samples.tell(), 1
-            claim.resize(upload_bytes + start)  # ffmpeg's output for the last track is gone
             seconds_left = max_seconds - start / _SAMPLE_BYTES / sample_rate
-            with _open(path, number, seconds_left, claim) as file:
+            with containers.open_audio(path, audio_stream=number, is_upload=True) as file:
                 for block in _read(path, file, sample_rate, seconds_left):
                     if gone.done():
                         raise ClientGoneError
@@ -122,7 +119,7 @@ def decode(
             with notices.collect() as warnings:
                 decoded = tracks.open_each(path, decode_track, is_upload=True)
             _check_channels(path, sum(track.num_channels for track in decoded))
-        except containers.TooLongError:
+        except _TooLongError:
             raise ApiError(
                 413,
                 f"file: has more than {max_seconds:g} s of sound, summed over its channels; send "
@@ -142,7 +139,7 @@ def decode(
 
 @contextlib.contextmanager
 def _copy(upload: IO[bytes], claim: Claim) -> Iterator[Path]:
-    """Moves an upload to a temporary file with a name, since ffmpeg needs a path."""
+    """Moves an upload to a temporary file with a name, since the reader needs a path."""
     upload_bytes = claim.num_bytes
     # Until the upload is closed, it and its copy both take room.
     claim.grow(upload_bytes)
@@ -159,37 +156,6 @@ def _copy(upload: IO[bytes], claim: Claim) -> Iterator[Path]:
             _copies.discard(path)
 
 
-@contextlib.contextmanager
-def _open(
-    path: Path, audio_stream: int | None, max_seconds: float, claim: Claim
-) -> Iterator[OpenRecording]:
-    """Opens a track of an upload, with a claim on all that ffmpeg may write for it.
-
-    That size is not known beforehand, and claiming the most for each file would leave room for only
-    a few requests. So ffmpeg gets little room at first, and more whenever that was not enough.
-    """
-    upload_bytes, seconds = claim.num_bytes, min(_FIRST_SECONDS, max_seconds)
-    with contextlib.ExitStack() as stack:
-        while True:
-            claim.resize(upload_bytes + _count_ffmpeg_bytes(seconds))
-            try:
-                track = containers.open_audio(
-                    path, audio_stream=audio_stream, upload_seconds=seconds
-                )
-                file = stack.enter_context(track)
-                break
-            except containers.TooLongError:
-                if seconds == max_seconds:
-                    raise
-                seconds = min(_GROWTH * seconds, max_seconds)
-        yield file
-
-
-def _count_ffmpeg_bytes(seconds: float) -> int:
-    """Counts the bytes after which ffmpeg is stopped; it gets a second more than is allowed."""
-    return math.ceil((seconds + 1) * _FFMPEG_BYTES_PER_SECOND)
-
-
 def _check_channels(path: Path, num_channels: int) -> None:
     if num_channels > limits.UPLOAD_CHANNELS:
         raise AudioError(
@@ -200,15 +166,18 @@ def _check_channels(path: Path, num_channels: int) -> None:
 def _read(
     path: Path, file: OpenRecording, sample_rate: int, max_seconds: float
 ) -> Iterator[np.ndarray]:
-    """Yields blocks ``[samples, channels]``; raises `TooLongError` as early as it is known."""
+    """Yields blocks ``[samples, channels]``; raises `_TooLongError` as early as it is known."""
     _check_channels(path, file.channels)
     # The length of an MP3 file may be an estimate, and a stream has none.
     is_known = file.frames < MOST_FRAMES and file.format != "MP3"
     if is_known and file.frames * file.channels > max_seconds * file.samplerate:
-        raise containers.TooLongError
+        raise _TooLongError
+    # The duration that such a file claims may be rounded up.
+    if not is_known and (duration.estimate_seconds(path, is_upload=True) or 0) > max_seconds + 1:
+        raise _TooLongError
     num_values = 0
     for block in reading.convert(path, file, sample_rate):
         num_values += block.size
         if num_values > max_seconds * sample_rate:
-            raise containers.TooLongError
+            raise _TooLongError
         yield block

@@ -6,6 +6,7 @@ from pathlib import Path
 import jax
 import numpy as np
 
+from ...audio import suffixes
 from ...files import folder_walk, images, text_file
 from . import _array_samples, _batching, _text_samples
 from ._batching import Samples
@@ -16,7 +17,6 @@ from ._texts import TextReader
 
 _MOST_IMAGES = 96
 _SOUND_SECONDS = 20  # that are read of a recording: the frames of one batch
-_SOUND_SUFFIXES = ".wav", ".flac", ".ogg", ".opus", ".mp3"
 _KINDS = {
     TextReader: "a file with a text on each line, a table of texts",
     ImageReader: "a folder of images",
@@ -63,13 +63,13 @@ def _describe(source: Source) -> str:
     return f"{_KINDS[type(source.reader)]}, or {arrays}"
 
 
-def _list_files(path: Path, suffixes: tuple[str, ...], kind: str) -> list[Path]:
+def _list_files(path: Path, extensions: tuple[str, ...], kind: str) -> list[Path]:
     visible = [file for file in folder_walk.list_files(path) if not file.name.startswith(".")]
-    files = [file for file in visible if file.suffix.lower() in suffixes]
+    files = [file for file in visible if file.suffix.lower() in extensions]
     if not files:
         raise ValueError(
             f"{path}: the folder contains no {kind} with a supported file extension "
-            f"({', '.join(suffixes)})."
+            f"({', '.join(extensions)})."
         )
     if others := folder_walk.count_by_suffix(sorted({*visible} - {*files})):
         text_file.tell(path, f"skipping files with unsupported extensions: {others}.")
@@ -85,7 +85,7 @@ def _read_images(path: Path, reader: ImageReader) -> Samples:
 
 
 def _read_sounds(path: Path, reader: SoundReader, fixed_rows: int | None) -> Samples:
-    files = _list_files(path, _SOUND_SUFFIXES, "recordings")
+    files = _list_files(path, suffixes.RECORDINGS, "recordings")
     waveforms, frames = [], 0
     for file in _batching.choose(files, len(files)):
         waveforms.append(reader.prepare(file, _SOUND_SECONDS))

@@ -2,21 +2,18 @@
 
 import dataclasses
 import os
+import pathlib
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, BinaryIO
+from typing import Any
 
 import numpy as np
 
-from ...guards import extras, user_warnings
 from ._texts import MASK, Batch
 
 WAVEFORM = "input_values"
 _VARIANCE_FLOOR = 1e-7  # as in transformers
 _MAX_SECONDS = 120  # Attention over all frames grows with the square of the length.
 _LENGTHS_PER_OCTAVE = 4  # Padding then adds at most a quarter.
-# Tags at the end of a file are shorter, unless they hold a picture. It is a second of usual MP3.
-_MAX_UNREAD_BYTES = 16_000
-_FIRST_PAGE_OF_OGG = b"OggS\0\2"  # of a stream, by RFC 3533
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,50 +69,24 @@ class SoundReader:
 
     def _read(self, path: str | os.PathLike[str], first_seconds: float | None) -> np.ndarray:
         """Reads the mean of a file's channels at the model's rate."""
-        with extras.needed("speech"):
-            import soundfile
-            import soxr
+        from ...audio import blocks, containers, reading  # which need the extra `speech`
 
+        path = pathlib.Path(path)
         seconds = first_seconds or _MAX_SECONDS + 1  # enough to tell that it is too long
-        try:
-            with open(path, "rb") as content, soundfile.SoundFile(content) as file:
-                rate = file.samplerate
-                channels = file.read(round(seconds * rate), "float32", always_2d=True)
-                has_ended = len(channels) < round(seconds * rate)
-                unread_bytes = _count_unread(content, file.format) if has_ended else 0
-        except soundfile.SoundFileError as error:
+        with containers.open_audio(path) as file:
+            rate = file.samplerate
+            blocks.check_rate(path, rate)
+            # The samples are not clipped to [-1, 1], as they are for a recognizer: the feature
+            # extractor does not do that either.
+            channels = reading.read_finite(path, file, 0, round(seconds * rate))
+            means = [block.mean(axis=1, keepdims=True) for block in channels if len(block)]
+        if not means:
             raise ValueError(
-                f"{os.fspath(path)}: there is no readable recording in this file. If it is an "
-                "audio file, convert it to WAV or FLAC."
-            ) from error
-        if not len(channels):
-            raise ValueError(
-                f"{os.fspath(path)}: the file contains no audio samples. Remove it from the inputs."
+                f"{path}: the file contains no audio samples. Remove it from the inputs."
             )
-        if unread_bytes > _MAX_UNREAD_BYTES:
-            user_warnings.warn(
-                f"{os.fspath(path)}: the audio file is read up to {len(channels) / rate:.1f} s, "
-                f"and its last {unread_bytes:,} bytes are ignored by the decoder. If those bytes "
-                "contain audio, convert the file (or each file that was concatenated into it) to "
-                "WAV."
-            )
-        waveform = channels.mean(1)
-        return (
-            waveform
-            if rate == self.sample_rate
-            else soxr.resample(waveform, rate, self.sample_rate)
-        )
-
-
-def _count_unread(content: BinaryIO, container: str) -> int:
-    """Counts the bytes after libsndfile's end: of joined files, or of MP3 that tells no length."""
-    position = content.tell()
-    size = content.seek(0, os.SEEK_END)
-    if container == "OGG":  # whose further streams the decoder passes over
-        content.seek(0)
-        second = content.read().find(_FIRST_PAGE_OF_OGG, 1)
-        position = position if second < 0 else second
-    return size - position
+        if rate != self.sample_rate:
+            means = list(blocks.resample(path, means, rate, self.sample_rate))
+        return np.concatenate(means)[:, 0]
 
 
 def of_transformers(config: Mapping[str, Any]) -> SoundReader:

@@ -26,7 +26,7 @@ UNGUARDED = {
     ("core/runs/checksums.py", "google_crc32c"),
     ("core/training/_ray_policies.py", "ray"),
     ("core/training/_ray_train.py", "ray"),
-    ("speech/audio/blocks.py", "soxr"),
+    ("core/audio/blocks.py", "soxr"),
 }
 
 

@@ -4,7 +4,7 @@ import csv
 import pytest
 import soundfile
 
-from gossamer.speech.audio.reading import AudioError
+from gossamer.core.audio.reading import AudioError
 from gossamer.speech.corpora import corpus, ldc, sclite
 
 

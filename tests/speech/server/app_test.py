@@ -405,8 +405,8 @@ def test_requests_share_the_room_for_temporary_files(serve):
         entered.set()
         return str(released.wait(100))
 
-    # 20 s need 3.0 MB while they are decoded, and 0.64 MB afterwards.
-    client = serve(scripted(say), vad=False, max_seconds=20, max_temporary_bytes=3_200_000)
+    # 20 s need 0.96 MB while they are decoded, and 0.64 MB afterwards.
+    client = serve(scripted(say), vad=False, max_seconds=20, max_temporary_bytes=1_200_000)
     with ask(client, file=noise_file(20), stream=True) as events:
         assert entered.wait(60)
         with pytest.raises(openai.RateLimitError, match="--max-temporary-bytes"):
@@ -416,5 +416,5 @@ def test_requests_share_the_room_for_temporary_files(serve):
     wait_for_requests(client, 0)
     assert ask(client, file=noise_file(20)).text
     with pytest.raises(openai.APIStatusError, match="--max-temporary-bytes") as caught:
-        ask(client, file=bytes(3_300_000))
+        ask(client, file=bytes(1_300_000))
     assert caught.value.status_code == 413

@@ -1,10 +1,10 @@
 """Which warnings go to a client, and which to the log."""
 
-import logging
 import warnings
 
 import pytest
 
+from gossamer.core.guards import user_warnings
 from gossamer.speech.server import notices
 
 
@@ -23,11 +23,12 @@ def test_only_a_warning_about_speech_within_a_request_leaves_the_log():
     assert len(logged) == 2
 
 
-def test_a_logged_message_reaches_the_client(caplog):
-    logger = logging.getLogger("gossamer.speech")
+def test_a_logged_message_about_an_upload_reaches_the_client(caplog):
+    of_upload, of_server = f"{notices.UPLOAD_PREFIX}1 has a gap", "the cache in /private is full"
     with notices.route_warnings():
         with notices.collect() as told:
-            logger.warning("gossamer: a notice")
-        assert not caplog.messages
-        logger.warning("gossamer: a notice")
-    assert caplog.messages == [f"gossamer: {message}" for message in told] != []
+            user_warnings.log(of_upload)
+            user_warnings.log(of_server)
+        user_warnings.log(of_upload)
+    assert told == [of_upload]
+    assert caplog.messages == [f"gossamer: {of_server}", f"gossamer: {of_upload}"]

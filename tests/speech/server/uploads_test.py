@@ -1,7 +1,6 @@
 """Uploads are data: they open nothing else, and their sound is bounded."""
 
 import io
-import shutil
 import socket
 import subprocess
 from concurrent.futures import Future
@@ -11,14 +10,14 @@ import pytest
 import soundfile
 
 from gossamer.speech import audio
-from gossamer.speech.audio import _ffmpeg
 from gossamer.speech.server import notices, uploads
 from gossamer.speech.server.errors import ApiError
 from gossamer.speech.server.settings import Limits
 from gossamer.speech.server.space import Space
 
+from ...core.audio.media import needs_ffmpeg
+
 TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(16_000) / 8000)  # 2 s
-needs_ffmpeg = pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
 
 
 def decode(content, max_seconds=10, max_bytes=10**9):
@@ -67,10 +66,12 @@ def test_webm_without_a_length_as_browsers_record_it(tmp_path):
 
 @pytest.mark.slow
 @needs_ffmpeg
-def test_what_ffmpeg_did_not_finish_is_refused_and_not_shortened(tmp_path):
+def test_a_high_rate_counts_by_its_seconds(tmp_path):
     content = encode(tmp_path, "-ar", "192000", "-c:a", "flac", "-f", "matroska")
-    with pytest.raises(ApiError, match="more than 3 s"):
-        decode(content, 3)
+    # The upload, its copy and the samples are all that takes room.
+    assert len(decode(content, 3, 2 * len(content) + 4 * len(TONE))) == len(TONE)
+    with pytest.raises(ApiError, match=r"more than 1\.5 s"):
+        decode(content, 1.5)
 
 
 @pytest.mark.slow
@@ -86,9 +87,7 @@ def test_playlists_are_refused(tmp_path, monkeypatch, kind):
             "hls of a file": hls.format(tmp_path / "private.ts"),
             "hls of an address": hls.format(f"http://127.0.0.1:{listener.getsockname()[1]}/a.ts"),
         }[kind]
-        # Newer releases of ffmpeg do not recognize HLS in a file without its suffix.
-        reason = "it is a playlist" if kind == "concat" else "not readable as audio"
-        with pytest.raises(ApiError, match=reason) as caught:
+        with pytest.raises(ApiError, match="if it is a playlist") as caught:
             decode(playlist.encode())
         assert caught.value.status == 400
         assert str(tmp_path) not in str(caught.value)
@@ -100,14 +99,11 @@ def test_playlists_are_refused(tmp_path, monkeypatch, kind):
 
 @pytest.mark.slow
 @needs_ffmpeg
-def test_ffmpeg_gets_more_room_only_as_it_needs_it(tmp_path, monkeypatch):
-    assert uploads._FFMPEG_BYTES_PER_SECOND == _ffmpeg._BYTES_PER_SECOND
-    content = encode(tmp_path, "-ar", "192000", "-c:a", "flac", "-f", "matroska")  # 768 kB decoded
-    expected = decode(content, 1000)
-    monkeypatch.setattr(uploads, "_FIRST_SECONDS", 0.5)
-    np.testing.assert_array_equal(decode(content, 1000, len(content) + 1_000_000), expected)
-    with pytest.raises(ApiError, match="--max-temporary-bytes"):
-        decode(content, 1000, len(content) + 700_000)
+def test_a_long_gap_is_refused_without_taking_room(tmp_path):
+    gap = "-af", "asetpts=PTS+gte(T\\,1)*100000/TB", "-c:a", "flac"
+    content = encode(tmp_path, *gap, "-f", "matroska", "-live", "1")
+    with pytest.raises(ApiError, match="more than 10 s"):
+        decode(content, 10, max_bytes=1_000_000)
 
 
 def test_the_largest_request_fits_into_what_is_counted_for_it(tmp_path):
@@ -143,7 +139,7 @@ def test_a_process_that_ends_at_once_can_remove_the_copies(tmp_path, monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("container", ["MP3", "WAV", "FLAC"])
+@pytest.mark.parametrize("container", ["MP3", "WAV", "FLAC", "OGG"])
 def test_joined_files_are_decoded_whole_and_count_towards_the_limit(container):
     file = io.BytesIO()
     soundfile.write(file, TONE, 8000, format=container)

@@ -237,7 +237,7 @@ def test_a_head_for_ctc_transcribes_files_and_waveforms(tmp_path):
     soundfile.write("stereo.flac", np.repeat(np.stack([waveform] * 2, 1), 2, axis=0), 32_000)
     assert model.transcribe([waveform, "stereo.flac"]) == ["AA B"] * 2
     assert model([waveform])[0].shape == (6, 4)
-    with pytest.raises(ValueError, match="is no readable recording"):
+    with pytest.raises(ValueError, match="not readable as audio"):
         model.transcribe(["texts.txt"])
     with pytest.raises(ValueError, match="at most 120 s"):
         model.transcribe([np.zeros(121 * 16_000)])

@@ -30,6 +30,8 @@ class Spliced(io.BytesIO):
             whoever seeks beyond them finds zeros.
     """
 
+    name = "file"  # FFmpeg takes its suffix as a hint
+
     def __init__(self, source: BinaryIO, pieces: Sequence[range | bytes], claimed_size: int = 0):
         self._source, self._pieces = source, pieces
         self._starts = [0, *itertools.accumulate(map(len, pieces))]

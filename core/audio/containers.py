@@ -2,26 +2,26 @@
 
 libsndfile is tried first.  A WAV file whose length field was never filled in takes its length from
 the file size.  Files that were joined, as by `cat`, are read one after another, and so are the
-streams of a chained Ogg file.  Other formats (M4A, AMR, WMA, video) are decoded by ffmpeg, if
-installed.  Where sound is left out, a warning says so.
+streams of a chained Ogg file.  Other formats (M4A, AMR, WMA, video) are decoded by FFmpeg's
+libraries.  Where sound is left out, a warning says so.
+
+FFmpeg alone would not do.  It ends with the first of joined WAV files, fails on joined MP3 files,
+and takes five times as long to read a short WAV file.
 """
 
 import contextlib
 import functools
-import io
-import math
+import importlib.util
 import os
 import pathlib
-import tempfile
-from collections.abc import Iterator, Sequence
-from typing import BinaryIO
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, BinaryIO
 
 import numpy as np
 
-from ...core.guards import extras, user_warnings
-from ...core.guards.paths import as_bytes
-from . import _ffmpeg, _lengths, joined_files, mp3, ogg_chains, sphere, streams
-from ._ffmpeg import TooLongError as TooLongError  # which `open_audio` raises
+from ..guards import extras, user_warnings
+from ..guards.paths import as_bytes
+from . import _lengths, joined_files, mp3, ogg_chains, sphere, streams
 from .blocks import (
     MOST_FRAMES,
     AudioError,
@@ -36,6 +36,10 @@ from .file_bytes import Spliced
 with extras.needed("speech"):
     import soundfile
 
+if TYPE_CHECKING:
+    from ._ffmpeg import Media
+
+FFMPEG = "FFMPEG"  # the `format` of the recordings that it decodes
 _NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
 _MPEG_FORMAT_TAGS = (b"\x50\0", b"\x55\0")  # in the first chunk of WAV
 _HEAD_BYTES = 22  # up to the end of that tag
@@ -46,17 +50,16 @@ def open_audio(
     path: pathlib.Path,
     *,
     audio_stream: int | None = None,
-    upload_seconds: float | None = None,
+    is_upload: bool = False,
     whole: bool = True,
 ) -> Iterator[OpenRecording]:
     """Opens a recording; warns if it is truncated, or some of it cannot be read.
 
     Args:
-        path: a file of any format that libsndfile or an installed ffmpeg reads.
+        path: a file of any format that libsndfile or FFmpeg reads.
         audio_stream: the audio stream (track), counted from 1. By default it is the one that
             players choose, and a notice is logged if there are others.
-        upload_seconds: if given, the file comes from a stranger. It must not refer to other files,
-            and ffmpeg decodes little more than this much sound.
+        is_upload: whether the file comes from a stranger, and must have a usual format.
         whole: False reads as releases up to 0.6.0 did, which took libsndfile's word for the end.
 
     Yields:
@@ -64,38 +67,38 @@ def open_audio(
 
     Raises:
         AudioError: if the file is not readable audio.
-        TooLongError: if ffmpeg finds an upload too long. The caller measures all others.
     """
     if not os.path.isfile(path):
         raise AudioError(f"{path}: there is no such file; correct the path.")
     with contextlib.ExitStack() as stack:
-        file, reason = None, "libsndfile reads only the first audio stream"
+        file = None
         try:
+            source = stack.enter_context(path.open("rb"))
             if audio_stream in (None, 1):
-                file = _open_whole(path, stack) if whole else _open_as_released(path, stack)
+                open_file = _open_whole if whole else _open_as_released
+                with contextlib.suppress(soundfile.LibsndfileError):  # FFmpeg may know the format
+                    file = open_file(path, source, stack)
         except TypeError:  # of a name in .raw
             raise AudioError(
                 f"{path}: not readable as audio: of no known format; convert it to FLAC or WAV."
             ) from None
         except OSError as error:
             raise AudioError(f"{path}: not readable as audio: {error.strerror}.") from None
-        except soundfile.LibsndfileError as error:
-            reason = error.error_string.strip()
-        is_ogg = file is not None and file.format == "OGG"
-        if is_ogg and audio_stream is None:
-            with path.open("rb") as source:
-                streams.log_unread(path, ogg_chains.count_audio_streams(source), 1)
-        if isinstance(file, soundfile.SoundFile) and is_ogg and ogg_chains.is_chained(path):
-            joined = stack.enter_context(tempfile.TemporaryFile())
-            _join_links(path, file, joined, upload_seconds)
-            joined.seek(0)
-            file = stack.enter_context(soundfile.SoundFile(joined))
         if file is None:
-            decoded = stack.enter_context(tempfile.TemporaryFile())
-            file = _open_decoded(path, decoded, audio_stream, upload_seconds, reason)
-            stack.enter_context(file)
-            _warn(path, joined_files.describe_undecoded(path))
+            file = _open_media(path, source, audio_stream, is_upload=is_upload, whole=whole)
+        elif file.format == "OGG" and audio_stream is None:
+            with path.open("rb") as pages:
+                streams.log_unread(path, ogg_chains.count_audio_streams(pages), 1)
         yield file
+
+
+def read_headers(path: pathlib.Path, *, is_upload: bool) -> list["Media"]:
+    """Reads each joined file's header with FFmpeg, up to one that fails, which reading reports."""
+    found = []
+    with contextlib.suppress(AudioError), path.open("rb") as source:
+        for span in joined_files.split(path, source):
+            found.append(_read_header(path, source, span, is_upload=is_upload))
+    return found
 
 
 def may_end_early(path: pathlib.Path) -> bool:
@@ -115,9 +118,8 @@ def may_end_early(path: pathlib.Path) -> bool:
     return is_mpeg_in_wave or joined_files.read_size(head) not in (None, size)
 
 
-def _open_whole(path: pathlib.Path, stack: contextlib.ExitStack) -> OpenRecording:
+def _open_whole(path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack) -> OpenRecording:
     """Opens a format that libsndfile supports, with all the sound that the file holds."""
-    source = stack.enter_context(path.open("rb"))
     # MP3 comes first, since its decoder complains on standard error as it opens joined files.
     if mp3.is_at_start(source) and (recording := _open_mp3(path, source)):
         return recording
@@ -126,7 +128,8 @@ def _open_whole(path: pathlib.Path, stack: contextlib.ExitStack) -> OpenRecordin
         with _open_span(source, spans[0]) as first:
             if _is_mpeg(first) and (recording := _open_mp3(path, source)):
                 return recording
-            return Joined(path, _find_parts(path, source, spans), first.format, first.subtype)
+            parts = _open_parts(path, spans, functools.partial(_as_part, path, source))
+            return Joined(path, parts, first.format, first.subtype)
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
     if _is_mpeg(file):  # within WAV, after other bytes, or of a free bit rate
         return _open_mp3(path, source) or stack.enter_context(Sequential(as_bytes(path)))
@@ -134,15 +137,18 @@ def _open_whole(path: pathlib.Path, stack: contextlib.ExitStack) -> OpenRecordin
     return _mend(path, source, file, stack)
 
 
-def _open_as_released(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
+def _open_as_released(
+    path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
+) -> OpenRecording:
     """Opens a format that libsndfile supports, up to where it ends; warns if more follows."""
-    source = stack.enter_context(path.open("rb"))
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
     if file.format == "RF64" and file.frames == 0:  # which a run may have skipped as empty
         return file
     file = _mend(path, source, file, stack)
     if _is_mpeg(file) or len(joined_files.split(path, source)) > 1:
-        whole = _open_whole(path, stack)
+        whole = _open_whole(path, source, stack)
+        if file.format == "OGG":  # whose chains were always read whole
+            return whole
         seconds = file.frames / file.samplerate
         if whole.frames / whole.samplerate > seconds + _NEGLIGIBLE_SECONDS:
             _warn(
@@ -180,28 +186,68 @@ def _mend(
     return file
 
 
-def _find_parts(path: pathlib.Path, source: BinaryIO, spans: Sequence[range]) -> list[Part]:
-    """Makes a part of each of some joined files; warns of those that cannot be opened."""
+def _open_media(
+    path: pathlib.Path, source: BinaryIO, audio_stream: int | None, *, is_upload: bool, whole: bool
+) -> Joined:
+    """Opens with FFmpeg a format or an audio stream that libsndfile does not read."""
+    if remedy := sphere.find_remedy(path):
+        raise AudioError(f"{path}: not readable as audio: {remedy}.")
+    spans = joined_files.split(path, source)
+    if len(spans) > 1 and not whole:
+        _warn(path, "only the first of its joined files is read, as when this run began")
+        spans = spans[:1]
+    open_span = functools.cache(functools.partial(_read_header, path, source, is_upload=is_upload))
+    first = open_span(spans[0])
+    number = first.default_stream if audio_stream is None else audio_stream
+    parts = _open_parts(path, spans, lambda span: open_span(span).as_part(number))
+    if audio_stream is None:
+        streams.log_unread(path, first.num_streams, number)
+    return Joined(path, parts, FFMPEG, "PCM_16")
 
-    def read(span: range, first: int, size: int) -> Iterator[np.ndarray]:
+
+def _read_header(path: pathlib.Path, source: BinaryIO, span: range, *, is_upload: bool) -> "Media":
+    """Opens some bytes with FFmpeg, which is imported only now: an export works without PyAV."""
+    if extras.is_export() and not importlib.util.find_spec("av"):
+        raise AudioError(
+            f"{path}: not readable as audio: convert it to FLAC or WAV, or run `pip install av`."
+        )
+    from ._ffmpeg import Media
+
+    return Media(path, source, span, is_upload=is_upload)
+
+
+def _open_parts(
+    path: pathlib.Path, spans: Sequence[range], open_part: Callable[[range], Part]
+) -> list[Part]:
+    """Makes a part of each of some joined files; warns of those that fail, unless all do."""
+    parts, errors = [], {}
+    for number, span in enumerate(spans, start=1):
+        try:
+            parts.append(open_part(span))
+        except (soundfile.LibsndfileError, AudioError) as error:
+            errors[number] = error
+    if not parts:
+        raise errors[1]
+    if errors:
+        _warn(
+            path,
+            f"of its {len(spans)} joined files, {len(errors)} are damaged and left out, "
+            f"from number {min(errors)} on",
+        )
+    return parts
+
+
+def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
+    """Makes a part of one of the joined files that libsndfile reads."""
+
+    def read(first: int, size: int) -> Iterator[np.ndarray]:
         with _open_span(source, span) as file:
             yield from read_blocks(file, first, None, size)
 
-    parts, damaged = [], []
-    for number, span in enumerate(spans, start=1):
-        try:
-            with _open_span(source, span) as file:
-                read_span = functools.partial(read, span)
-                parts.append(Part(file.samplerate, file.channels, file.frames, read_span))
-        except soundfile.LibsndfileError:
-            damaged.append(number)
-    if damaged:
-        _warn(
-            path,
-            f"of its {len(spans)} joined files, {len(damaged)} are damaged and left out, "
-            f"from number {damaged[0]} on",
-        )
-    return parts
+    with _open_span(source, span) as file:
+        if file.format == "OGG" and (cut := _lengths.describe_cut(path, source, file)):
+            _warn(path, f"is cut off {cut}")
+        return Part(file.samplerate, file.channels, file.frames, read)
 
 
 def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
@@ -217,63 +263,3 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
 def _warn(path: pathlib.Path, fault: str | None) -> None:
     if fault is not None:
         user_warnings.warn(f"{path}: {fault}.")
-
-
-def _join_links(
-    path: pathlib.Path, first: soundfile.SoundFile, target: BinaryIO, upload_seconds: float | None
-) -> None:
-    """Decodes all streams of a chained Ogg file into one AU file, which may exceed 4 GB."""
-    rate, channels = first.samplerate, first.channels
-    max_frames = math.inf if upload_seconds is None else (upload_seconds + 1) * rate / channels
-    with (
-        path.open("rb") as chain,
-        soundfile.SoundFile(target, "w", rate, channels, "PCM_16", format="AU") as joined,
-    ):
-        for number, content in enumerate(ogg_chains.split(chain), start=1):
-            try:
-                with soundfile.SoundFile(io.BytesIO(content.read())) as link:
-                    check_link(path, number, link, rate, channels)
-                    for block in read_blocks(link, 0, None):
-                        joined.write(np.clip(block, -1.0, 1.0))
-                        if joined.frames > max_frames:
-                            raise TooLongError(f"it holds more than {upload_seconds:g} s")
-            except soundfile.LibsndfileError:
-                user_warnings.warn(
-                    f"{path}: its stream {number} is damaged or no sound, and is left out."
-                )
-
-
-def check_link(
-    path: pathlib.Path, number: int, link: soundfile.SoundFile, rate: int, channels: int
-) -> None:
-    """Refuses a stream of a chained Ogg file that does not go on as the first one began."""
-    if (link.samplerate, link.channels) != (rate, channels):
-        raise AudioError(
-            f"{path}: its stream {number} has {link.channels} channel(s) at {link.samplerate} Hz, "
-            f"and its first {channels} at {rate}; convert it by ffmpeg to FLAC or WAV."
-        )
-
-
-def _open_decoded(
-    path: pathlib.Path,
-    target: BinaryIO,
-    audio_stream: int | None,
-    upload_seconds: float | None,
-    reason: str,
-) -> soundfile.SoundFile:
-    """Decodes with ffmpeg a file that libsndfile refused for `reason`."""
-    remedy = sphere.find_remedy(path)
-    if remedy is None and not _ffmpeg.is_installed():
-        remedy = f"{reason}; convert it to FLAC or WAV, or install ffmpeg, which reads most formats"
-    if remedy is None:
-        try:
-            _ffmpeg.decode(path, target, audio_stream, upload_seconds)
-            target.seek(0)
-            return soundfile.SoundFile(target)
-        except TooLongError:
-            raise
-        except ValueError as error:
-            remedy = str(error)
-        except soundfile.LibsndfileError:
-            remedy = "ffmpeg finds no sound in it; convert it to FLAC or WAV"
-    raise AudioError(f"{path}: not readable as audio: {remedy}.") from None

@@ -8,7 +8,7 @@ References:
 
 import io
 import mmap
-import pathlib
+import re
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
@@ -19,12 +19,17 @@ _FIRST_PAGE = MARK + bytes([0, _IS_FIRST]) + bytes(8)  # version, flags, and the
 _AUDIO_CODECS = (b"\x01vorbis", b"OpusHead", b"\x7fFLAC", b"Speex   ")  # begin a stream's data
 
 
-def is_chained(path: pathlib.Path) -> bool:
-    """Tells whether an Ogg file has a second link."""
-    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-        if content.find(_FIRST_PAGE, 1) < 0:  # which is far quicker than reading the pages
-            return False
-        return sum(1 for _ in split(file)) > 1
+def find_starts(content: mmap.mmap) -> list[int]:
+    """Finds the offset of each link of an Ogg file."""
+    starts, end = [], None  # of the last page that began a stream
+    for found in re.finditer(re.escape(_FIRST_PAGE), content):
+        # Streams that play together, such as picture and sound, put all their first pages in front.
+        if found.start() != end:
+            starts.append(found.start())
+        table = found.start() + _HEADER_BYTES
+        lengths = content[table : table + int.from_bytes(content[table - 1 : table])]
+        end = table + len(lengths) + sum(lengths)
+    return starts
 
 
 def count_audio_streams(file: BinaryIO) -> int:
@@ -50,8 +55,7 @@ def split(file: BinaryIO, head: bytes = b"") -> Iterator[BinaryIO]:
 
     def take_link() -> Iterator[bytes]:
         nonlocal page
-        # Streams that play together, such as picture and sound, put all their first pages in front.
-        has_data = False
+        has_data = False  # see `find_starts`
         while page is not None and not (has_data and page[_FLAGS] & _IS_FIRST):
             has_data |= not page[_FLAGS] & _IS_FIRST
             yield page

@@ -4,10 +4,9 @@ Only the user knows to which track a manifest's text belongs. Transcription read
 """
 
 import functools
-import logging
 import pathlib
 
-from ...core.guards import texts
+from ..guards import texts, user_warnings
 
 _REMEMBERED_FILES = 1024  # bounds the memory; the rows of one file are usually neighbors
 
@@ -23,4 +22,4 @@ def log_unread(path: pathlib.Path, num_streams: int, chosen: int) -> None:
         f"{chosen} is read. Choose one with `audio_stream={other}`. For a manifest, extract it "
         f"first: `ffmpeg -i FILE -map 0:a:{other - 1} stream{other}.flac`."
     )
-    logging.getLogger("gossamer.speech").warning("gossamer: %s", message)
+    user_warnings.log(message)

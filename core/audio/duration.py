@@ -2,16 +2,16 @@
 
 import pathlib
 
-from ...core.guards import extras
-from ...core.guards.paths import as_bytes
-from . import _ffmpeg, mp3
+from ..guards import extras
+from ..guards.paths import as_bytes
+from . import containers, mp3
 from .blocks import MOST_FRAMES, AudioError
 
 with extras.needed("speech"):
     import soundfile
 
 
-def estimate_seconds(path: pathlib.Path) -> float | None:
+def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | None:
     """Reads the duration by the file's header, which may be wrong; None if it tells none."""
     if not path.is_file():
         return None
@@ -24,4 +24,5 @@ def estimate_seconds(path: pathlib.Path) -> float | None:
     except (OSError, AudioError):  # which reading the sound will report
         return None
     except (soundfile.LibsndfileError, TypeError):  # the latter for a name in .raw
-        return _ffmpeg.find_seconds(path) if _ffmpeg.is_installed() else None
+        headers = containers.read_headers(path, is_upload=is_upload)
+        return sum(header.seconds or 0 for header in headers) or None

@@ -12,13 +12,13 @@ from typing import TypeVar
 
 import numpy as np
 
-from ...core.guards import limits, user_warnings
-from . import _ffmpeg, mp3, ogg_chains, reading
+from ..guards import limits, user_warnings
+from . import containers, mp3, ogg_chains, reading
 from .blocks import AudioError
 
 Track = TypeVar("Track")
 
-# The first bytes of formats with only one track, for which ffmpeg need not be started.
+# The first bytes of formats with only one track, which FFmpeg need not open.
 _SINGLE_TRACK_MARKS = (b"fLaC", b"FORM", b".snd", b"NIST", b"caff")
 _WAVE_MARK = slice(8, 12)  # follows "RIFF" and a length; AVI has the same beginning
 
@@ -43,7 +43,7 @@ def open_each(
 ) -> list[Track]:
     """Opens each track of a file; warns of those that cannot be read, if another one can.
 
-    Phones, for example, add a track of spatial audio for which ffmpeg has no decoder.
+    Phones, for example, add a track of spatial audio for which FFmpeg has no decoder.
 
     Args:
         path: the file.
@@ -89,6 +89,7 @@ def _count(path: pathlib.Path, *, is_upload: bool) -> int:
             return ogg_chains.count_audio_streams(file)
         if head.startswith(_SINGLE_TRACK_MARKS) or head[_WAVE_MARK] == b"WAVE":
             return 1
-        if mp3.is_at_start(file) or not _ffmpeg.is_installed():
+        if mp3.is_at_start(file):
             return 1
-    return _ffmpeg.count_streams(path, is_upload=is_upload)
+    headers = containers.read_headers(path, is_upload=is_upload)
+    return max((header.num_streams for header in headers), default=0)

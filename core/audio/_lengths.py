@@ -5,7 +5,7 @@ import re
 import struct
 from typing import BinaryIO
 
-from ...core.guards import extras
+from ..guards import extras
 from . import sphere
 from .file_bytes import MAX_STRAY_BYTES, Spliced, measure_tag
 

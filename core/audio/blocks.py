@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core.guards import extras, limits
+from ..guards import extras, limits
 
 with extras.needed("speech"):
     import soundfile

@@ -2,8 +2,8 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.core.audio import sphere
 from gossamer.speech import audio
-from gossamer.speech.audio import sphere
 
 
 def write_header(path, coding, samples, *, count=800):

@@ -1,4 +1,4 @@
-"""Reading of audio files: any format of libsndfile or ffmpeg, resampled, one channel.
+"""Reading of audio files: any format of libsndfile or FFmpeg, resampled, one channel.
 
 Resampling uses soxr's high-quality band-limited interpolation.  Unusable input raises a one-line
 error that names the file and the remedy.
@@ -11,16 +11,18 @@ from collections.abc import Iterable, Iterator
 
 import numpy as np
 
-from ...core.guards import extras, limits
+from ..guards import extras, limits
 from .blocks import BLOCK, MOST_FRAMES, OpenRecording, check_rate, read_blocks, resample
 from .blocks import AudioError as AudioError
-from .containers import open_audio
+from .containers import FFMPEG, open_audio
 
 with extras.needed("speech"):
     import soundfile
 
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]
+# Times are printed to the millisecond, so an end may pass the last sample by half of one.
+_TIME_ROUNDING = 0.001  # s
 _MAX_CHANNELS = 32  # an array with more is probably [channels, samples]
 
 
@@ -39,7 +41,7 @@ def read(
 
     Args:
         path: a WAV, FLAC, Ogg, MP3, SPHERE (linear or mu-law) or other file that libsndfile reads,
-            or one that an installed ffmpeg decodes, such as M4A, AMR or video.
+            or one that FFmpeg decodes, such as M4A, AMR or video.
         sample_rate: Hz of the result; others are resampled.
         start: where to begin, in seconds; the beginning if ``None``.
         end: where to stop, in seconds; the end if ``None``.
@@ -70,6 +72,10 @@ def read(
         chosen = _choose_channel(path, file.channels, channel)
         blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
         samples = np.concatenate([block[:, 0] for block in blocks])
+    # What FFmpeg decodes has no known length before it is read. Resampling rounds it by a sample.
+    seconds = (start or 0) + (len(samples) + 1) / sample_rate
+    if file.format == FFMPEG and end is not None and end > seconds + _TIME_ROUNDING:
+        raise _cannot_cut(path, start, end, seconds)
     if len(samples) > max_seconds * sample_rate + 1:
         raise _too_long(path, f"more than {max_seconds:g}", max_seconds)
     return samples
@@ -84,7 +90,7 @@ def stream(
     """Reads a recording of any length and channel count in blocks.
 
     Args:
-        path: a file of any format that libsndfile or an installed ffmpeg reads.
+        path: a file of any format that libsndfile or FFmpeg reads.
         sample_rate: Hz of the result; others are resampled.
         audio_stream: the audio stream (track), counted from 1. By default it is the one that
             players choose, and a notice is logged if there are others.
@@ -129,7 +135,7 @@ def convert(
         AudioError: if the sound is damaged, empty or of an impossible sample rate.
     """
     check_rate(path, file.samplerate)
-    blocks = _read_finite(path, file, first, last, channels, size)
+    blocks = read_finite(path, file, first, last, channels, size)
     if file.subtype in ("FLOAT", "DOUBLE"):
         blocks = _scale(path, blocks, first, last, channels)
     if file.samplerate != sample_rate:
@@ -182,12 +188,12 @@ def convert_samples(
         yield np.clip(block, -1.0, 1.0)
 
 
-def _read_finite(
+def read_finite(
     path: pathlib.Path,
     file: OpenRecording,
     first: int,
     last: int | None,
-    channels: slice,
+    channels: slice = slice(None),
     size: int = BLOCK,
 ) -> Iterator[np.ndarray]:
     """Yields frames `first` to `last` of an open file, as blocks ``[size, channels]``.
@@ -223,16 +229,21 @@ def _find_range(
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:
         last = first + math.floor((max_seconds + 1) * file.samplerate)
-    # Times are printed to the millisecond, so an end may pass the last sample by half of one.
-    is_past = is_known and end is not None and end > seconds + 0.001
+    is_past = is_known and end is not None and end > seconds + _TIME_ROUNDING
     if first < 0 or (last is not None and last <= first) or is_past:
-        raise AudioError(
-            f"{path}: cannot cut from {start or 0} s to {seconds if end is None else end} s "
-            f"out of {seconds:.3f} s; `start` and `end` must satisfy 0 <= start < end <= duration."
-        )
+        raise _cannot_cut(path, start, end, seconds)
     if is_known and last is not None and last - first > max_seconds * file.samplerate:
         raise _too_long(path, f"{(last - first) / file.samplerate:.0f}", max_seconds)
     return first, last
+
+
+def _cannot_cut(
+    path: pathlib.Path, start: float | None, end: float | None, seconds: float
+) -> AudioError:
+    return AudioError(
+        f"{path}: cannot cut from {start or 0} s to {seconds if end is None else end} s "
+        f"out of {seconds:.3f} s; `start` and `end` must satisfy 0 <= start < end <= duration."
+    )
 
 
 def _too_long(path: pathlib.Path, seconds: str, max_seconds: float) -> AudioError:
@@ -253,7 +264,7 @@ def _scale(
     scale = None
     if path.is_file():
         with open_audio(path) as again:
-            scale = _find_scale(path, _read_finite(path, again, first, last, channels))
+            scale = _find_scale(path, read_finite(path, again, first, last, channels))
     for block in blocks:
         if scale is None and _find_scale(path, [block]) != 1.0:
             raise AudioError(f"{path}: float samples hold integers; convert it to integers.")

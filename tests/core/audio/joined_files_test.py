@@ -2,9 +2,7 @@
 
 import io
 import itertools
-import shutil
 import struct
-import subprocess
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +11,8 @@ import soundfile
 
 from gossamer.speech import audio
 from gossamer.speech.pipeline import inputs
+
+from .media import ffmpeg, needs_ffmpeg
 
 PULSES = np.random.default_rng(0).integers(-32768, 32768, 90_000).astype(np.int16)
 SAMPLES = PULSES / np.float32(32768)
@@ -116,20 +116,15 @@ def test_a_damaged_file_among_them_is_told(read):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
-@pytest.mark.filterwarnings("ignore:.*is damaged or cut off")
+@needs_ffmpeg
 @pytest.mark.parametrize("name", ["a.m4a", "a.webm", "a.wma", "a.flv"])
-def test_what_ffmpeg_leaves_out_is_told(read, tmp_path, name):
-    command = [
-        "ffmpeg",
-        "-v",
-        "error",
-        "-i",
-        "-",
-        "-ar",
-        "22050" if "flv" in name else "8000",
-        name,
-    ]
-    subprocess.run(command, input=encode(PULSES[:4000]), cwd=tmp_path, check=True)
-    with pytest.warns(UserWarning, match="is several files joined.* 50% of its bytes"):
-        read(2 * (tmp_path / name).read_bytes())
+def test_all_files_of_ffmpeg_are_read(read, tmp_path, name):
+    (tmp_path / "in.wav").write_bytes(encode(PULSES[:4000]))
+    content = ffmpeg(
+        tmp_path, f"-i in.wav -ar {22050 if 'flv' in name else 8000} {name}"
+    ).read_bytes()
+    once, thrice = read(content), read(3 * content)
+    assert len(thrice) == pytest.approx(3 * len(once), abs=2)  # the resampler rounds
+    assert thrice[-len(once) :].std() == pytest.approx(once.std(), rel=0.05)
+    with pytest.warns(UserWarning, match="only the first .* as when this run began"):
+        np.testing.assert_array_equal(read(3 * content, whole=False), once)

@@ -6,7 +6,6 @@ import pytest
 import soundfile
 
 from gossamer.speech import audio
-from gossamer.speech.audio import containers
 from gossamer.speech.pipeline import inputs
 
 
@@ -38,14 +37,21 @@ def test_a_damaged_stream_is_told(tmp_path):
     (path := tmp_path / "radio.ogg").write_bytes(
         link(300) + link(500).replace(b"OpusHead", b"Whatever") + link(700)
     )
-    with pytest.warns(UserWarning, match="its stream 2 is damaged"):
+    with pytest.warns(UserWarning, match="1 are damaged and left out, from number 2"):
         assert find_tones(audio.read(path, 16_000)) == [300, 700]
 
 
-def test_streams_of_other_kinds_and_long_uploads_are_refused(tmp_path):
-    (path := tmp_path / "radio.ogg").write_bytes(link(300) + link(500, channels=2))
-    with pytest.raises(audio.AudioError, match=r"stream 2 has 2 channel.*by ffmpeg"):
-        audio.read(path, 16_000)
-    path.write_bytes(link(300) * 5)
-    with pytest.raises(containers.TooLongError), containers.open_audio(path, upload_seconds=5):
-        pass
+def test_the_rate_and_the_channels_may_change_except_in_a_pipe(tmp_path, monkeypatch):
+    content = link(300) + link(500, rate=8000, channels=2)
+    (path := tmp_path / "radio.ogg").write_bytes(content)
+    assert find_tones(audio.read(path, 16_000, channel=1)) == [300, 500]
+
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
+    (blocks,) = inputs.open_tracks(Path("-"), 16_000, stream=True, raw=False)
+    with pytest.raises(audio.AudioError, match=r"stream 2 has 2 channel.*leave out `--stream`"):
+        list(blocks)
+
+
+def test_runs_of_earlier_releases_read_all_streams_too(tmp_path):
+    (path := tmp_path / "radio.ogg").write_bytes(link(300) + link(500))
+    assert find_tones(audio.read(path, 16_000, whole=False)) == [300, 500]

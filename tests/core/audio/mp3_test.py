@@ -1,19 +1,24 @@
 """MP3 files are read whole, whatever their headers say, and as a decoder gives them in one call."""
 
 import io
-import shutil
 import subprocess
 
 import numpy as np
 import pytest
 import soundfile
 
+from gossamer.core.audio import duration
 from gossamer.speech import audio
-from gossamer.speech.audio import duration
+from gossamer.speech.corpora.corpus import PROMPTS
+
+from .media import needs_ffmpeg
 
 TAG = b"ID3\x04\x00\x00\x00\x00\x00\x20" + bytes(32)
 DELAY = 1105  # samples that LAME and a decoder put in front, which a Xing header makes known
-needs_ffmpeg = pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
+
+
+def read_prompt(name):
+    return audio.read(PROMPTS / f"{name}.flac", 8000)
 
 
 def encode(samples, rate=8000):
@@ -47,10 +52,10 @@ def read(tmp_path, capfd):
 
 
 @pytest.fixture
-def talk(prompt):
+def talk():
     """Twelve seconds, whose first frames have a far higher bit rate than the last."""
     noise = np.random.default_rng(0).uniform(-0.5, 0.5, 4000)
-    return encode(np.concatenate([noise, prompt("demo-congrats")[:68_000], np.zeros(24_000)]))
+    return encode(np.concatenate([noise, read_prompt("demo-congrats")[:68_000], np.zeros(24_000)]))
 
 
 def assert_same(found, expected):
@@ -67,8 +72,8 @@ def test_a_file_without_a_header_is_read_to_its_end(read, talk, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rate", [8000, 22_050, 44_100])
-def test_blocks_and_segments_are_those_of_one_call(read, prompt, rate):
-    content = encode(prompt("demo-congrats")[:200_000], rate)
+def test_blocks_and_segments_are_those_of_one_call(read, rate):
+    content = encode(read_prompt("demo-congrats")[:200_000], rate)
     whole = decode(content)
     assert_same(read(content, rate), whole)
     for first, last in (100, 3000), (130_000, 140_000), (190_000, 200_400):
@@ -77,8 +82,8 @@ def test_blocks_and_segments_are_those_of_one_call(read, prompt, rate):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("between", [b"", TAG, b"TAG" + bytes(125) + TAG], ids=len)
-def test_joined_files_are_read_one_after_another(read, talk, prompt, between):
-    other = encode(prompt("agent-pass"))
+def test_joined_files_are_read_one_after_another(read, talk, between):
+    other = encode(read_prompt("agent-pass"))
     expected = np.concatenate([decode(talk), decode(other), decode(talk)])
     content = TAG + between.join([talk, other, talk])
     assert_same(read(content), expected)
@@ -113,8 +118,8 @@ def test_a_hole_is_told_and_what_follows_it_is_read(read, talk, byte):
 
 
 @pytest.mark.slow
-def test_runs_of_earlier_releases_keep_their_samples(tmp_path, prompt):
-    content = encode(prompt("agent-pass"))
+def test_runs_of_earlier_releases_keep_their_samples(tmp_path):
+    content = encode(read_prompt("agent-pass"))
     (tmp_path / "a.mp3").write_bytes(2 * content)
     with pytest.warns(UserWarning, match="is read only up to 3.3 s, as when this run began"):
         assert_same(audio.read(tmp_path / "a.mp3", 8000, whole=False), decode(content))
@@ -122,8 +127,8 @@ def test_runs_of_earlier_releases_keep_their_samples(tmp_path, prompt):
 
 @pytest.mark.slow
 @needs_ffmpeg
-def test_the_samples_are_those_of_ffmpeg(read, prompt, tmp_path):
-    soundfile.write(tmp_path / "in.wav", prompt("agent-pass"), 8000)
+def test_the_samples_are_those_of_ffmpeg(read, tmp_path):
+    soundfile.write(tmp_path / "in.wav", read_prompt("agent-pass"), 8000)
     outputs = {  # `-seekable 0` writes as to a pipe
         "file.mp3": "-q:a 4",
         "pipe.mp3": "-q:a 4 -seekable 0",

@@ -1,0 +1,100 @@
+"""Files that were joined byte by byte, as by `cat`, are found by the signatures that begin them.
+
+A decoder ends with the first file, or takes the next header for sound. MP3, which is made to be
+joined, has `mp3`.
+"""
+
+import itertools
+import mmap
+import pathlib
+import re
+from collections.abc import Iterable
+from typing import BinaryIO
+
+from . import file_bytes, ogg_chains
+
+# Each fixes seven bytes or more, so that sound does not match it by chance.
+_OF_LIBSNDFILE = (
+    rb"RIFF....WAVE",
+    rb"RF64....WAVE",
+    rb"riff\x2e\x91\xcf\x11\xa5\xd6\x28\xdb",  # Wave64
+    rb"FORM....AIF[FC]",
+    rb"\.snd\x00\x00......\x00\x00\x00",  # AU
+    rb"caff\x00\x01\x00\x00desc",
+    rb"fLaC[\x00\x80]\x00\x00\x22",
+    rb"NIST_1A\n",
+)
+# Formats of which FFmpeg gives only the first file. It reads on in those without a header for the
+# whole, such as AAC, AC-3 and transport streams.
+_OF_FFMPEG = (
+    rb"\x1a\x45\xdf\xa3.{1,8}\x42\x86\x81\x01",  # Matroska and WebM
+    rb"\x30\x26\xb2\x75\x8e\x66\xcf\x11\xa6\xd9",  # ASF: WMA and WMV
+    rb"FLV\x01.\x00\x00\x00\x09",
+)
+SIGNATURE_BYTES = 16  # of the longest one
+
+
+def find_signature(head: bytes) -> re.Pattern[bytes] | None:
+    """Returns the signature with which some bytes begin, if libsndfile reads that format."""
+    return _match(_OF_LIBSNDFILE, head)
+
+
+def read_size(head: bytes) -> int | None:
+    """Reads the size in bytes that a WAV or AIFF file declares; None for other formats."""
+    if head[:4] not in (b"RIFF", b"FORM"):
+        return None
+    return 8 + int.from_bytes(head[4:8], "little" if head[:4] == b"RIFF" else "big")
+
+
+def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
+    """Finds the bytes of each file within an open file."""
+    head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
+    if signature := _match((*_OF_LIBSNDFILE, *_OF_FFMPEG), head):
+        starts = file_bytes.search(path, _find_starts, signature)
+    elif head.startswith(ogg_chains.MARK):
+        starts = file_bytes.search(path, ogg_chains.find_starts)
+    elif head[4:8] == b"ftyp":
+        starts = file_bytes.search(path, _find_movie_starts)
+    else:
+        starts = []
+    file_bytes.check_part_count(path, len(starts))
+    # The first file also has the tags that precede it.
+    bounds = [0, *starts[1:], path.stat().st_size]
+    return [range(start, end) for start, end in itertools.pairwise(bounds)]
+
+
+def _match(signatures: Iterable[bytes], head: bytes) -> re.Pattern[bytes] | None:
+    patterns = (re.compile(signature, re.DOTALL) for signature in signatures)
+    return next((pattern for pattern in patterns if pattern.match(head)), None)
+
+
+def _find_starts(content: mmap.mmap, signature: re.Pattern[bytes]) -> list[int]:
+    starts, position = [], 0
+    while found := signature.search(content, position):
+        starts.append(found.start())
+        position = _skip_declared(content, found.start(), signature)
+    return starts
+
+
+def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes]) -> int:
+    """Returns the end of a file whose header has the right size, and otherwise its second byte."""
+    if size := read_size(content[start : start + 8]):
+        end = start + size
+        if end == len(content) or signature.match(content, end):
+            return end
+    return start + 1
+
+
+def _find_movie_starts(content: mmap.mmap) -> list[int]:
+    """Follows the boxes of MP4 or QuickTime to each `ftyp`, which begins a file."""
+    starts, position = [], 0
+    while len(head := content[position : position + 16]) == 16:
+        if head[4:8] == b"ftyp":
+            starts.append(position)
+        size = int.from_bytes(head[:4], "big")
+        if size == 1:  # then 64 bits follow the name
+            size = int.from_bytes(head[8:], "big")
+        if size < 8:  # 0 means that the box reaches to the end
+            break
+        position += size
+    return starts
