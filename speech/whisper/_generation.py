@@ -3,12 +3,14 @@
 1. generation_config.json counts; config.json only where there is no such file.
 2. `language` and `task` come first. If either is set, `forced_decoder_ids` are ignored.
 3. Else the forced ids name both: those of generation_config.json, else those of config.json.
+
+Unlike transformers, we detect the language if only config.json forces English. OpenAI's own file
+does so, and fine-tuned models of other languages often keep it unawares.
 """
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from ...core.guards import user_warnings
 from ..hub.whisper_files import Checkpoint
 from ..languages import find_code
 
@@ -43,11 +45,7 @@ def read(checkpoint: Checkpoint, languages: Mapping[str, int], translate_token: 
     forced = {token for _position, token in pairs}
     code = next((code for code, token in languages.items() if token in forced), None)
     if code == "en" and pairs == config.get("forced_decoder_ids"):
-        # OpenAI's own config.json has these ids, and fine-tuned models often keep them unawares.
-        user_warnings.warn(
-            f"{checkpoint.name}: `forced_decoder_ids` of config.json make English its language; "
-            "`--language` names another."
-        )
+        code = None
     return Generation(code, translate_token in forced, *suppressed)
 
 

@@ -75,9 +75,10 @@ def test_language_and_task(change, generation, config, language, task):
 
 
 @pytest.mark.slow
-def test_english_that_only_openais_config_forces_gets_a_warning(change):
-    with pytest.warns(UserWarning, match="make English its language"):
-        assert WhisperTokens(open_checkpoint(change(UNFORCED, {}))).language == "en"
+def test_english_that_only_openais_config_forces_is_no_choice_of_the_model(change):
+    assert WhisperTokens(open_checkpoint(change(UNFORCED, {}))).language is None
+    assert WhisperTokens(open_checkpoint(change(None, {}))).language is None
+    assert WhisperTokens(open_checkpoint(change({"language": "en"}, {}))).language == "en"
 
 
 @pytest.mark.slow
