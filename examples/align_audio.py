@@ -1,5 +1,6 @@
 """Prints when each word of a recording is spoken, given its text (forced alignment).
 
+    pip install '.[speech]'
     python examples/align_audio.py                                  # a bundled recording
     python examples/align_audio.py recording.wav "what is said in it"
 

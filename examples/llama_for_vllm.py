@@ -1,5 +1,6 @@
 """Calibrates SmolLM2 in a 4-bit format of vLLM, and writes a compressed-tensors folder.
 
+    pip install '.[pretrained]'
     python examples/llama_for_vllm.py smollm-nvfp4 book.txt general.txt code.txt --format nvfp4
 
 `transformers.AutoModelForCausalLM.from_pretrained` loads the folder if compressed-tensors is

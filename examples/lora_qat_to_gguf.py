@@ -1,6 +1,6 @@
 """Fine-tunes SmolLM2 on a text file with LoRA, and writes it with 4-bit weights for llama.cpp.
 
-    pip install gguf
+    pip install '.[pretrained]' gguf
     python examples/lora_qat_to_gguf.py book.txt tuned.gguf --general-text varied.txt
     llama-perplexity -m tuned.gguf -f another_book.txt
 

@@ -1,5 +1,6 @@
 """A pretrained language model in four bits, by one call: SmolLM2-135M as a plain JAX function.
 
+    pip install '.[pretrained]'
     python examples/quantize_smollm.py book.txt smollm.safetensors
 
 The text, 100 kB or more and representative, is for calibration.  The checkpoint is used as it comes

@@ -1,5 +1,6 @@
 """Trains a 4-bit RNN-T on two gossiping devices, saves it, and transcribes new speakers with it.
 
+    pip install '.[speech]'
     python examples/train_rnnt.py
     python examples/train_rnnt.py --manifest recordings.tsv --language uk
     python examples/train_rnnt.py --transcribe new.wav
