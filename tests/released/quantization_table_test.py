@@ -22,7 +22,8 @@ def check_entry(name, release, jit):
     expected = TABLE[name, release or RELEASES[-1]]
     with warnings.catch_warnings(action="ignore", category=UserWarning):  # of weights left in float
         arrays = idioms.draw_arrays(name, expected["seed"])
-        found = idioms.run(name, *arrays, jit=jit, release=release)
+        lora = False if name == "lora" else None  # Up to 0.10.0, adapters were not merged.
+        found = idioms.run(name, *arrays, jit=jit, release=release, lora=lora)
     label = f"release={release}"
     assert found["weights"] == expected["weights"], label
     np.testing.assert_allclose(
