@@ -182,15 +182,17 @@ def integer_matmul(
 def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
     """The product of codes of any length: the exact sums, rounded once to float32.
 
-    Deployed codes (of an integer dtype) are multiplied in int8 or bfloat16 on an accelerator, and
-    in float32 on a CPU, where XLA is fastest with that.
+    An accelerator multiplies codes of up to 8 bits on its tensor cores: in int8 if `w` has an
+    integer dtype, as when deployed, and else in bfloat16, which also keeps a NaN of `w`. A CPU
+    multiplies in float32, with which XLA is fastest there.
     """
     largest = max(max_abs_x, max_abs_w)
     sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
     plain = functools.partial(sums, dtype=jnp.float32)
-    if not jnp.issubdtype(w.dtype, jnp.integer) or largest > 256:
+    if largest > 256:
         return plain(x, w)
-    narrow = functools.partial(sums, dtype=jnp.int8 if largest <= 128 else jnp.bfloat16)
+    fits_int8 = jnp.issubdtype(w.dtype, jnp.integer) and largest <= 128
+    narrow = functools.partial(sums, dtype=jnp.int8 if fits_int8 else jnp.bfloat16)
     return jax.lax.platform_dependent(x, w, cpu=plain, default=narrow)
 
 

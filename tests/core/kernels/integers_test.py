@@ -107,6 +107,26 @@ def test_bfloat16_and_int8_reach_the_ends_of_their_ranges():
     np.testing.assert_array_equal(found, multiply(x, x.T).astype(np.float32))
 
 
+@pytest.mark.parametrize("platform", ["cuda", "tpu"])
+@pytest.mark.parametrize(("largest", "is_narrow"), [(7, True), (256, True), (257, False)])
+def test_training_multiplies_codes_on_tensor_cores_if_they_fit(platform, largest, is_narrow):
+    sums = jax.jit(lambda x: integers.exact_sums(x, x, max_abs_x=largest, max_abs_w=7))
+    text = sums.trace(np.zeros((4, 4), np.float32)).lower(lowering_platforms=(platform,)).as_text()
+    (product,) = [line for line in text.splitlines() if "dot_general" in line]
+    assert ("bf16" in product) == ("HIGHEST" not in product) == is_narrow
+
+
+@pytest.mark.slow
+def test_sums_on_tensor_cores_are_exact_at_any_length_and_keep_nan(monkeypatch):
+    monkeypatch.setattr(jax.lax, "platform_dependent", lambda *x, cpu, default: default(*x))
+    random = np.random.default_rng(0)
+    x, w = np.float32(random.integers(200, 256, (3, 2000))), random.integers(99, 128, (2000, 4))
+    expected, w = multiply(x, w).astype(np.float32), np.float32(w)
+    x[0, 0] = w[5, 1] = expected[0] = expected[:, 1] = np.nan
+    sums = jax.jit(lambda x, w: integers.exact_sums(x, w, max_abs_x=255, max_abs_w=127))
+    np.testing.assert_array_equal(sums(x, w), expected)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("x_dtype", "w_dtype"), [*itertools.pairwise((*DTYPES, DTYPES[0]))])
 @pytest.mark.parametrize("dtype", DTYPES)

@@ -70,7 +70,10 @@ def count_products(case, dtype, platform="cuda"):
 def test_both_gradients_are_multiplied_in_bfloat16(case):
     work = count_products(case, jnp.bfloat16)
     assert work["bf16"] >= 2
-    if CASES[case][2] in (WITH_CLIPS, UNPACKED):  # exact sums may need float32
+    if case == "unpacked":  # whose codes are exact in bfloat16 too
+        assert work["bf16"] > 2
+        assert not work["highest"]
+    elif CASES[case][2] in (WITH_CLIPS, UNPACKED):  # exact sums may need float32
         assert work["bf16"] == 2
     else:  # Rotating the inputs is 128 / 2048 of a product, and must use tensor cores.
         assert work["f32"] < 0.2
