@@ -240,8 +240,13 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
     codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
     unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
-    unsigned = unsigned.reshape(*leading, lines, 4, blocks, halves, WIDE)
-    joined = unsigned[..., 0, :] | unsigned[..., 1, :] << 4 if bits == 4 else unsigned[..., 0, :]
+    if arrays is np:  # which views only contiguous rows as words
+        unsigned = np.ascontiguousarray(unsigned)
+    # As words of four outputs. XLA would fuse bytes, and all that computes them, into the
+    # transposition below, which a CPU runs element by element: five times as long.
+    words = unsigned.view(np.uint32).reshape(*leading, lines, 4, blocks, halves, WIDE // 4)
+    joined = words[..., 0, :] | words[..., 1, :] << 4 if bits == 4 else words[..., 0, :]
+    joined = joined.view(np.uint8)
     by_block = arrays.moveaxis(joined, (-2, -3), (-4, -1))  # [..., blocks, lines, WIDE, 4]
     return by_block.reshape(*leading, blocks, lines, LINE)
 
