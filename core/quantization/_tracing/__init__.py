@@ -29,6 +29,8 @@ Following weights:
     reader              the interpreter, with its rules for control flow
     views, operands     what stands for a weight between its parameter and its product
     forwarding          finds the weights that calls and loops only hand on
+    custom_derivatives  gradients of clips and inputs inside functions with rules of their own
+    forward_rules       runs the forward pass of such a function once
     shards              weights that enter a `shard_map`
     all_gathers         weights that are gathered from their shards
     sharding            explicit shardings of codes and results

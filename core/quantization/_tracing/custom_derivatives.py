@@ -1,7 +1,8 @@
 """Gradients of quantized activations inside functions with a `jax.custom_jvp` or `jax.custom_vjp`.
 
 The rule of such a function knows its operands, but neither the quantizers of its products nor their
-clips. The reader applies it to the dequantized weights, and sees to the activations in three ways:
+clips. The reader applies it to the dequantized weights. Where rounding passes all gradients
+straight through, `forward_rules` does the rest. Else the reader treats activations in three ways:
 
     an operand that is only multiplied by one weight
         is quantized before the rule sees it, so all gradients are the rule's own;

@@ -23,6 +23,7 @@ from ...jax_tools.jaxprs import (
     CHECKPOINTS,
     CUSTOM_DERIVATIVES,
     CUSTOM_VMAP,
+    KERNEL_CHOICE,
     PLAIN_CALLS,
     bind,
     called_jaxpr,
@@ -32,11 +33,13 @@ from ...jax_tools.jaxprs import (
     split_while,
 )
 from ...kernels import depthwise
+from ..native.packed_codes import PackedCodes
 from ..quantizer import Params
 from . import (
     all_gathers,
     custom_derivatives,
     dropconnect,
+    forward_rules,
     layer_slices,
     products,
     sharding,
@@ -96,6 +99,8 @@ class Reader:
     survey: Survey | None = None
     float_weights: FloatWeights = dataclasses.field(default_factory=dict)
     adapters: Adapters = dataclasses.field(default_factory=dict)
+    # Inside an alternative to a reference: native kernels must not hide products with weights.
+    opens_kernels: bool = False
 
     def arrays_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """The outputs of a program, as arrays."""
@@ -148,9 +153,11 @@ class Reader:
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
         if name in CUSTOM_DERIVATIVES and self._trains(operands):
-            if custom_derivatives.is_reference(equation) and self._needs_inputs(operands):
+            if custom_derivatives.is_reference(equation) and self._needs_body(operands):
                 return self.evaluate(called_jaxpr(equation), operands)
             return self._keep_derivative(equation, operands)
+        if name == KERNEL_CHOICE and self.opens_kernels and self._needs_inputs(operands):
+            return self.evaluate(options["plain"], operands)
         if name in _INLINED:
             self._warn_of_second_rounding(equation, operands)
             return self.evaluate(called_jaxpr(equation), operands)
@@ -229,7 +236,7 @@ class Reader:
                 "module instead of the result of `quantize`."
             )
 
-    def _trains(self, operands: list[Any]) -> bool:
+    def _trains(self, operands: Sequence[Any]) -> bool:
         """Whether any weight among some operands is being trained, and not packed for inference."""
         stored = (self.stored[x.name] for x in list_views(operands) if x.floats is None)
         has_factors = bool(self.stored) and any(map(self._is_factor, list_views(operands)))
@@ -244,6 +251,19 @@ class Reader:
             x.floats is not None or self.stored[x.name].activation is not None
             for x in list_views(operands)
         )
+
+    def _needs_body(self, operands: Sequence[Any]) -> bool:
+        """Whether a reference's own rule would miss how inputs are quantized or watched."""
+        return self._needs_inputs(operands) and not self._may_run_forward_rule(operands)
+
+    def _may_run_forward_rule(self, operands: Sequence[Any]) -> bool:
+        """Whether all weights among some operands are trained straight through, and not merged."""
+        views = list_views(operands)
+        if any(x.floats is not None or x.name in self.adapters for x in views):
+            return False
+        weights = (self.stored[x.name] for x in views)
+        passes = all(forward_rules.passes_gradients(x, x.activation) for x in weights)
+        return passes and self._trains(operands)
 
     def _is_factor(self, value: Any) -> bool:
         """Whether a value is a matrix of a merged adapter."""
@@ -261,13 +281,28 @@ class Reader:
         frozen = map_views(freeze, [x if is_tracked(x) else stop(x) for x in operands])
         arrays = [*map(self._unwatched, operands)]
         call = custom_derivatives.Call(called_jaxpr(equation), operands, arrays, self.rounding)
+        of_body = forward_rules.Products()
         reader = dataclasses.replace(
             self,
             stored=custom_derivatives.freeze_weights(stored),
-            rounding=call.rounding,
+            rounding=of_body.record(call.rounding),
             float_weights=stop(self.float_weights),
         )
         values = reader.evaluate(call.body, frozen)
+        if (
+            self._may_run_forward_rule(operands)
+            and all(
+                forward_rules.passes_gradients(stored[n], x) for n, x in of_body.quantizers.items()
+            )
+            and not any(map(is_tracked, values))
+            and not equation.params["num_consts"]  # JAX refuses to differentiate a rule's closure
+        ):
+            self.notes = reader.notes
+            evaluate = functools.partial(_evaluate_forward_rule, self.planner, self.opens_kernels)
+            arrays = [*map(self._for_gradients, operands)]
+            return forward_rules.differentiate_once(
+                equation, operands, arrays, values, stored, of_body, evaluate
+            )
         names = [x.name if isinstance(x, WeightView) else None for x in operands]
         sources = bind_for_gradients(equation, call.arrays, names, self.adapters)
 
@@ -434,10 +469,13 @@ class Reader:
             layout.find_cuts(weight.view, axes) if layout and axes and layout.axes.stack else None
         )
 
-    def as_array(self, value: Any, *, is_looked_up: bool = False) -> Any:
-        """A weight as a float array, for any use but a product."""
+    def as_array(
+        self, value: Any, *, is_looked_up: bool = False, for_gradients: bool = False
+    ) -> Any:
+        """A weight as a float array, for any use but a product; see `stored.read`."""
         if isinstance(value, Concatenation):
-            return jnp.concatenate([*map(self.as_array, value.parts)], value.axis)
+            parts = [self.as_array(part, for_gradients=for_gradients) for part in value.parts]
+            return jnp.concatenate(parts, value.axis)
         if not isinstance(value, WeightView):
             return value
         if value.dropout:  # Scaling it has been noted as a use of its values.
@@ -446,7 +484,7 @@ class Reader:
         self.notes = self.watch(use, self.notes)
         if value.floats is not None:
             return value.floats
-        dequantize = functools.partial(read, name=value.name)
+        dequantize = functools.partial(read, name=value.name, for_gradients=for_gradients)
         dequantized = sharding.like_result(dequantize, value.like, value.view, self._stored(value))
         array, source = dequantized.astype(value.like.dtype), value.gradient_source
         return array if source is None else _with_derivative_of(array, source)
@@ -454,6 +492,10 @@ class Reader:
     def _unwatched(self, value: Any) -> Any:
         """A weight as a float array that is only handed on, which is no use of it."""
         return Reader(self.stored).as_array(value)
+
+    def _for_gradients(self, value: Any) -> Any:
+        """Like `_unwatched`, for an array by which only gradients are multiplied."""
+        return Reader(self.stored).as_array(value, for_gradients=True)
 
     def _stored(self, weight: WeightView) -> Stored:
         """The codes of a weight, without gradients if the program has stopped them."""
@@ -467,10 +509,13 @@ class Reader:
         reader = dataclasses.replace(self, notes=notes)
         return reader.arrays_of(closed, arguments), reader.notes
 
-    def _in_loop(self) -> "Reader":
-        """The reader for the body of a loop."""
-        constants = layer_slices.as_loop_constants(self.float_weights)
-        return dataclasses.replace(self, float_weights=constants)
+    def _in_loop(self, constants: Sequence[Any]) -> "Reader":
+        """The reader for the body of a scan, which in training unpacks no constant at each step."""
+        stored = dict(self.stored)
+        for name in sorted({x.name for x in list_views(constants) if x.floats is None}):
+            stored[name] = _with_unpacked_copy(stored[name])
+        float_weights = layer_slices.as_loop_constants(self.float_weights)
+        return dataclasses.replace(self, stored=stored, float_weights=float_weights)
 
     def _with_layers(self, layers: FloatWeights) -> "Reader":
         """The reader that has these layers, quantized here, in place of their whole weights."""
@@ -490,9 +535,9 @@ class Reader:
         # A weight whose slices no view can express is dequantized whole.
         scanned = [x if _step_of(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned]
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
-        stacks, views_of_layer = layer_slices.for_scan(
-            self.float_weights, scanned, [*constants, *unchanged.values()]
-        )
+        of_all_steps = [*constants, *unchanged.values()]
+        stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, of_all_steps)
+        in_loop = self._in_loop(of_all_steps)
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
             (state, notes), (index, floats, sources, layers) = carry, step
@@ -507,7 +552,7 @@ class Reader:
             for place, view in views_of_layer.items():
                 slices[place] = dataclasses.replace(slices[place], view=view)
             arguments = [*constants, *_replace(state, unchanged), *slices]
-            reader = self._in_loop()._with_layers(layers)
+            reader = in_loop._with_layers(layers)
             outputs, notes = reader._within(options["jaxpr"], arguments, notes)
             outputs = _replace(outputs, left_out)
             return (outputs[: len(state)], notes), outputs[len(state) :]
@@ -562,13 +607,14 @@ class Reader:
     def _cond(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
         """A conditional, or a choice by platform, whose branches see weights as views."""
         index, *arguments = operands
-        branches = [
-            lambda notes, branch=branch: self._within(branch, arguments, notes)
-            for branch in options["branches"]
-        ]
         platforms = options.get("branches_platforms")
         has_reference = platforms and custom_derivatives.calls_reference(options["branches"][-1])
-        if has_reference and self._needs_inputs(arguments):
+        reader = dataclasses.replace(self, opens_kernels=True) if has_reference else self
+        branches = [
+            lambda notes, branch=branch: reader._within(branch, arguments, notes)
+            for branch in options["branches"]
+        ]
+        if has_reference and self._needs_body(arguments):
             # The kernel of another platform would hide the products of the default, which is last.
             outputs, self.notes = branches[-1](self.notes)
         elif platforms:
@@ -643,6 +689,31 @@ class Reader:
         if self.merge is not None:
             self.notes = jax.tree.map(self.merge, self.notes, of_devices)
         return outputs
+
+
+def _evaluate_forward_rule(
+    planner: Planner | None,
+    opens_kernels: bool,
+    closed: Any,
+    arguments: Sequence[Any],
+    stored: Mapping[str, Stored],
+    rounding: forward_rules.Rounder,
+) -> list[Any]:
+    """Returns the results and the residuals of a forward rule, as arrays."""
+    reader = Reader(stored, rounding, planner=planner, opens_kernels=opens_kernels)
+    # No result of such a call is a weight, so these are residuals.
+    return [*map(reader._for_gradients, reader.evaluate(closed, arguments))]
+
+
+def _with_unpacked_copy(weight: Stored) -> Stored:
+    """Unpacks a weight in training; a deployed one must stay small."""
+    packed = weight.codes.codes
+    if weight.numbers is None or type(packed) is not PackedCodes:
+        return weight
+    like = jax.typeof(weight.numbers)
+    unpacked = sharding.like_result(lambda _, x: x.unpack(), like, View.whole(like.shape), packed)
+    codes: Any = packed.with_copy(unpacked)
+    return dataclasses.replace(weight, codes=weight.codes.replace(codes))
 
 
 @jax.custom_jvp

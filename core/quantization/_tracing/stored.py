@@ -241,12 +241,15 @@ def fake_quantize_inputs(
     return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded
 
 
-def read(view: View, stored: Stored, name: str) -> jax.Array:
-    """Dequantizes a view; a lookup unpacks only its rows."""
-    return fill(_read_elements(view, stored, name), view)
+def read(view: View, stored: Stored, name: str, *, for_gradients: bool = False) -> jax.Array:
+    """Dequantizes a view; a lookup unpacks only its rows.
+
+    Values that only multiply gradients are taken from `Stored.numbers`, which need no unpacking.
+    """
+    return fill(_read_elements(view, stored, name, for_gradients), view)
 
 
-def _read_elements(view: View, stored: Stored, name: str) -> jax.Array:
+def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -> jax.Array:
     """Like `read`, with the nearest elements in place of those that are out of bounds."""
     assert stored.layout is not None
     axes, located = range(len(view.shape)), stored.layout.locate(view)
@@ -257,16 +260,13 @@ def _read_elements(view: View, stored: Stored, name: str) -> jax.Array:
     along = sorted(moving_axes(row_index))  # the view's axes that run along a column
     across = [axis for axis in axes if axis not in along]
     matrices, column_numbers = elements(matrix_index, across), elements(column_index, across)
-    with mark(name, stored.codes, None):
-        columns = _columns(stored, matrices, column_numbers)
-    if stored.smoothing is not None:
-        factors = stored.smoothing.reshape(-1, columns.shape[-1])[matrices]
-        columns = rotate(columns, stored.rotation) * factors
-    if stored.numbers is not None:
-        columns = with_gradients_of(columns, _take(stored.numbers, matrices, column_numbers))
+    if for_gradients and stored.numbers is not None:
+        columns = _take(stored.numbers, matrices, column_numbers)
+    else:
+        columns = _restore_columns(stored, matrices, column_numbers, name)
     rows = elements(row_index, along)
-    if not np.array_equal(rows, np.arange(columns.shape[-1])):
-        columns = columns[..., rows]
+    is_prefix = np.array_equal(rows, np.arange(np.size(rows)))  # all rows but those of padding
+    columns = columns[..., : len(rows)] if is_prefix else columns[..., rows]
     return columns.transpose(np.argsort([*across, *along]))
 
 
@@ -284,6 +284,18 @@ def _takes_whole_columns(matrices: View, rows: View, columns: View) -> bool:
     return not rows.picks and not (moving_axes(matrices) | moving_axes(columns)) & moving_axes(rows)
 
 
+def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> jax.Array:
+    """The columns ``[..., in]`` of some outputs, with smoothing and rotation undone."""
+    with mark(name, stored.codes, None):
+        columns = _columns(stored, matrices, indices)
+    if stored.smoothing is not None:
+        factors = stored.smoothing.reshape(-1, columns.shape[-1])[matrices]
+        columns = rotate(columns, stored.rotation) * factors
+    if stored.numbers is None:
+        return columns
+    return with_gradients_of(columns, _take(stored.numbers, matrices, indices))
+
+
 def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
     """The dequantized columns ``[..., in]`` of some outputs."""
     codes = stored.codes.codes
@@ -295,7 +307,14 @@ def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
 
 def _take(stack: jax.Array, matrices: Any, columns: Any) -> jax.Array:
     """Columns ``[..., in]`` of a stack of matrices."""
-    return jnp.asarray(stack).reshape(-1, *stack.shape[-2:])[matrices, :, columns]
+    stack = jnp.asarray(stack).reshape(-1, *stack.shape[-2:])
+    number, inputs, outputs = stack.shape
+    flat = matrices * outputs + columns
+    if not isinstance(flat, jax.Array) and np.array_equal(np.ravel(flat), range(number * outputs)):
+        # The gradient of a gather is slow. XLA cancels transpositions only of the same rank.
+        by_column = stack[0].T if number == 1 else stack.mT
+        return by_column.reshape(*np.shape(flat), inputs)
+    return stack[matrices, :, columns]
 
 
 def _full_scale(codes: Quantized) -> jax.Array:
@@ -334,8 +353,7 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
     if kept == slice(0, outputs):
         return matrix, columns
     if isinstance(codes, PackedCodes):
-        codes = dataclasses.replace(codes, shape=(codes.shape[0], kept.stop - kept.start))
-        codes = jax.tree.map(lambda array: array[..., blocks, :, :], codes)
+        codes = cast(jax.Array, codes.take_blocks(blocks, kept))
     else:
         codes = codes[..., kept]
     numbers = None if matrix.numbers is None else matrix.numbers[..., kept]

@@ -21,7 +21,7 @@ from ...jax_tools.jaxprs import is_for_export
 from ...kernels.integers import exact_sums
 from ...kernels.library import MAX_INPUTS
 from .operands import Format, Operands, Product, Rounding, Source
-from .packed_codes import GROUP, PackedCodes
+from .packed_codes import GROUP, PackedCodes, PackedWithCopy
 
 MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
 # Calls of the kernel among which rows are divided. Each reads 4.25 bits of a weight, so three still
@@ -53,7 +53,8 @@ def branches(
     has_few_rows = isinstance(rows, int) and 0 < rows <= max_rows  # else it may be a symbol
     fits = inputs % GROUP == 0 and inputs <= MAX_INPUTS and rotation in _ROTATIONS
     has_output_scales = scale.shape == (1, codes.shape[-1]) and scale.dtype == jnp.float32
-    operands = Operands(x, codes.lines, codes.steps, scale, smoothing)
+    unpacked = codes.unpacked if isinstance(codes, PackedWithCopy) else None
+    operands = Operands(x, codes.lines, codes.steps, scale, smoothing, unpacked=unpacked)
     if not (has_few_rows and fits and has_output_scales) or _has_special_types(operands):
         return {}
 
@@ -106,7 +107,8 @@ def _take_matrices(operands: Operands, format: Format) -> PackedCodes:
     """Returns the matrix of each product, ``[matrices, in, out]``."""
     operands = operands.picked()
     (matrices, _, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
-    return PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
+    codes = PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
+    return codes if operands.unpacked is None else codes.with_copy(operands.unpacked)
 
 
 def _in_stack(operands: Operands, source: Source) -> Operands:
@@ -158,8 +160,9 @@ def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **opt
     may_use_kernel = is_wanted and is_on_one_device and not is_exported
 
     def choose(operands: Operands, format: Format) -> jax.Array:
-        if may_use_kernel and _suits(platform, operands, format):
-            return multiply_in_passes(functools.partial(_by_kernel, platform), operands, format)
+        packed = operands._replace(unpacked=None)
+        if may_use_kernel and _suits(platform, packed, format):
+            return multiply_in_passes(functools.partial(_by_kernel, platform), packed, format)
         rows = operands.x.shape[1]
         if platform == "cuda" and isinstance(rows, int) and 0 < rows <= _MAX_SUMMED_ROWS:
             return multiply_by_sums(operands, format)

@@ -24,6 +24,8 @@ class Operands(NamedTuple):
     """``[matrices, in]`` float32, the factors of the inputs."""
     picks: jax.Array | None = None
     """``[matrices]`` int32. If given, `lines` and `steps` are a stack of any size, indexed so."""
+    unpacked: jax.Array | None = None
+    """``[matrices, in, out]`` int8, if the codes are unpacked already; no kernel gets them."""
 
     def picked(self) -> "Operands":
         """Returns the same products without `picks`: their matrices are copied out of the stack."""

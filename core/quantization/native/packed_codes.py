@@ -8,7 +8,7 @@ choice is made when a program is compiled for a platform.
 import functools
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import jax
@@ -63,8 +63,7 @@ class PackedCodes:
     def __getitem__(self, index: Any) -> Any:
         """Of a stack, one packed matrix; of a single matrix, the codes ``[..., out]`` of rows."""
         if self.ndim > 2:
-            steps = None if self.steps is None else self.steps[index]
-            return PackedCodes(self.lines[index], self.shape[1:], self.bits, steps)
+            return jax.tree.map(lambda stack: stack[index], replace(self, shape=self.shape[1:]))
         lines = jnp.moveaxis(self.lines, 1, 0)[index // 4]  # [..., blocks, 64]
         lines = lines.reshape(*lines.shape[:-1], WIDE, 4)
         place = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
@@ -72,6 +71,16 @@ class PackedCodes:
         if self.steps is not None:
             halves *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
         return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
+
+    def take_blocks(self, blocks: slice, columns: slice) -> "PackedCodes":
+        """Some blocks of outputs, which consist of these `columns`."""
+        lines, steps = jax.tree.map(lambda x: x[..., blocks, :, :], (self.lines, self.steps))
+        shape = (*self.shape[:-1], columns.stop - columns.start)
+        return PackedCodes(lines, shape, self.bits, steps)
+
+    def with_copy(self, unpacked: jax.Array) -> "PackedWithCopy":
+        """The same codes, together with the result of `unpack`."""
+        return PackedWithCopy(self.lines, self.shape, self.bits, self.steps, unpacked=unpacked)
 
     def unpack_steps(self) -> jax.Array | None:
         """The steps ``[..., in / 32, out]``, as `of` takes them."""
@@ -116,9 +125,11 @@ class PackedCodes:
 
         On a GPU, the words of `astype` take a second pass over the matrix, unless `x` is one row.
         """
+        return self.astype(jnp.int8) if x.size == self.shape[-2] else self.unpack()
+
+    def unpack(self) -> jax.Array:
+        """The int8 codes, for products with several rows."""
         *leading, inputs, outputs = self.shape
-        if x.size == inputs:
-            return self.astype(jnp.int8)
 
         def by_bytes() -> jax.Array:
             inputs_first = self.unpack_in_order().transpose(0, 2, 3, 6, 1, 4, 5)
@@ -212,6 +223,30 @@ class PackedCodes:
         if self.bits == 8:
             return (lines.astype(jnp.int16) - 128).astype(jnp.int8)
         return jnp.concatenate([lines & 15, lines >> 4], axis=-1).astype(jnp.int8) - 8
+
+
+@jax.tree_util.register_dataclass
+@dataclass(frozen=True)
+class PackedWithCopy(PackedCodes):
+    """Packed codes for a loop, which were also unpacked before it.
+
+    Kernels read the packed ones, and XLA the others. The compiler drops those that nothing reads.
+    """
+
+    unpacked: jax.Array = field(kw_only=True)
+    """``[..., in, out]`` int8."""
+
+    def take_blocks(self, blocks: slice, columns: slice) -> PackedCodes:
+        """See `PackedCodes.take_blocks`."""
+        return super().take_blocks(blocks, columns).with_copy(self.unpacked[..., columns])
+
+    def astype(self, dtype: DTypeLike) -> jax.Array:
+        """See `PackedCodes.astype`."""
+        return self.unpacked.astype(dtype)
+
+    def unpack(self) -> jax.Array:
+        """See `PackedCodes.unpack`."""
+        return self.unpacked
 
 
 _lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
