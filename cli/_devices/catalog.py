@@ -60,6 +60,8 @@ CHECKS = OF_THE_README | {
     "three_transforms": Check(exchanges.train_as_the_tour, _TRAINING, "local AdamW"),
     "attention": _quantized(networks.Attention(), (16, 16), "bfloat16"),
     "convolution": _quantized(networks.convolution(), (4, 8, 8)),
+    "quantized_lstm": _quantized(networks.Recurrent(), (16, 24)),
+    "exact_sums": Check(four_bits.multiply_codes, 0.0, "float32"),
     "transducer_loss": Check(fields.differentiate_transducer, _FULL_PRECISION, "cross-entropy"),
     "exciton": Check(fields.solve_exciton, _FULL_PRECISION),
     "spins": Check(fields.sweep_spins, _FULL_PRECISION),

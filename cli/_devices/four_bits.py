@@ -5,6 +5,7 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 import optax
 
 from ...core.quantization.pretrained.network import deployed
@@ -12,6 +13,7 @@ from ...core.quantization.pretrained.packing import pack_model
 from ...core.quantization.pretrained.post_training import quantize_pretrained
 from ...core.quantization.qat import quantize
 from ...core.quantization.qat_transform import straight_through
+from ...core.quantization.tensor import Quantized, matmul
 from . import networks
 from .check import Devices, Trial, draw_normal
 
@@ -62,6 +64,23 @@ def round_pretrained(devices: Devices) -> Trial:
     outputs = step()
     results = {"error": jnp.linalg.norm(outputs - plain_step()), "norm": jnp.linalg.norm(outputs)}
     return Trial(results, step, plain_step)
+
+
+def multiply_codes(devices: Devices) -> Trial:
+    """Multiplies codes of 8 bits as training does, whose sums must be exact on tensor cores too."""
+    random, inputs = np.random.default_rng(0), 2048
+    # Large and of one sign, so that the sums need all digits of their accumulators.
+    x = random.integers(192, 256, (256, inputs)).astype(np.float32)
+    weight = random.integers(96, 128, (inputs, 256)).astype(np.float32)
+    x, weight = jax.device_put((x, weight), devices[0])
+
+    @jax.jit
+    def multiply(x: jax.Array, weight: jax.Array) -> jax.Array:
+        scale = jnp.ones(())
+        return matmul(Quantized(x, scale, 8, 255), Quantized(weight, scale, 8, 127))
+
+    step, plain_step = (functools.partial(f, x, weight) for f in (multiply, jax.jit(jnp.matmul)))
+    return Trial({"sums": step()}, step, plain_step)
 
 
 def multiply_packed(rows: int, devices: Devices) -> Trial:

@@ -10,6 +10,7 @@ import numpy as np
 import optax
 from flax.training.train_state import TrainState
 
+from ...speech.networks.lstm import LSTM
 from .check import draw_normal
 
 FEATURES = 128
@@ -40,6 +41,16 @@ class Attention(nn.Module):
     def __call__(self, x: jax.Array) -> jax.Array:
         """Returns outputs in the shape of `x`."""
         return nn.MultiHeadAttention(4, dtype=jnp.bfloat16, use_bias=False)(x)
+
+
+class Recurrent(nn.Module):
+    """A bidirectional LSTM in training mode, on ``[batch, time, FEATURES]``."""
+
+    @nn.compact
+    def __call__(self, x: jax.Array) -> jax.Array:
+        """Returns outputs in the shape of `x`."""
+        outputs: Any = LSTM(FEATURES // 2, bidirectional=True)(x, deterministic=False)[0]
+        return outputs
 
 
 def convolution() -> nn.Module:
