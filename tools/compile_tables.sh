@@ -25,6 +25,8 @@ run learners/step_costs --h100 --devices-per-node 32 --layers 88 --width 8192 --
 run learners/step_costs --h100 --methods dense_adamw diloco muloco
 
 run learners/overlap_on_h100
+run learners/overlap_on_h100 --nodes 4
+run learners/overlap_on_h100 --nodes 4 --untied
 
 run quantization/step_on_h100
 run quantization/sharded_training --size 8B --jobs fsdp --axes auto

@@ -117,10 +117,15 @@ def lean_steps(
         change = jnp.concatenate([_change(weight, overlap).ravel() for weight in weights])
         mean, sent = average(change, surroundings.resolve(axis_name))
         u = jnp.concatenate([weight.inertia.ravel() for weight in weights])
+        vectors = nesterov_step(mean, sent, u, learning_rate, momentum)
         # The barrier lets XLA update each array in place, from itself and these three vectors.
-        vectors = jax.lax.optimization_barrier(
-            nesterov_step(mean, sent, u, learning_rate, momentum)
-        )
+        if overlap:
+            # It also makes them wait for the gradient. XLA would otherwise merge the collectives
+            # that reshard them with those of the forward pass, which then waits for the message.
+            vectors, updates = jax.lax.optimization_barrier((vectors, [x.update for x in weights]))
+            weights = [x._replace(update=y) for x, y in zip(weights, updates, strict=True)]
+        else:
+            vectors = jax.lax.optimization_barrier(vectors)
         shapes = [weight.local.shape for weight in weights]
         return list(map(_advance, weights, *(buckets.split(x, shapes) for x in vectors)))
 
@@ -152,6 +157,10 @@ def lean_steps(
         updates, inner_state = outer_loop.local_step(
             inner, updates, state.inner, params, known_specs=known_specs, **extra_args
         )
+        if overlap:
+            # Weight decay reads the parameters, as the message does. Without the barrier, XLA would
+            # compute both in one kernel, and the message would wait for the gradient.
+            updates = jax.tree.map(jax.lax.optimization_barrier, updates)
         arrays = params, updates, anchor, state.inertia
         weights = list(map(_Weight, *map(jax.tree.leaves, arrays)))
 

@@ -47,8 +47,13 @@ def step_costs():
 
 
 def overlap_on_h100():
-    figures = read_results("learners/overlap_on_h100")["2 nodes, 1 layers, overlap: with a profile"]
-    yield "{overlapped_matmuls} of {matmuls} matmuls".format(**figures)
+    by_default = []
+    for name, figures in read_results("learners/overlap_on_h100").items():
+        if name.endswith("with a profile"):
+            yield "{overlapped_matmuls} of {matmuls} matmuls".format(**figures)
+        else:
+            by_default.append(figures["overlapped_matmuls"])
+    yield f"at most {max(by_default)} are"
 
 
 def sharded_training():
