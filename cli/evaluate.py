@@ -58,7 +58,7 @@ class Arguments(ModelOptions):
     """Evaluation options."""
 
     run: Annotated[str, tyro.conf.Positional, tyro.conf.arg(metavar="MODEL")]
-    """Run folder, packed speech model file, bundled model (`english`, `english-transducer`,
+    """Run folder, export, packed speech model file, bundled model (`english`, `english-transducer`,
     `prompts`, `hybrid`), or the name or folder of a Parakeet or Whisper model. A report is written
     for run folders, except for hybrid models."""
     data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None

@@ -126,4 +126,5 @@ def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -
     if compression.gossip_bits < 32:
         return f"{config.topology}, changes in {compression.gossip_bits} bits"
     global_means = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}
-    return global_means.get(config.algorithm, f"{config.topology}, {config.order.upper()}")
+    order = config.order or "atc"
+    return global_means.get(config.algorithm, f"{config.topology}, {order.upper()}")

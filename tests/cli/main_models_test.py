@@ -30,7 +30,7 @@ def test_export_and_read_without_jax(make_recognizer, manifest, tmp_path, capsys
     assert main(["export", "small.safetensors", "--output", "small", "--overwrite"]) == 0
 
     capsys.readouterr()
-    words = ["transcribe", "--modeltime", "onnx", "--model", "small"]
+    words = ["transcribe", "--runtime", "onnx", "--model", "small"]
     assert main([*words, "--beam", "3", "--nbest", "2", "0.wav", "8.wav"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert {line.split("\t")[0] for line in lines} == {"0.wav", "8.wav"}

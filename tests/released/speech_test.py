@@ -25,8 +25,8 @@ def unpacked(unpack):
     [
         ("speech", "--beam 2 --model runs/speech"),
         ("speech4", "--beam 2 --model runs/speech4"),
-        ("exported-speech", "--beam 2 --modeltime onnx --run exported/speech"),
-        ("exported-speech4", "--beam 2 --modeltime onnx --run exported/speech4"),
+        ("exported-speech", "--beam 2 --runtime onnx --model exported/speech"),
+        ("exported-speech4", "--beam 2 --runtime onnx --model exported/speech4"),
         ("hybrid", "--model runs/hybrid --graph.arpa words.arpa.gz"),
     ],
 )

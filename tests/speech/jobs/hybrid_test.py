@@ -206,7 +206,7 @@ def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
     [
         (["evaluate", "{run}", "--beam", "8"], "use `--graph.beam`"),
         (["evaluate", "{run}", "--graph.beam", "0"], "`beam` must be positive"),
-        (["transcribe", "--model", "{run}", "--modeltime", "onnx", "-"], "leave out `--modeltime`"),
+        (["transcribe", "--model", "{run}", "--runtime", "onnx", "-"], "leave out `--runtime`"),
         (["transcribe", "--model", "{run}", "--nbest", "0", "a.wav"], "`--nbest` must be"),
         (["transcribe", "--model", "{run}", "--graph.arpa", "none.arpa", "-"], "none.arpa"),
     ],
