@@ -98,11 +98,11 @@ def time_quantized() -> Figures:
 
 def time_first_steps() -> Figures:
     """Seconds until the first step of a small model has ended, with each optimizer."""
-    sizes = {"encoder_layers": 1, "encoder_size": 32, "predictor_size": 32, "joiner_size": 32}
+    sizes: dict[str, Any] = dict.fromkeys(["encoder_size", "predictor_size", "joiner_size"], 32)
     workloads = {
         "ResNet": tour_steps.resnet("resnet18", rows=16, size=28, classes=10, width=0.125),
         "DBLSTM": tour_steps.dblstm(rows=4, frames=24, states=12, layers=1, size=32, bottleneck=32),
-        "RNN-T": tour_steps.rnnt(rows=4, frames=24, preset="tiny", **sizes),
+        "RNN-T": tour_steps.rnnt(rows=4, frames=24, preset="tiny", encoder_layers=1, **sizes),
     }
     seconds = {
         model: {name: _time_first_step(workload, x) for name, x in OPTIMIZERS.items()}

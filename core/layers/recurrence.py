@@ -12,6 +12,9 @@ only ``dh, dc`` and returns ``dz``; what is not recurrent is done once for all f
 the weight gradient ``dW_h = sum_t Q(h_{t-1})^T dz_t``, where automatic differentiation would read
 and write a matrix of the size of ``W_h`` at every step, and the gradient of the clips of Q.
 
+On an accelerator, a frame takes about as long as launching its kernels. So both scans of training
+are unrolled there, and arranged for two kernels a frame: the product, and everything else.
+
 References:
     Hochreiter and Schmidhuber, Long short-term memory, 1997.
     Fasoli et al., 4-bit quantization of LSTM-based speech recognition models, 2021,
@@ -27,6 +30,7 @@ import jax.numpy as jnp
 
 from ..jax_tools import varying
 from ..jax_tools.jaxprs import REFERENCE
+from ..jax_tools.unrolling import unrolled_scan
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.quantizers import DYNAMIC
@@ -34,6 +38,8 @@ from ..quantization.tensor import Quantized, Tensor, dequantize, matmul, product
 
 LSTMState = tuple[jax.Array, jax.Array]  # hidden [..., batch, size], cell [..., batch, size]
 Gates = Sequence[jax.Array]  # input, forget, candidate and output, each [..., size]
+
+_NUM_DERIVATIVES = 6  # that `linearize_cell` returns
 
 
 def lstm_scan(
@@ -66,7 +72,43 @@ def lstm_scan(
 
 @functools.partial(jax.custom_vjp, nondiff_argnums=(4, 5))
 def _scan(projected, recurrent, state, clips, quantizer, name):
-    return _scan_forward(projected, recurrent, state, clips, quantizer, name)[0]
+    widened = _widen(recurrent)
+
+    def step(state, z):
+        hidden, cell, *_ = _advance(state, z, widened, quantizer, clips, name)
+        return (hidden, cell), hidden
+
+    last, hidden = jax.lax.scan(step, state, projected)
+    return hidden, last
+
+
+def flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
+    """Reverses the valid frames of the second direction, if there is one; its own inverse.
+
+    Args:
+        frames: ``[batch, time, directions, size]``.
+        lengths: ``[batch]``, valid frames of each row. The padding after them stays where it is.
+    """
+    if frames.shape[2] == 1:
+        return frames
+    with jax.named_scope(REFERENCE):
+        flipped: Any = _flip_second(*varying.alike(frames, lengths))
+    return flipped
+
+
+@jax.custom_vjp
+def _flip_second(frames, lengths):
+    """One gather. So is its gradient, for which automatic differentiation would scatter."""
+    _, times, directions = jnp.indices((1, *frames.shape[1:3]), sparse=True)
+    lengths = lengths[:, None, None]
+    sources = jnp.where((directions == 1) & (times < lengths), lengths - 1 - times, times)
+    return jnp.take_along_axis(frames, sources[..., None], axis=1, mode="promise_in_bounds")
+
+
+_flip_second.defvjp(
+    lambda frames, lengths: (_flip_second(frames, lengths), lengths),
+    lambda lengths, gradient: (_flip_second(gradient, lengths), None),
+)
 
 
 def quantize_frames(quantizer: Quantizer, clips: Params, hidden: jax.Array) -> Quantized:
@@ -110,19 +152,26 @@ def advance_cell(z: jax.Array, cell: jax.Array) -> tuple[jax.Array, jax.Array, j
     return gates[3] * tanh_cell, cell, tanh_cell, gates
 
 
-def backpropagate_cell(
-    dh: jax.Array, dc: jax.Array, gates: Gates, tanh_cell: jax.Array, previous_cell: jax.Array
-) -> tuple[jax.Array, jax.Array]:
-    """Turns the gradients of a hidden state and its cell into those of z and the cell before."""
+def linearize_cell(gates: Gates, tanh_cell: jax.Array, previous_cell: jax.Array) -> list[jax.Array]:
+    """The six derivatives of a frame that `backpropagate_cell` needs, each ``[..., size]``."""
     i, f, g, o = gates
-    dc = dc + dh * o * (1 - tanh_cell * tanh_cell)
-    by_gate = [
-        dc * g * i * (1 - i),
-        dc * previous_cell * f * (1 - f),
-        dc * i * (1 - g * g),
-        dh * tanh_cell * o * (1 - o),
+    return [
+        g * i * (1 - i),  # of the cell, by each of the first three parts of z
+        previous_cell * f * (1 - f),
+        i * (1 - g * g),
+        tanh_cell * o * (1 - o),  # of the hidden state, by the last part of z
+        o * (1 - tanh_cell * tanh_cell),  # of the hidden state, by the cell
+        f,  # of the cell, by the cell before
     ]
-    return jnp.concatenate(by_gate, axis=-1), dc * f
+
+
+def backpropagate_cell(
+    dh: jax.Array, dc: jax.Array, derivatives: Sequence[jax.Array]
+) -> tuple[Gates, jax.Array]:
+    """Turns the gradients of a hidden state and its cell into those of z and the cell before."""
+    by_input, by_forget, by_candidate, by_output, by_cell, by_previous_cell = derivatives
+    dc = dc + dh * by_cell
+    return [dc * by_input, dc * by_forget, dc * by_candidate, dh * by_output], dc * by_previous_cell
 
 
 def _sigmoid(x: jax.Array) -> jax.Array:
@@ -130,51 +179,132 @@ def _sigmoid(x: jax.Array) -> jax.Array:
     return 0.5 * jnp.tanh(0.5 * x) + 0.5
 
 
+def _widen(recurrent: Tensor) -> Tensor:
+    """Converts codes to floats once, and not at every frame."""
+    if isinstance(recurrent, Quantized) and not isinstance(recurrent.codes, PackedCodes):
+        return recurrent.replace(recurrent.codes.astype(jnp.float32))
+    return recurrent
+
+
 def _scan_forward(projected, recurrent, state, clips, quantizer, name):
     """Runs all frames, and keeps what `_scan_backward` needs."""
+    widened = _widen(recurrent)
 
-    def step(carry, z):
-        hidden, cell, tanh_cell, gates = _advance(carry, z, widened, quantizer, clips, name)
-        return (hidden, cell), (hidden, cell, tanh_cell, gates)
+    def step(state, z):
+        hidden, cell, tanh_cell, gates = _advance(state, z, widened, quantizer, clips, name)
+        return (hidden, cell), (hidden, linearize_cell(gates, tanh_cell, state[1]))
 
-    widened = recurrent
-    is_packed = isinstance(recurrent, Quantized) and isinstance(recurrent.codes, PackedCodes)
-    if isinstance(recurrent, Quantized) and not is_packed:  # widened once, not at every frame
-        widened = recurrent.replace(recurrent.codes.astype(jnp.float32))
-    last, (hidden, *frames) = jax.lax.scan(step, state, projected)
-    return (hidden, last), (recurrent, state, clips, hidden, *frames)
+    last, (hidden, derivatives) = jax.lax.platform_dependent(
+        state,
+        projected,
+        cpu=functools.partial(jax.lax.scan, step),
+        default=functools.partial(_forward_unrolled, step),
+    )
+    return (hidden, last), (recurrent, state[0], clips, hidden, derivatives)
+
+
+def _forward_unrolled(step, state, projected):
+    """Scans `step` on an accelerator, where each array that a loop stores costs a kernel."""
+
+    def joining_step(state, z):
+        # Without the barrier, XLA computes a frame's cell again in the kernels of later frames.
+        state, (_, derivatives) = jax.lax.optimization_barrier(step(state, z))
+        return state, (state[0], jnp.concatenate(derivatives, axis=-1))
+
+    last, (hidden, derivatives) = unrolled_scan(joining_step, state, projected)
+    # XLA cancels this split against the concatenation in `_backward_unrolled`.
+    return last, (hidden, jnp.split(derivatives, _NUM_DERIVATIVES, axis=-1))
 
 
 def _scan_backward(quantizer, name, residuals, gradients):
     """Backpropagates through time; the weight's gradient is one product after the loop."""
     del name
-    recurrent, state, clips, hidden, cell, tanh_cell, gates = residuals
-    hidden_gradients, (last_hidden, last_cell) = gradients
+    recurrent, first_hidden, clips, hidden, derivatives = residuals
+    hidden_gradients, of_last = gradients
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
-    transposed = jnp.swapaxes(weights, -1, -2)
-    previous_cell = jnp.concatenate([state[1][None], cell[:-1]])
-    previous_hidden = jnp.concatenate([state[0][None], hidden[:-1]])
+    previous_hidden = jnp.concatenate([first_hidden[None], hidden[:-1]])
     rounded, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
-
-    def step(carry, frame):
-        dh, dc = carry
-        dh_out, tanh_cell, previous_cell, gates, slope = frame
-        dz, dc = backpropagate_cell(dh + dh_out, dc, gates, tanh_cell, previous_cell)
-        drounded = product_of_numbers(dz, transposed)
-        dh = drounded if slope is None else drounded * slope
-        return (dh, dc), (dz, drounded if clips else None)
-
-    (dh, dc), (dz, drounded) = jax.lax.scan(
-        step,
-        (last_hidden, last_cell),
-        (hidden_gradients, tanh_cell, previous_cell, gates, slope),
-        reverse=True,
+    of_first, (dz, drounded) = jax.lax.platform_dependent(
+        jnp.swapaxes(weights, -1, -2),
+        of_last,
+        (hidden_gradients, derivatives, slope),
+        cpu=_backward_on_cpu,
+        default=_backward_unrolled,
     )
     dweights = jnp.einsum(
-        "t...bh,t...bz->...hz", rounded.astype(weights.dtype), dz.astype(weights.dtype)
+        "t...bh,tb...z->...hz",
+        rounded.astype(weights.dtype),
+        dz.astype(weights.dtype),
+        out_sharding=jax.typeof(weights).sharding,  # the batch may be sharded
     )
     (drecurrent,) = weights_vjp(dweights)
-    return dz, drecurrent, (dh, dc), clips_vjp(drounded)
+    return jnp.moveaxis(dz, 1, -2), drecurrent, of_first, clips_vjp(drounded)
+
+
+def _backward_on_cpu(transposed, of_last, frames):
+    """Returns the gradient of the first state, and those of z and the rounded hidden states.
+
+    That of z is ``[time, batch, ..., 4 size]``: the weight's gradient sums over its first two axes.
+    """
+
+    def step(carry, frame):
+        (dh, dc), (dh_out, derivatives, slope) = carry, frame
+        by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
+        dz = jnp.concatenate(by_gate, axis=-1)
+        drounded = product_of_numbers(dz, transposed)
+        dh = drounded if slope is None else drounded * slope
+        return (dh, dc), (jnp.moveaxis(dz, -2, 0), drounded)
+
+    return jax.lax.scan(step, of_last, frames, reverse=True)
+
+
+def _backward_unrolled(transposed, of_last, frames):
+    """`_backward_on_cpu` for an accelerator, with one kernel between two frames' products.
+
+    A GPU's kernel writes arrays of one shape only, but dz is four times as large as dc. So here
+    everything is ``[..., 4, batch, size]``: dc is repeated for each gate, and dh is carried as the
+    four gates' terms of its sum.
+    """
+    hidden_gradients, derivatives, slopes = frames
+    size = transposed.shape[-1]
+    weights_by_gate = transposed.reshape(*transposed.shape[:-2], 4, size, size)
+
+    def step(carry, frame):
+        terms, dc = carry
+        dh_out, derivatives, slope = jax.tree.map(lambda x: x[..., None, :, :], frame)
+        derivatives = jnp.split(derivatives, _NUM_DERIVATIVES, axis=-1)
+        by_gate, dc = backpropagate_cell(_add_up_for_each_gate(terms) + dh_out, dc, derivatives)
+        dz, dc = jax.lax.optimization_barrier((_take_own_gate(by_gate), dc))  # as going forward
+        terms = product_of_numbers(dz, weights_by_gate)
+        drounded = terms.sum(axis=-3)
+        dz = jnp.moveaxis(dz, -2, 0)
+        dz = dz.reshape(*dz.shape[:-2], 4 * size)
+        return (terms if slope is None else terms * slope, dc), (dz, drounded)
+
+    dh, dc = (jnp.stack([x] * 4, axis=-3) for x in of_last)
+    frames = hidden_gradients, jnp.concatenate(derivatives, axis=-1), slopes
+    (terms, dc), gradients = unrolled_scan(step, (dh / 4, dc), frames, reverse=True)
+    return (terms.sum(axis=-3), dc[..., 0, :, :]), gradients
+
+
+def _add_up_for_each_gate(terms: jax.Array) -> jax.Array:
+    """Replaces each of four terms ``[..., 4, batch, size]`` by their sum.
+
+    XLA fuses these additions into their reader, but gives a broadcast sum a kernel of its own.
+    """
+    pairs = terms.reshape(*terms.shape[:-3], 2, 2, *terms.shape[-2:])
+    pairs += jnp.flip(pairs, -4)
+    pairs += jnp.flip(pairs, -3)
+    return pairs.reshape(terms.shape)
+
+
+def _take_own_gate(by_gate: Gates) -> jax.Array:
+    """Of four arrays ``[..., 4, batch, size]``, takes the first gate of the first, and so on."""
+    taken, *others = by_gate
+    gates = jnp.arange(4).reshape(4, 1, 1)
+    for gate, other in enumerate(others, start=1):
+        taken = jnp.where(gates == gate, other, taken)
+    return taken
 
 
 def differentiate(

@@ -14,7 +14,7 @@ from jax.tree_util import Partial
 
 from ..kernels import calls
 from ..kernels.choice import native_on_cpu
-from .recurrence import LSTMState, advance_cell, backpropagate_cell
+from .recurrence import LSTMState, advance_cell, backpropagate_cell, flip_second, linearize_cell
 
 
 class Weights(NamedTuple):
@@ -117,8 +117,9 @@ def _forward_in_xla(weights, lengths, projected, state):
 def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, of_hidden, of_last):
     def step(carry, frame):
         (dh, dc), (cell, previous_cell, gates, slope, dh_out) = carry, frame
-        gates = jnp.split(gates, 4, axis=-1)
-        dz, dc = backpropagate_cell(dh + dh_out, dc, gates, jnp.tanh(cell), previous_cell)
+        derivatives = linearize_cell(jnp.split(gates, 4, axis=-1), jnp.tanh(cell), previous_cell)
+        by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
+        dz = jnp.concatenate(by_gate, axis=-1)
         drounded = jnp.einsum("bdz,dhz->bdh", dz, matrices)
         return (drounded if slope is None else drounded * slope, dc), (dz, drounded)
 
@@ -130,19 +131,9 @@ def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, of_hidd
 
 def _to_steps(frames: Any, lengths: jax.Array) -> Any:
     """Arranges arrays of frames for a scan, as ``[steps, batch, directions, ...]``."""
-    return _swap(jax.tree.map(lambda x: _flip_second(x, lengths), frames))
+    return _swap(jax.tree.map(lambda x: flip_second(x, lengths), frames))
 
 
 def _to_frames(steps: Any, lengths: jax.Array) -> Any:
     """Undoes `_to_steps`."""
-    return jax.tree.map(lambda x: _flip_second(x, lengths), _swap(steps))
-
-
-def _flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
-    """Reverses the valid frames of the second direction, if there is one."""
-    if frames.shape[2] == 1:
-        return frames
-    times, lengths = jnp.arange(frames.shape[1])[None], lengths[:, None]
-    sources = jnp.where(times < lengths, lengths - 1 - times, times)  # [batch, time]
-    flipped = jnp.take_along_axis(frames[:, :, 1], sources[..., None], axis=1)
-    return jnp.stack([frames[:, :, 0], flipped], axis=2)
+    return jax.tree.map(lambda x: flip_second(x, lengths), _swap(steps))

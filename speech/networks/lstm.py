@@ -20,32 +20,13 @@ import jax.numpy as jnp
 
 from ...core.jax_tools import varying
 from ...core.layers import native_recurrence
-from ...core.layers.recurrence import LSTMState, lstm_scan, quantize_frames
+from ...core.layers.recurrence import LSTMState, flip_second, lstm_scan, quantize_frames
 from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
 from ...core.quantization.sites import calibrate_site, quantize_site, site_name, site_quantizer
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
 from .bound_aware import LayerwisePolicy
 from .layers import dropout, zero_padding
-
-
-def flip_sequences(inputs: jax.Array, paddings: jax.Array) -> jax.Array:
-    """Reverses the valid frames of each row and leaves the padding where it is.
-
-    Args:
-        inputs: ``[batch, time, ...]``.
-        paddings: ``[batch, time]``, 1 at padded frames, which stand on the right.
-
-    Returns:
-        ``[batch, time, ...]``; applying it twice gives the input back.
-    """
-    num_frames = inputs.shape[1]
-    lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)[:, None]
-    time = jnp.arange(num_frames, dtype=jnp.int32)[None, :]
-    index = jnp.where(time < lengths, lengths - 1 - time, time)
-    return jnp.take_along_axis(
-        inputs, index.reshape(index.shape + (1,) * (inputs.ndim - 2)), axis=1
-    )
 
 
 class LSTM(nn.Module):
@@ -104,12 +85,13 @@ class LSTM(nn.Module):
             state = (zeros, zeros)
         quantizer, clips = site_quantizer(self, self.policy, "hidden", state[0])
         name = site_name(self, "recurrent")
-        operands = varying.alike(projected, recurrent, paddings, state, clips)
+        lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
+        operands = varying.alike(projected, recurrent, lengths, state, clips)
         scan = functools.partial(_scan, quantizer=quantizer, name=name)
         if deterministic or not native_recurrence.suits(recurrent, state, clips, quantizer):
             hidden, last = scan(*operands)
         else:
-            native = functools.partial(_run_native, quantizer=quantizer)
+            native = functools.partial(native_recurrence.run, quantizer=quantizer)
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
         frames = hidden.reshape(-1, self.directions, 1, self.size)  # as a site sees one row
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
@@ -176,24 +158,11 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
     return product.reshape(*inputs.shape[:2], directions, gates)
 
 
-def _scan(projected, recurrent, paddings, state, clips, *, quantizer, name):
+def _scan(projected, recurrent, lengths, state, clips, *, quantizer, name):
     """`lstm_scan` for ``[batch, time, directions, 4 size]``, the second direction backward."""
-    frames = jnp.moveaxis(_flip_second(projected, paddings), 0, 2)
+    frames = jnp.moveaxis(flip_second(projected, lengths), 0, 2)
     hidden, last = lstm_scan(frames, recurrent, state, clips, quantizer, name)
-    return _flip_second(jnp.moveaxis(hidden, 2, 0), paddings), last
-
-
-def _run_native(projected, recurrent, paddings, state, clips, *, quantizer):
-    """The recurrence of `_scan` by the native CPU kernel, which takes lengths for paddings."""
-    lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
-    return native_recurrence.run(projected, recurrent, lengths, state, clips, quantizer)
-
-
-def _flip_second(frames: jax.Array, paddings: jax.Array) -> jax.Array:
-    """Reverses the second direction of ``[batch, time, directions, ...]``, if there is one."""
-    if frames.shape[2] == 1:
-        return frames
-    return jnp.stack([frames[:, :, 0], flip_sequences(frames[:, :, 1], paddings)], axis=2)
+    return flip_second(jnp.moveaxis(hidden, 2, 0), lengths), last
 
 
 def _merge(hidden: jax.Array) -> jax.Array:

@@ -11,10 +11,10 @@ and beta, the log-probability of reaching the end, is the alpha of the reversed 
 equal t + u depend only on those with one less, so that one scan over T + U anti-diagonals computes
 both side by side, with u as rows and the sequences of the batch as lanes.
 
-Two choices keep float32 accurate on long recordings.  Each anti-diagonal is shifted to a maximum of
-zero and the shifts are summed at the end, so that no value grows with T.  And as every alignment
-crosses from one anti-diagonal to the next on exactly one arc, posteriors are normalized over the
-arcs of each crossing, not by log P.
+Two choices keep float32 accurate on long recordings.  Each anti-diagonal, or on an accelerator
+every sixteenth, is shifted to a maximum of zero and the shifts are summed at the end, so that no
+value grows with T.  And as every alignment crosses from one anti-diagonal to the next on exactly
+one arc, posteriors are normalized over the arcs of each crossing, not by log P.
 
 Shorter sequences of a batch reach the common end (T, U) on free arcs: blanks after their last
 frame, then labels below the last frame of the lattice.
@@ -25,7 +25,9 @@ References:
         TensorFlow", 2018, IEEE Spoken Language Technology Workshop.
 """
 
-from typing import NamedTuple
+import functools
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -35,6 +37,10 @@ from .._sharding import on_automatic_axes
 
 FLOOR = -1e5  # least log-probability of an arc: an impossible label costs 1e5, not infinity
 DEAD = -1e30  # log-probability of an arc that does not exist; finite, because inf - inf is NaN
+
+# Anti-diagonals in one trip of the loop, on an accelerator. There a trip costs a few launches, far
+# more than its arithmetic. In so many steps, values drift too little from zero to lose accuracy.
+_BLOCK = 16
 
 
 class Arcs(NamedTuple):
@@ -136,22 +142,53 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     """The forward recursion of transducer lattices, one anti-diagonal t + u at a time.
 
     `arcs` are laid out by `_crossings`, one lattice in each lane. Returns the forward
-    log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to a maximum of 0, and
-    the log-probability of all alignments, ``[*lanes]``.
+    log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to a maximum near 0,
+    and the log-probability of all alignments, ``[*lanes]``.
     """
+    start = jnp.full_like(arcs.blank, DEAD, shape=arcs.blank.shape[1:]).at[0].set(0)
+    return jax.lax.platform_dependent(
+        start, arcs, cpu=functools.partial(_scan_with_shifts, _cross), default=_scan_blocks
+    )
 
-    def cross(alpha, arcs):
+
+def _cross(alpha: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
+    """Returns the next anti-diagonal, and this one."""
+    # A blank keeps the row u, and a label moves to u + 1; no label leads into row 0.
+    dead = jnp.full_like(alpha[:1], DEAD)
+    from_label = jnp.concatenate([dead, alpha[:-1] + arcs.label])
+    return jnp.logaddexp(alpha + arcs.blank, from_label), alpha
+
+
+def _scan_with_shifts(
+    advance: Callable[[jax.Array, Arcs], Any], start: jax.Array, arcs: Arcs
+) -> tuple[jax.Array, jax.Array]:
+    """Scans `advance`; returns its outputs, and the log-probability of the last node."""
+
+    def step(alpha, arcs):
         # The shift keeps float32 accurate on long recordings; it is added back at the end.
         shift = jnp.max(alpha, axis=0, keepdims=True)
-        alpha = alpha - shift
-        # A blank keeps the row u, and a label moves to u + 1; no label leads into row 0.
-        dead = jnp.full_like(alpha[:1], DEAD)
-        from_label = jnp.concatenate([dead, alpha[:-1] + arcs.label])
-        return jnp.logaddexp(alpha + arcs.blank, from_label), (alpha, shift[0])
+        alpha, outputs = advance(alpha - shift, arcs)
+        return alpha, (outputs, shift[0])
 
-    start = jnp.full_like(arcs.blank, DEAD, shape=arcs.blank.shape[1:]).at[0].set(0)
-    end, (alphas, shifts) = jax.lax.scan(cross, start, arcs)
+    end, (alphas, shifts) = jax.lax.scan(step, start, arcs)
     return alphas, end[-1] + jnp.sum(shifts, axis=0)
+
+
+def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
+    """The recursion with a block of anti-diagonals in each trip, which XLA fuses."""
+    num_crossings = len(arcs.blank)
+    num_blocks = -(-num_crossings // _BLOCK)
+
+    def to_blocks(x: jax.Array, filling: float) -> jax.Array:
+        after_end = (0, num_blocks * _BLOCK - num_crossings)
+        x = jnp.pad(x, [after_end] + [(0, 0)] * (x.ndim - 1), constant_values=filling)
+        return x.reshape(num_blocks, _BLOCK, *x.shape[1:])
+
+    # Free blanks fill the last block: they leave alpha as it is.
+    blocks = Arcs(to_blocks(arcs.blank, 0), to_blocks(arcs.label, DEAD))
+    cross_block = functools.partial(jax.lax.scan, _cross, unroll=True)
+    alphas, log_likelihood = _scan_with_shifts(cross_block, start, blocks)
+    return alphas.reshape(num_blocks * _BLOCK, *start.shape)[:num_crossings], log_likelihood
 
 
 def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:

@@ -4,11 +4,12 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.layers.recurrence import lstm_scan, quantize_frames
+from gossamer.core.layers.recurrence import flip_second, lstm_scan, quantize_frames
 from gossamer.core.quantization import granularity, policy, quantizers
 from gossamer.core.quantization.tensor import Quantized, dequantize, matmul
 
 from ...arrays import normal
+from ...cli._devices.stand_ins import as_on_a_gpu
 
 HIDDEN = {
     "fixed": quantizers.fixed(4),
@@ -31,6 +32,12 @@ def problem(key):
         normal(keys[3], 2, 4, 3),
     )
     return projected, recurrent, state, normal(keys[4], 6, 2, 4, 3)
+
+
+@pytest.fixture(params=["cpu", "accelerator"])
+def either_platform(request, monkeypatch):
+    if request.param == "accelerator":
+        monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
 
 
 def plain_scan(projected, recurrent, state, clips, quantizer):
@@ -57,6 +64,7 @@ def objective(scan, weights):
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("either_platform")
 def test_gradient_equals_automatic_differentiation(problem, float64):
     projected, recurrent, state, weights = jax.tree.map(lambda x: x.astype(jnp.float64), problem)
     arguments = projected, recurrent, state
@@ -68,6 +76,7 @@ def test_gradient_equals_automatic_differentiation(problem, float64):
 
 
 @pytest.mark.sampled(0, 1)
+@pytest.mark.usefixtures("either_platform")
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer):
     projected, recurrent, state, weights = problem
@@ -95,6 +104,46 @@ def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer)
     chex.assert_trees_all_close(gradients, expected, rtol=2e-5, atol=2e-5)
     if clips:
         assert all(jnp.any(leaf != 0) for leaf in jax.tree.leaves(gradients[3]))
+
+
+@pytest.mark.newest
+@pytest.mark.parametrize("axis_type", ["Manual", "Explicit"])
+def test_unrolled_blocks_and_their_remainder_on_a_sharded_batch(
+    key, monkeypatch, float64, axis_type
+):
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    keys = jax.random.split(key, 3)
+    projected = np.float64(normal(keys[0], 15, 4, 12))  # two blocks of seven frames, and one more
+    recurrent, first = np.float64(normal(keys[1], 3, 12)), np.float64(normal(keys[2], 4, 3))
+
+    def gradient(scan):
+        def run(projected, recurrent, first):
+            return scan(projected, recurrent, (first, 2 * first), {}, None)[0]
+
+        if scan is lstm_scan and axis_type == "Manual":
+            run = jax.shard_map(run, in_specs=specs, out_specs=specs[0])
+        return jax.jit(jax.grad(lambda *arrays: jnp.sum(jnp.sin(run(*arrays))), (0, 1, 2)))
+
+    specs = jax.P(None, "rows"), jax.P(), jax.P("rows")
+    expected = gradient(plain_scan)(projected, recurrent, first)
+    with jax.set_mesh(jax.make_mesh((2,), ("rows",), (jax.sharding.AxisType.Explicit,))):
+        found = gradient(lstm_scan)(*jax.device_put((projected, recurrent, first), specs))
+    chex.assert_trees_all_close(jax.device_get(found), expected, rtol=1e-10, atol=1e-12)
+
+
+def test_only_valid_frames_of_the_second_direction_are_flipped_and_so_are_gradients():
+    frames, lengths = np.arange(48, dtype=np.float32).reshape(3, 4, 2, 2), np.array([4, 3, 0])
+    expected = frames.copy()
+    for row, length in enumerate(lengths):
+        expected[row, :length, 1] = frames[row, :length, 1][::-1]
+
+    @jax.jit
+    def flip_and_pull_back(frames, lengths):
+        flipped, pull_back = jax.vjp(lambda x: flip_second(x, lengths), frames)
+        return flipped, *pull_back(frames)
+
+    for found in flip_and_pull_back(frames, lengths):
+        np.testing.assert_array_equal(found, expected)
 
 
 @pytest.mark.sampled(0, 1)

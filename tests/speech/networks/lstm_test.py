@@ -10,7 +10,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.speech.networks.lstm import LSTM, flip_sequences
+from gossamer.speech.networks.lstm import LSTM
 
 
 def sigmoid(x):
@@ -102,14 +102,6 @@ def test_padding_changes_nothing(key, batch):
     # Sums over more frames (of exact zeros) may be grouped differently, hence the absolute
     # tolerance.
     chex.assert_trees_all_close(padded_gradients, gradients, rtol=1e-5, atol=1e-6)
-
-
-@pytest.mark.slow
-def test_flip_is_its_own_inverse(batch):
-    inputs, paddings, _ = batch
-    once = flip_sequences(inputs, paddings)
-    np.testing.assert_array_equal(once[2, :4], inputs[2, :4][::-1])
-    np.testing.assert_array_equal(flip_sequences(once, paddings), inputs)
 
 
 @pytest.mark.slow

@@ -5,6 +5,8 @@ import pytest
 
 from gossamer.speech.training import lattice
 
+from ...cli._devices.stand_ins import as_on_a_gpu
+
 arc_posteriors = jax.jit(lattice.arc_posteriors)
 lattice_loss = jax.jit(lattice.lattice_loss)
 
@@ -75,3 +77,24 @@ def test_infinite_log_probabilities_stay_finite():
     assert loss[2] < 100
     gradient = gradient_of(blocked, *rest)
     assert all(np.all(np.isfinite(x)) for x in gradient)
+
+
+@pytest.mark.slow
+def test_an_accelerator_keeps_float32_accurate_on_a_long_recording(monkeypatch):
+    random = np.random.default_rng(0)
+    arcs = -10 * random.random((2, 2, 1500, 8), np.float32)  # no whole number of blocks
+    paddings = np.arange(1500) >= np.c_[[1500, 700]], np.arange(7) >= np.c_[[7, 3]]
+
+    def loss_and_gradient(arcs):
+        def loss(arcs):
+            return lattice.lattice_loss(lattice.Arcs(*arcs), *paddings).sum()
+
+        return jax.jit(jax.value_and_grad(loss))(arcs)
+
+    with jax.enable_x64():
+        exact, exact_gradient = jax.device_get(loss_and_gradient(np.float64(arcs)))
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    loss, gradient = loss_and_gradient(arcs)
+    np.testing.assert_allclose(loss, exact, rtol=1e-6)
+    # 1,507 roundings of values near 100. Without shifts, the error is a hundred times as large.
+    np.testing.assert_allclose(gradient, exact_gradient, atol=2e-4)

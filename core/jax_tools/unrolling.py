@@ -1,0 +1,52 @@
+"""Scans whose steps are so small that an accelerator spends its time on launching kernels.
+
+Each trip of a loop launches a kernel that counts, and one for each array that it stores. So several
+steps share a trip. `jax.lax.scan` can unroll, but then copies its inputs block by block; here each
+step reads the whole array at its own index, which XLA fuses into the step's kernel.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import jax
+import jax.numpy as jnp
+
+Carry = TypeVar("Carry")
+
+# Steps in a trip, the best first. With fewer, the three launches that a trip adds are more than a
+# quarter of an LSTM's; with more, little is saved, and the time to compile keeps growing.
+_BLOCKS = range(12, 6, -1)
+
+
+def unrolled_scan(
+    step: Callable[[Carry, Any], tuple[Carry, Any]],
+    carry: Carry,
+    inputs: Any,
+    *,
+    reverse: bool = False,
+) -> tuple[Carry, Any]:
+    """`jax.lax.scan` with several steps in a trip.
+
+    Do not differentiate it: each step's gradient would be an array of the size of `inputs`.
+    """
+    length = len(jax.tree.leaves(inputs)[0])
+
+    def indexed_step(state: tuple[jax.Array, Carry], _: None) -> tuple[Any, Any]:
+        index, carry = state
+        options = {"keepdims": False, "allow_negative_indices": False}
+        x = jax.tree.map(lambda x: jax.lax.dynamic_index_in_dim(x, index, **options), inputs)
+        carry, outputs = step(carry, x)
+        return (index - 1 if reverse else index + 1, carry), outputs
+
+    start = jnp.int32(length - 1 if reverse else 0), carry
+    unroll = _choose_block(length)
+    (_, carry), outputs = jax.lax.scan(indexed_step, start, None, length, reverse, unroll)
+    return carry, outputs
+
+
+def _choose_block(length: int) -> int:
+    """The block that leaves the fewest steps over.
+
+    Those are compiled once more, and joining their outputs to the others copies them all.
+    """
+    return min(_BLOCKS, key=lambda steps: length % steps)
