@@ -89,7 +89,7 @@ class Transducer(nn.Module):
         predicted = self.embed(jnp.pad(labels, ((0, 0), (1, 0))))  # The blank is the start symbol.
         targets = labels, labels == 0
         losses = speech.joint_transducer_loss(self.join, frames, predicted, paddings, *targets)
-        ctc_losses = optax.ctc_loss(ctc_logits, 1.0 * paddings, labels, 1.0 * (labels == 0))
+        ctc_losses = speech.ctc_loss(ctc_logits, paddings, *targets)
         return jnp.mean(losses + CTC_WEIGHT * ctc_losses)
 
 
@@ -146,9 +146,8 @@ def train(model: Any, data: Batch, steps: int) -> Any:
     local = optax.chain(optax.clip_by_global_norm(5.0), adamw)
     tx = gossamer.dpsgd(local, gossamer.topology.ring(WORKERS), axis_name="data")
 
-    # `optax.ctc_loss` starts its loop from constants, which the check of varying axes refuses.
     @jax.jit
-    @jax.shard_map(mesh=mesh, in_specs=jax.P("data"), out_specs=jax.P("data"), check_vma=False)
+    @jax.shard_map(mesh=mesh, in_specs=jax.P("data"), out_specs=jax.P("data"))
     def train_step(replicas, batch):
         params, state = jax.tree.map(lambda x: x[0], replicas)
         loss, gradients = jax.value_and_grad(model.apply)(params, *batch)

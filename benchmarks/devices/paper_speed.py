@@ -27,6 +27,7 @@ from typing import Any
 
 import jax
 import numpy as np
+import optax
 
 import gossamer
 from gossamer.benchmarks._harness import compiled_figures, plain_errors, tour_steps, turns
@@ -124,6 +125,28 @@ def _time_first_step(workload: Workload, make_optimizer: Callable[..., Any]) -> 
     return time.process_time() - start
 
 
+def compare_ctc() -> Figures:
+    """The gradient of the CTC loss and of optax's: launches on an H100, and seconds on a CPU."""
+    batch, frames, length, vocabulary = 32, 600, 150, 46  # 12 seconds of characters
+    generator = np.random.default_rng(0)
+    inputs = (
+        generator.standard_normal((batch, frames, vocabulary), np.float32),
+        np.zeros((batch, frames), np.float32),
+        generator.integers(1, vocabulary, (batch, length), np.int32),
+        np.zeros((batch, length), np.float32),
+    )
+    gpu = jax.sharding.SingleDeviceSharding(find_gpus(8)[0])
+    on_gpu = [jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=gpu) for x in inputs]
+    launches, runs = {}, {}
+    for name, loss in {"ours": gossamer.speech.ctc_loss, "optax": optax.ctc_loss}.items():
+        step = jax.jit(jax.value_and_grad(lambda *inputs, loss=loss: loss(*inputs).sum()))
+        program = step.lower(*on_gpu).compile().as_text()
+        launches[name] = sum(x.times for x in roofline.count_launches(program))
+        runs[name] = functools.partial(step, *inputs)
+    seconds = turns.alternate(runs, TURNS, clock=time.process_time)
+    return {"launches": launches, "seconds": {k: statistics.median(x) for k, x in seconds.items()}}
+
+
 def time_fusion() -> Figures:
     """Seconds of the default search of `fusion_speed.py`, in 4 bits and in ONNX Runtime's 8."""
     from gossamer.benchmarks.speech import fusion_speed  # late: only this needs ONNX Runtime
@@ -141,6 +164,7 @@ MEASUREMENTS: dict[str, Callable[[], Figures]] = {
     "transformer_transforms": lambda: count_transforms(tour_steps.transformer()),
     "resnet_transforms": lambda: count_transforms(tour_steps.resnet()),
     "first_step": time_first_steps,
+    "ctc": compare_ctc,
     "fusion": time_fusion,
 }
 
@@ -166,6 +190,12 @@ def list_rows(results: dict[str, Figures]) -> Iterator[Row]:
     for model, seconds in results.get("first_step", {}).get("seconds", {}).items():
         work = f"three transforms, small {model}: wait for the first step on a CPU"
         yield work, "measured", *_compare(seconds["ours"], seconds["adamw"], "{:.1f} s", "AdamW")
+    if ctc := results.get("ctc"):
+        launches, seconds = ctc["launches"], ctc["seconds"]
+        cells = _compare(launches["ours"], launches["optax"], "{:,}", "optax")
+        yield "gradient of `ctc_loss`, 32 x 600 frames: launches", "counted", *cells
+        cells = _compare(seconds["ours"], seconds["optax"], "{:.3f} s", "optax")
+        yield "gradient of `ctc_loss`, 32 x 600 frames: on a CPU", "measured", *cells
     if seconds := results.get("fusion", {}).get("seconds"):
         work = "4-bit RNN-T with two language models: decoding on a CPU"
         cells = _compare(seconds["ours"], seconds["int8"], "{:.2f} s", "8-bit ONNX Runtime")

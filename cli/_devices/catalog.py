@@ -63,6 +63,7 @@ CHECKS = OF_THE_README | {
     "quantized_lstm": _quantized(networks.Recurrent(), (16, 24)),
     "exact_sums": Check(four_bits.multiply_codes, 0.0, "float32"),
     "transducer_loss": Check(fields.differentiate_transducer, _FULL_PRECISION, "cross-entropy"),
+    "ctc_loss": Check(fields.differentiate_ctc, _FULL_PRECISION, "optax"),
     "exciton": Check(fields.solve_exciton, _FULL_PRECISION),
     "spins": Check(fields.sweep_spins, _FULL_PRECISION),
     # Last, since a fault in a Pallas kernel can leave the device unusable for this process.

@@ -1,11 +1,13 @@
-"""A loss of speech recognition, a solver and a sampler of physics."""
+"""The losses of speech recognition, a solver and a sampler of physics."""
 
 import functools
 
 import jax
 import numpy as np
+import optax
 
 from ...physics import excitons, spins
+from ...speech.training.ctc import ctc_loss
 from ...speech.training.transducer_loss import transducer_loss
 from .check import Devices, Trial, draw_normal
 
@@ -31,6 +33,21 @@ def differentiate_transducer(devices: Devices) -> Trial:
     loss, gradient = step(logits, *targets)
     results = {"loss": loss, "gradient": gradient}
     return Trial(results, lambda: step(logits, *targets), lambda: plain_step(logits))
+
+
+def differentiate_ctc(devices: Devices) -> Trial:
+    """Takes the gradient of the CTC loss, whose loop an accelerator unrolls, beside optax's."""
+    batch, frames, length, vocabulary = 8, 100, 30, 64
+    labels = np.random.default_rng(0).integers(1, vocabulary, (batch, length), np.int32)
+    targets = np.zeros((batch, frames)), labels, np.zeros(labels.shape)
+    inputs = jax.device_put((draw_normal(batch, frames, vocabulary), *targets), devices[0])
+    step, plain_step = (
+        jax.jit(jax.value_and_grad(lambda *inputs, loss=loss: loss(*inputs).mean()))
+        for loss in (ctc_loss, optax.ctc_loss)
+    )
+    loss, gradient = step(*inputs)
+    results = {"loss": loss, "gradient": gradient}
+    return Trial(results, lambda: step(*inputs), lambda: plain_step(*inputs))
 
 
 def solve_exciton(devices: Devices) -> Trial:

@@ -1,18 +1,36 @@
 """The CTC loss, as the auxiliary loss of a transducer's encoder.
 
+An alignment is in one state at each frame: in label u, or in the blank before it. The gradient of
+the loss with respect to a frame's logits is their softmax minus the posterior of each symbol. That
+follows from the paths into a state and those out of it, which are the paths into it in the reversed
+problem. So one scan over the frames serves both directions, and nothing is differentiated through
+it, which is what makes `optax.ctc_loss` slow.
+
 References:
     A. Graves et al., "Connectionist Temporal Classification", 2006.
 """
 
+import functools
+from typing import NamedTuple
+
 import jax
 import jax.numpy as jnp
-import optax
 
 from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 from ..text import resolve_blank_id
 
-_LOG_ZERO = -1e5  # optax's default
+_LOG_ZERO = -1e5  # optax's default; finite, since inf - inf is NaN
+_LOG_NEGLIGIBLE = -60.0  # of a posterior; float32 is slow where it underflows
+# Frames in one trip of the loop on an accelerator, where a trip's launches outlast its arithmetic.
+_UNROLL = 8
+
+
+class _States(NamedTuple):
+    """A log probability for each state of an alignment."""
+
+    blank: jax.Array  # [..., U + 1], the blank before label u; the last one follows all labels
+    label: jax.Array  # [..., U]
 
 
 def ctc_loss(
@@ -22,7 +40,7 @@ def ctc_loss(
     label_paddings: jax.Array,
     blank_id: int = 0,
 ) -> jax.Array:
-    """Computes `optax.ctc_loss` under `vmap`, `pmap` and a default `shard_map` alike.
+    """Computes the loss of `optax.ctc_loss` faster, and also under a default `shard_map`.
 
     CTC needs a frame for each label, and one more between two equal labels. A sequence with fewer
     frames, as length perturbation can leave, has loss 0 and gradient zero. The loss is computed in
@@ -54,13 +72,114 @@ def _masked_loss(
     logits: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array, blank_id: int
 ) -> jax.Array:
     dtype = jnp.promote_types(logits.dtype, jnp.float32)
-    # optax masks by multiplication, which would let a NaN in the padding through.
-    logits = jnp.where(is_frame[..., None], logits, 0).astype(dtype)
-    inputs = logits, (~is_frame).astype(dtype), labels, (~is_label).astype(dtype)
-    # optax starts its scan from this constant, which must therefore vary as the inputs do.
-    log_zero = varying.over(_LOG_ZERO, varying.axes_of(inputs))
-    losses = optax.ctc_loss(*inputs, blank_id=blank_id, log_epsilon=log_zero)
+    logits = jnp.where(is_frame[..., None], logits, 0).astype(dtype)  # padding may hold NaN
+    losses = _loss(blank_id, *varying.alike(logits, is_frame, labels, is_label))
     return jnp.where(count_frames_needed(labels, is_label) <= is_frame.sum(axis=1), losses, 0)
+
+
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
+def _loss(
+    blank_id: int, logits: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array
+) -> jax.Array:
+    emitted = _emit(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
+    ends, _ = _sum_paths(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
+    return _read_loss(ends, is_label)
+
+
+@_loss.defjvp
+def _differentiate_loss(
+    blank_id: int, primals: tuple[jax.Array, ...], tangents: tuple[jax.Array, ...]
+) -> tuple[jax.Array, jax.Array]:
+    logits, is_frame, labels, is_label = primals
+    log_probs = jax.nn.log_softmax(logits)
+    emitted = _emit(log_probs, is_frame, labels, is_label, blank_id)
+    # The directions get an axis of their own, since joining them along a sharded batch would move
+    # data between devices. A reversed sequence begins after its padded labels.
+    num_padded = jnp.sum(~is_label, axis=1)
+    ends, entering = _sum_paths(
+        jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 2))], axis=1), emitted),
+        jnp.stack([labels, labels[:, ::-1]]),
+        jnp.stack([jnp.zeros_like(num_padded), num_padded]),
+    )
+    losses = _read_loss(ends[0], is_label)
+
+    def find_posteriors(entering: jax.Array, emitted: jax.Array) -> jax.Array:
+        through = entering[:, 0] + emitted + jnp.flip(entering[:, 1], (0, 2))
+        # The bounds only matter if the labels do not fit, where they keep all values finite.
+        return jnp.exp(jnp.clip(through + losses[None, :, None], _LOG_NEGLIGIBLE, 1))
+
+    of_states = jax.tree.map(find_posteriors, entering, emitted)
+    # A product, since a GPU's scatter would add up repeated labels in no fixed order.
+    posteriors = jnp.einsum(
+        "tbu,buv->btv",
+        of_states.label,
+        jax.nn.one_hot(labels, logits.shape[2], dtype=logits.dtype),
+        precision=jax.lax.Precision.HIGHEST,
+    )
+    is_blank = (jnp.arange(logits.shape[2]) == blank_id)[None, None]
+    posteriors += is_blank * of_states.blank.sum(axis=2).T[:, :, None]
+    # A frame's posteriors sum to 1, but for the rounding errors that they have in common.
+    gradient = jnp.exp(log_probs) - posteriors / posteriors.sum(axis=2, keepdims=True)
+    return losses, jnp.sum(gradient * tangents[0], axis=(1, 2))
+
+
+def _emit(
+    log_probs: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array, blank_id: int
+) -> _States:
+    """Returns the log probability of each state's symbol; a padded frame is a certain blank.
+
+    All blanks have the same, ``[frames, batch, 1]``. The labels' are ``[frames, batch, U]``.
+    """
+    of_labels = jax.vmap(lambda row, index: row.take(index, axis=1, mode="clip"))(log_probs, labels)
+    label = jnp.where(is_frame[:, :, None] & is_label[:, None, :], of_labels, _LOG_ZERO)
+    blank = jnp.where(is_frame, log_probs[:, :, blank_id], 0)[:, :, None]
+    return _States(*(jnp.maximum(x, _LOG_ZERO).swapaxes(0, 1) for x in (blank, label)))
+
+
+def _sum_paths(
+    emitted: _States, labels: jax.Array, first_blank: jax.Array
+) -> tuple[jax.Array, _States]:
+    """Runs the forward recursion.
+
+    Args:
+        emitted: the result of `_emit`, with any axes in place of the batch.
+        labels: ``[..., U]``.
+        first_blank: ``[...]``, the blank before the first label that is no padding.
+
+    Returns:
+        The log probability that all frames spell the first u labels, ``[..., U + 1]``; and that of
+        entering each state at each frame, without that frame's own symbol; frames come first.
+    """
+    is_repeat = labels == jnp.roll(labels, 1, axis=-1)  # any value will do for the first label
+
+    def advance(entering: _States, emitted: _States) -> tuple[_States, _States]:
+        blank, label = entering.blank + emitted.blank, entering.label + emitted.label
+        before = jnp.pad(label, [(0, 0)] * (label.ndim - 1) + [(1, 0)], constant_values=_LOG_ZERO)
+        next_blank = _add(blank, before)
+        # A label follows its blank, or also the label before it if the two differ.
+        next_label = _add(label, jnp.where(is_repeat, blank[..., :-1], next_blank[..., :-1]))
+        return _States(next_blank, next_label), entering
+
+    is_first = jax.nn.one_hot(first_blank, labels.shape[-1] + 1, dtype=bool)
+    blank = jnp.where(is_first, 0, _LOG_ZERO).astype(emitted.blank.dtype)
+    start = varying.over(_States(blank, blank[..., :-1]), varying.axes_of(emitted))
+    scan = functools.partial(jax.lax.scan, advance)
+    end, entering = jax.lax.platform_dependent(
+        start, emitted, cpu=scan, default=functools.partial(scan, unroll=_UNROLL)
+    )
+    return end.blank, entering
+
+
+def _add(left: jax.Array, right: jax.Array) -> jax.Array:
+    """`jnp.logaddexp` of finite values, in half its time on a CPU, where `log1p` is slow."""
+    # Unlike those of `maximum` and `abs`, these derivatives are also right at a tie.
+    larger, smaller = jnp.where(left > right, left, right), jnp.where(left > right, right, left)
+    return larger + jnp.log(1 + jnp.exp(smaller - larger))
+
+
+def _read_loss(ends: jax.Array, is_label: jax.Array) -> jax.Array:
+    """Takes each sequence's loss from the `ends` ``[batch, U + 1]`` of `_sum_paths`."""
+    return -jnp.take_along_axis(ends, is_label.sum(axis=1)[:, None], axis=1)[:, 0]
 
 
 def count_frames_needed(labels: jax.Array, is_label: jax.Array) -> jax.Array:

@@ -1,10 +1,11 @@
-"""The CTC loss, against an enumeration of all alignments."""
+"""The CTC loss, against an enumeration of all alignments and against optax."""
 
 import itertools
 
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 import pytest
 
 from gossamer import speech, testing
@@ -40,6 +41,47 @@ def test_the_loss_sums_all_alignments_and_is_zero_where_there_is_none():
     assert expected[2] == losses[2] == 0
     assert np.isfinite(gradients).all()
     assert not gradients[2].any()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("blank_id", "scale"), [(0, 3.0), (-1, 0.0)])  # Equal logits make ties.
+def test_two_derivatives_are_those_of_optax(blank_id, scale):
+    # Repeats, no labels, no frames, and padding that equals the last label or is out of range.
+    labels = np.int32([[1, 1, 2, 1], [2, 1, 1, 1], [9, 9, 9, 9], [1, 2, -7, 2], [0, 0, 0, 0]])
+    label_paddings = 1.0 * (np.arange(4) >= np.array([[4], [2], [0], [2], [0]]))
+    paddings = 1.0 * (np.arange(11) >= np.array([[11], [7], [5], [2], [0]]))
+    logits, direction = (np.float64(draw(5, 11, 4, seed=seed)) for seed in (1, 2))
+
+    def differentiate(loss, labels, blank_id):
+        def weighted(logits):
+            losses = loss(logits, paddings, labels, label_paddings, blank_id=blank_id)
+            return losses @ np.arange(1.0, 6.0)
+
+        return jax.jit(jax.value_and_grad(weighted))
+
+    with jax.enable_x64():
+        point, step = scale * logits, 1e-5
+        ours = differentiate(speech.ctc_loss, labels, blank_id)
+        found, found_slopes = jax.jvp(ours, (point,), (direction,))
+        theirs = differentiate(optax.ctc_loss, labels % 4, blank_id % 4)
+        expected, above, below = (theirs(point + x * direction) for x in (0, step, -step))
+        for part in range(2):  # the loss and its gradient
+            np.testing.assert_allclose(found[part], expected[part], atol=1e-10)
+            # optax's own second derivatives are wrong at ties. A central difference is good to
+            # the float64 error of the loss over the step.
+            slope = (above[part] - below[part]) / (2 * step)
+            np.testing.assert_allclose(found_slopes[part], slope, atol=1e-7)
+
+
+@pytest.mark.slow
+def test_masked_symbols_and_a_batch_without_labels():
+    logits = np.concatenate([LOGITS, np.full((3, 4, 1), -np.inf, np.float32)], axis=2)
+    differentiate = jax.jit(jax.grad(total, has_aux=True))
+    (masked, _), (plain, _) = differentiate(logits), differentiate(LOGITS)
+    np.testing.assert_allclose(masked, np.pad(plain, ((0, 0), (0, 0), (0, 1))), atol=1e-6)
+    _, losses = differentiate(LOGITS, PADDINGS, LABELS[:, :0])
+    only_blanks = -np.sum(jax.nn.log_softmax(LOGITS)[..., 0] * ~PADDINGS, axis=1)
+    np.testing.assert_allclose(losses, only_blanks, rtol=1e-6)
 
 
 @pytest.mark.slow
