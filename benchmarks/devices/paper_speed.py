@@ -140,7 +140,7 @@ def compare_ctc() -> Figures:
     launches, runs = {}, {}
     for name, loss in {"ours": gossamer.speech.ctc_loss, "optax": optax.ctc_loss}.items():
         step = jax.jit(jax.value_and_grad(lambda *inputs, loss=loss: loss(*inputs).sum()))
-        program = step.lower(*on_gpu).compile().as_text()
+        program: Any = step.lower(*on_gpu).compile().as_text()
         launches[name] = sum(x.times for x in roofline.count_launches(program))
         runs[name] = functools.partial(step, *inputs)
     seconds = turns.alternate(runs, TURNS, clock=time.process_time)
