@@ -8,6 +8,7 @@ from typing import Annotated, get_args
 import tyro
 
 from ..core import spellings
+from ..core.guards import extras
 from ..core.guards.texts import show
 from ..vision.config import DataConfig, NetworkConfig, NetworkName, VisionConfig
 from ..vision.stored_config import upgrade_config
@@ -48,6 +49,7 @@ def main(words: list[str]) -> int:
     """Runs the command with the words after its name; returns the exit status."""
     # The first pass finds the model, the data and the run, which set the other options' defaults.
     chosen = _parse(words, Arguments())
+    extras.require("datasets", "grain")  # or the first import would name a smaller extra
     chosen = _parse(words, Arguments(**vars(_choose_defaults(chosen))))
     names = [field.name for field in dataclasses.fields(VisionConfig)]
     config = VisionConfig(**{name: getattr(chosen, name) for name in names})

@@ -133,7 +133,7 @@ def _from_vocabulary(files: ModelFiles, settings: dict[str, Any]) -> tokenizers.
     """Builds a tokenizer without tokenizer.json: from vocab.txt, or vocab.json and merges.txt."""
     try:
         if pieces := files.find("vocab.txt"):
-            tokenizer = BertWordPieceTokenizer(
+            tokenizer = BertWordPieceTokenizer.from_file(
                 str(pieces),
                 lowercase=settings.get("do_lower_case", True),
                 strip_accents=settings.get("strip_accents"),
@@ -141,7 +141,9 @@ def _from_vocabulary(files: ModelFiles, settings: dict[str, Any]) -> tokenizers.
             )
         elif (merges := files.find("merges.txt")) and (pieces := files.find("vocab.json")):
             space = settings.get("add_prefix_space", False)
-            tokenizer = ByteLevelBPETokenizer(str(pieces), str(merges), space)
+            tokenizer = ByteLevelBPETokenizer.from_file(
+                str(pieces), str(merges), add_prefix_space=space
+            )
             tokenizer.add_special_tokens(["<s>", "</s>", "<pad>", "<unk>", "<mask>"])
             start, end = ((name, tokenizer.get_vocab()[name]) for name in ("<s>", "</s>"))
             tokenizer.post_processor = RobertaProcessing(end, start, add_prefix_space=space)
