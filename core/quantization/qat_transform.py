@@ -16,7 +16,7 @@ References:
 
 import dataclasses
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -41,9 +41,9 @@ from .quantizer import with_gradients_of
 # Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
 # from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
 _SAME_ROUNDING = 1e-5
-# Quantized weights on one device. Up to here, a GPU rounds them twice in every step instead of
-# branching; see `_choose_quantized`. That takes an H100 a few milliseconds at its peak rates.
-_MOST_ROUNDED_TWICE = 2**27
+# Weights that `_choose_quantized` rounds in one branch, or on a GPU in every step without one.
+# They take 0.5 GB, and rounding them takes an H100 a few milliseconds at its peak rates.
+_MOST_AT_ONCE = 2**27
 _MAP_THE_FUNCTION = (
     "pass `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
     "and `update` outside `shard_map`"
@@ -430,17 +430,33 @@ def _choose_quantized(
     kept, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
     kept = branches.vary_like(kept, sources)
 
-    def choose(floats: list[jax.Array]) -> list[jax.Array]:
-        current = [dataclasses.replace(x, weight=y) for x, y in zip(weights, floats, strict=True)]
-        return _map_weights(functools.partial(_adopt, is_first_step), current, given)
+    def choose(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
+        pairs = zip(weights[part], floats, strict=True)
+        current = [dataclasses.replace(weight, weight=array) for weight, array in pairs]
+        return _map_weights(functools.partial(_adopt, is_first_step), current, given[part])
 
     # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
-    is_small = sum(x.size for x in kept) <= _MOST_ROUNDED_TWICE and all(map(stacks.is_whole, kept))
+    is_small = sum(x.size for x in kept) <= _MOST_AT_ONCE and all(map(stacks.is_whole, kept))
     if is_small and accelerators.find_platform() == "gpu":
-        chosen = choose(kept)
+        chosen = choose(slice(None), kept)
     else:
-        chosen = in_place.only_if(is_first_step, choose, kept)
+        # A branch needs all its operands in memory at once, so a large model takes several.
+        chosen = []
+        for part in _divide([x.size for x in kept], _MOST_AT_ONCE):
+            chosen += in_place.only_if(is_first_step, functools.partial(choose, part), kept[part])
     return list(map(with_gradients_of, chosen, sources))
+
+
+def _divide(sizes: list[int], limit: int) -> Iterator[slice]:
+    """Divides sizes into runs whose sum is at most `limit`; a larger size is a run of its own."""
+    start, total = 0, 0
+    for index, size in enumerate(sizes):
+        if index > start and total + size > limit:
+            yield slice(start, index)
+            start, total = index, 0
+        total += size
+    if sizes:
+        yield slice(start, len(sizes))
 
 
 @jax.jit

@@ -10,6 +10,7 @@ import pytest
 
 import gossamer
 from gossamer.core.jax_tools import accelerators, jaxprs
+from gossamer.core.quantization import qat_transform
 from gossamer.core.replicas import stacks
 
 from ...arrays import draw
@@ -88,6 +89,18 @@ def test_only_a_gpu_takes_the_first_step_without_a_branch(name, branches, platfo
     traced = make_step(tx).trace(params, jax.eval_shape(jax.vmap(tx.init), params), params)
     text = traced.lower().as_text()
     assert text.count("stablehlo.while") == branches
+
+
+@pytest.mark.slow
+def test_a_large_model_takes_its_first_step_in_several_branches(platform, monkeypatch):
+    platform("gpu")
+    monkeypatch.setattr(qat_transform, "_MOST_AT_ONCE", 2 * 64 * 64)
+    tx, loaded = gossamer.straight_through(optax.sgd(0.0), apply, ROWS), draw_layers(5, 8)
+    arguments = loaded, jax.vmap(tx.init)(optax.tree.zeros_like(loaded)), loaded
+    step = make_step(tx).lower(*arguments)
+    assert step.as_text().count("stablehlo.while") == 3
+    _, state = step.compile()(*arguments)
+    jax.tree.map(np.testing.assert_array_equal, state.float_params, loaded)
 
 
 @pytest.mark.slow
