@@ -64,6 +64,9 @@ CHECKS = OF_THE_README | {
     "exact_sums": Check(four_bits.multiply_codes, 0.0, "float32"),
     "transducer_loss": Check(fields.differentiate_transducer, _FULL_PRECISION, "cross-entropy"),
     "ctc_loss": Check(fields.differentiate_ctc, _FULL_PRECISION, "optax"),
+    "lstm": Check(partial(fields.differentiate_lstm, None), _TRAINING),
+    "lstm_int4_bac": Check(partial(fields.differentiate_lstm, "int4_bac"), _TRAINING),
+    "beam_search": Check(fields.search_beam, _FULL_PRECISION),
     "exciton": Check(fields.solve_exciton, _FULL_PRECISION),
     "spins": Check(fields.sweep_spins, _FULL_PRECISION),
     # Last, since a fault in a Pallas kernel can leave the device unusable for this process.

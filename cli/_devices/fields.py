@@ -1,12 +1,18 @@
-"""The losses of speech recognition, a solver and a sampler of physics."""
+"""Losses, a network and a search of speech recognition; a solver and a sampler of physics."""
 
 import functools
+from typing import Any
 
 import jax
+import jax.numpy as jnp
 import numpy as np
 import optax
 
+from ...core.quantization.qat import quantize
 from ...physics import excitons, spins
+from ...speech.config.hybrid import AcousticModelConfig
+from ...speech.decoding.beam import beam_search
+from ...speech.networks.acoustic_model import AcousticModel
 from ...speech.training.ctc import ctc_loss
 from ...speech.training.transducer_loss import transducer_loss
 from .check import Devices, Trial, draw_normal
@@ -48,6 +54,50 @@ def differentiate_ctc(devices: Devices) -> Trial:
     loss, gradient = step(*inputs)
     results = {"loss": loss, "gradient": gradient}
     return Trial(results, lambda: step(*inputs), lambda: plain_step(*inputs))
+
+
+def differentiate_lstm(policy: str | None, devices: Devices) -> Trial:
+    """Takes the gradient of a DBLSTM on padded rows, in float or under a named policy."""
+    batch, frames, classes = 8, 23, 16  # an accelerator unrolls two blocks, and one frame more
+    features = draw_normal(batch, frames, 64)
+    paddings = np.float32(np.arange(frames) >= np.linspace(frames, 9, batch)[:, None])
+    plain = AcousticModel(AcousticModelConfig(layers=2, size=64, bottleneck=32, dropout=0), classes)
+    model = plain if policy is None else quantize(plain, policy)
+    with jax.default_device(jax.devices("cpu")[0]):  # so that each device gets the same weights
+        variables = jax.jit(model.init)(jax.random.key(0), features, paddings)
+
+    def loss(variables: Any, features: jax.Array, paddings: jax.Array) -> jax.Array:
+        logits: Any = model.apply(variables, features, paddings, deterministic=False)
+        return -jax.nn.log_softmax(logits)[..., 0].mean(where=paddings == 0)
+
+    inputs = jax.device_put((variables, features, paddings), devices[0])
+    step = functools.partial(jax.jit(jax.value_and_grad(loss)), *inputs)
+    value, gradients = step()
+    gradient = gradients["params"]["encoder_1"]["recurrent"]
+    if policy is not None:  # A last bit can change a code, and with it single elements.
+        gradient = jnp.linalg.norm(gradient, axis=-1)
+    return Trial({"loss": value, "gradient": gradient}, step)
+
+
+def search_beam(devices: Devices) -> Trial:
+    """Runs the beam search on frames that each favor one symbol, with a table as the predictor."""
+    batch, frames, vocabulary = 4, 150, 30
+    spoken = np.random.default_rng(0).integers(-2 * vocabulary, vocabulary, (batch, frames)).clip(0)
+    encoded = 9 * np.eye(vocabulary, dtype=np.float32)[spoken] + draw_normal(
+        *spoken.shape, vocabulary
+    )
+    encoded[..., 0] += 4  # so that the blank follows a label
+
+    def predict(labels: jax.Array, state: Any) -> tuple[jax.Array, Any]:
+        return -9 * jax.nn.one_hot(labels, vocabulary).at[:, 0].set(0), state
+
+    search = functools.partial(
+        beam_search, predictor_step=predict, joiner=jnp.add, initial_state=(), beam=8
+    )
+    inputs = jax.device_put((encoded, np.zeros(spoken.shape, np.float32)), devices[0])
+    step = functools.partial(jax.jit(search), *inputs)
+    found = step()
+    return Trial({"labels": found.labels[:, 0], "scores": found.scores[:, 0]}, step)
 
 
 def solve_exciton(devices: Devices) -> Trial:
