@@ -38,3 +38,4 @@ run devices/packed_on_gpus
 run devices/packed_on_gpus --gpus A100 --rows 8 --activation-bits 4
 run devices/packed_on_gpus --gpus A100 --rows 8 --activation-bits 32
 run devices/preset_memory
+run devices/paper_speed rnnt dblstm rnnt_int4_bac rnnt_w4a8 transformer_transforms resnet_transforms

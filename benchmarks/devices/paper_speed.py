@@ -211,6 +211,9 @@ def _rows_of_step(model: str, step: Figures, in_float: Figures | None) -> Iterat
     yield row("launches", "counted", "launches", "{:,}")
     yield row("roofline time", "estimated", "roofline_ms", "{:.1f} ms")
     yield row("time with launches", "estimated", "with_launches_ms", "{:.1f} ms")
+    if in_float is None:
+        yield row("memory", "counted", "memory_gb", "{:.1f} GB")
+        yield row("compiling for H100s", "measured", "compile_seconds", "{:.0f} s")
 
 
 def _rows_of_transforms(model: str, ours: Figures, adamw: Figures) -> Iterator[Row]:

@@ -100,6 +100,13 @@ def preset_memory(preset, digits):
     yield f" {gigabytes:.{digits}f} GB"
 
 
+def paper_speed():
+    from gossamer.benchmarks.devices import paper_speed  # a wheel has no benchmarks
+
+    for line in paper_speed.format_table(paper_speed.read_stored()).splitlines():
+        yield " ".join(line.split())
+
+
 @pytest.mark.parametrize(
     ("page", "list_phrases"),
     [
@@ -108,6 +115,7 @@ def preset_memory(preset, digits):
         ("experiments/quantization.md", sharded_training),
         ("experiments/quantization.md", step_on_h100),
         ("experiments/quantization.md", packed_on_gpus),
+        ("experiments/performance.md", paper_speed),
         ("papers/2108.12074.md", lambda: preset_memory("2108.12074-bac", digits=0)),
         ("hybrid.md", lambda: preset_memory("2110.11199-fixed-ring", digits=0)),
         ("vision.md", lambda: preset_memory("paper_imagenet", digits=1)),
