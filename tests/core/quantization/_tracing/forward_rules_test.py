@@ -168,6 +168,24 @@ def test_the_lstm_keeps_its_own_backward_pass(activation_bits):
     assert "scatter(" not in ours.as_text()  # the gradient of reading a weight by a gather
 
 
+@pytest.mark.skipif(not calls.register(), reason="the native kernels are not built")
+def test_an_lstm_with_dropconnect_runs_forward_once():
+    def run(params, x):
+        layer, rngs = LSTM(32, bidirectional=True, dropconnect=0.25), {"dropout": jax.random.key(0)}
+        return layer.apply({"params": params}, x, deterministic=False, rngs=rngs)[0]
+
+    network, x = gossamer.quantize(run), draw(2, 5, 32)
+    compiled = compile_gradient(network, LSTM_PARAMS, x)
+    assert calls.LSTM_BACKWARD in compiled.as_text()
+    assert calls.LSTM_FORWARD not in compiled.as_text()  # which cannot round the hidden state
+    rounded = gossamer.round_weights(network, LSTM_PARAMS)
+    expected = jax.jit(differentiate(run))(rounded, x)[1][0]["recurrent"]
+    actual = compiled(LSTM_PARAMS, x)[1][0]["recurrent"]
+    np.testing.assert_array_equal(actual == 0, expected == 0)
+    # Only the 8 bits of the activations differ.
+    assert np.linalg.norm(actual - expected) < 0.02 * np.linalg.norm(expected)
+
+
 @pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("rows", [4, 128])  # `few_rows` takes the first
 @pytest.mark.parametrize("activation_bits", [4, 8, 32])
