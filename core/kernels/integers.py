@@ -38,12 +38,13 @@ from jax.core import Tracer
 from jax.typing import ArrayLike, DTypeLike
 
 BITS = (2, 3, 4, 8)  # widths of codes that `pack` supports
+MAX_IN_BFLOAT16 = 2**8  # up to which that dtype holds all integers
 
 # Up to which magnitudes a dtype and its accumulator hold all integers. The int8 operand +128 does
 # not exist, but a bound of 128 describes the codes -128 ... 127.
 _MAX_OPERAND_AND_SUM = {
     "float32": (2**24, 2**24),
-    "bfloat16": (2**8, 2**24),
+    "bfloat16": (MAX_IN_BFLOAT16, 2**24),
     "int8": (2**7, 2**31 - 1),
 }
 
@@ -189,7 +190,7 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
     largest = max(max_abs_x, max_abs_w)
     sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
     plain = functools.partial(sums, dtype=jnp.float32)
-    if largest > 256:
+    if largest > MAX_IN_BFLOAT16:
         return plain(x, w)
     fits_int8 = jnp.issubdtype(w.dtype, jnp.integer) and largest <= 128
     narrow = functools.partial(sums, dtype=jnp.int8 if fits_int8 else jnp.bfloat16)

@@ -31,6 +31,7 @@ import jax.numpy as jnp
 from ..jax_tools import varying
 from ..jax_tools.jaxprs import REFERENCE
 from ..jax_tools.unrolling import unrolled_scan
+from ..kernels.integers import MAX_IN_BFLOAT16
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.quantizers import DYNAMIC
@@ -72,10 +73,11 @@ def lstm_scan(
 
 @functools.partial(jax.custom_vjp, nondiff_argnums=(4, 5))
 def _scan(projected, recurrent, state, clips, quantizer, name):
-    widened = _widen(recurrent)
+    widened = _cast_codes(recurrent, jnp.float32)
 
     def step(state, z):
-        hidden, cell, *_ = _advance(state, z, widened, quantizer, clips, name)
+        rounded = state[0] if quantizer is None else quantizer.codes(clips, state[0])
+        hidden, cell, *_ = advance_cell(z + matmul(rounded, widened, name=name), state[1])
         return (hidden, cell), hidden
 
     last, hidden = jax.lax.scan(step, state, projected)
@@ -131,13 +133,6 @@ def quantize_frames(quantizer: Quantizer, clips: Params, hidden: jax.Array) -> Q
     return Quantized(codes, scale, quantizer.bits, quantizer.max_abs_code)
 
 
-def _advance(state, projected, recurrent, quantizer, clips, name):
-    """One frame: the hidden state, the cell, its tanh, and the four gates."""
-    hidden, cell = state
-    rounded = hidden if quantizer is None else quantizer.codes(clips, hidden)
-    return advance_cell(projected + matmul(rounded, recurrent, name=name), cell)
-
-
 def advance_cell(z: jax.Array, cell: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array, Gates]:
     """Returns the next hidden state and cell, its tanh, and the gates of `z` ``[..., 4 size]``."""
     input_gate, forget_gate, candidate, output_gate = jnp.split(z, 4, axis=-1)
@@ -179,26 +174,39 @@ def _sigmoid(x: jax.Array) -> jax.Array:
     return 0.5 * jnp.tanh(0.5 * x) + 0.5
 
 
-def _widen(recurrent: Tensor) -> Tensor:
+def _cast_codes(recurrent: Tensor, dtype: Any) -> Tensor:
     """Converts codes to floats once, and not at every frame."""
     if isinstance(recurrent, Quantized) and not isinstance(recurrent.codes, PackedCodes):
-        return recurrent.replace(recurrent.codes.astype(jnp.float32))
+        return recurrent.replace(recurrent.codes.astype(dtype))
     return recurrent
 
 
 def _scan_forward(projected, recurrent, state, clips, quantizer, name):
     """Runs all frames, and keeps what `_scan_backward` needs."""
-    widened = _widen(recurrent)
+    first = None if quantizer is None else quantizer.codes(clips, state[0])
 
-    def step(state, z):
-        hidden, cell, tanh_cell, gates = _advance(state, z, widened, quantizer, clips, name)
-        return (hidden, cell), (hidden, linearize_cell(gates, tanh_cell, state[1]))
+    # The next frame's codes are carried too, so that the kernel of the cell also rounds.
+    def step(weights, carry, z):
+        hidden, previous_cell, codes = carry
+        product = matmul(hidden if first is None else first.replace(codes), weights, name=name)
+        hidden, cell, tanh_cell, gates = advance_cell(z + product, previous_cell)
+        if quantizer is not None:
+            codes = quantizer.codes(clips, hidden).codes.astype(codes.dtype)
+        return (hidden, cell, codes), (hidden, linearize_cell(gates, tanh_cell, previous_cell))
 
+    def run(scan, dtype):
+        start = *state, None if first is None else first.codes.astype(dtype)
+        last, frames = scan(
+            functools.partial(step, _cast_codes(recurrent, dtype)), start, projected
+        )
+        return last[:2], frames
+
+    fits_bfloat16 = all(  # as `exact_sums` multiplies them on an accelerator
+        isinstance(x, Quantized) and x.max_abs_code <= MAX_IN_BFLOAT16 for x in (first, recurrent)
+    )
     last, (hidden, derivatives) = jax.lax.platform_dependent(
-        state,
-        projected,
-        cpu=functools.partial(jax.lax.scan, step),
-        default=functools.partial(_forward_unrolled, step),
+        cpu=lambda: run(jax.lax.scan, jnp.float32),
+        default=lambda: run(_forward_unrolled, jnp.bfloat16 if fits_bfloat16 else jnp.float32),
     )
     return (hidden, last), (recurrent, state[0], clips, hidden, derivatives)
 
