@@ -99,7 +99,6 @@ def main(words: list[str]) -> int:
             "`--runtime onnx` needs `--model FOLDER`, which `gossamer export` writes, as in "
             "`gossamer export prompts --output exported`."
         )
-    arguments.check()
     return _transcribe(arguments, words)
 
 
@@ -113,6 +112,7 @@ def _transcribe(arguments: Arguments, words: list[str]) -> int:
     plan = batch.make_plan(paths, arguments, prefix="gossamer: ") if paths else None
     name = arguments.model
     options = load_options(arguments, name, words)
+    arguments.check()  # Only now: it is no use to complete options that the model does not take.
     _check_nbest(arguments)
     engine = api.load(name, runtime=arguments.runtime, **options).engine
     if arguments.stream and engine.start_stream is not None:

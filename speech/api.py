@@ -397,8 +397,8 @@ def load(
         **options: decoding options, named as in `gossamer transcribe --help`. Every model takes
             hotwords: `words` (a list or a file), `domain` and `boost`. Whisper takes `beam`,
             `bits`, `language`, `translate` and `full_windows`. A transducer takes `beam`,
-            `language_model`, `language_weight`, `source_model`, `source_weight`, `length_reward`
-            and `combine`. Parakeet takes these but `source_model` and `combine`, and `bits` and
+            `language_model`, `language_weight`, `source_model`, `source_weight` and
+            `length_reward`. Parakeet takes these but `source_model`, and `bits` and
             `activation_bits`. A hybrid, such as `english`, takes `arpa`, `acoustic_scale`,
             `rescore` and `graph_beam`, the pruning threshold of its search in nats (14 by default).
 
