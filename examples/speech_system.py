@@ -14,8 +14,8 @@ from gossamer import speech
 
 MESH, EACH = gossamer.make_mesh((2, 2), ("site", "host")), jax.P(("site", "host"))
 RNNT = speech.TransducerConfig(
-    encoder_layers=2, encoder_size=80, reduce_after=(0, 1), embedding_size=32, predictor_size=64,
-    joiner_size=64, joiner="additive", dropout=0.1, dropconnect=0.0,
+    encoder_layers=2, encoder_size=64, reduce_after=(1,), embedding_size=32, predictor_size=32,
+    joiner_size=64, joiner="additive", dropout=0.15, embedding_dropout=0.1, dropconnect=0.0,
 )  # fmt: skip
 LANGUAGE_MODEL = speech.LanguageModelConfig(size=96, embedding_size=32, dropout=0.0)
 PERTURBATION = {"drop_fraction": 0.05, "drop_run": 2, "insert_fraction": 0.03, "insert_run": 1}
@@ -24,7 +24,7 @@ PERTURBATION = {"drop_fraction": 0.05, "drop_run": 2, "insert_fraction": 0.03, "
 def train(folder, loss, variables, stream, peak_rate, steps, key):
     """Trains a replica on each device, or resumes from `folder`; returns the replicas' mean."""
     schedule = optax.warmup_cosine_decay_schedule(0, peak_rate, steps // 20, steps)
-    tx = gossamer.sparse_adamw(schedule, b2=0.98, weight_decay=0.05, rate=4, axis_name="site")
+    tx = gossamer.sparse_adamw(schedule, b2=0.98, weight_decay=0.1, rate=4, axis_name="site")
     tx = optax.chain(optax.clip_by_global_norm(5.0), tx)
     tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name="host")
 
@@ -55,12 +55,12 @@ def transducer_loss(model, source, variables, key, batch):
     x, paddings = speech.log_mel(batch["waveform"], waveform_paddings=batch["waveform_paddings"])
     x = speech.normalize(x, paddings)
     x, paddings = speech.drop_and_insert(keys[0], x, paddings, **PERTURBATION)
-    x = speech.spec_augment(keys[1], x, paddings, num_time_masks=1, max_frequency_width=4)
+    x = speech.spec_augment(keys[1], x, paddings, num_time_masks=2, max_frequency_width=6)
     targets = batch["labels"], batch["label_paddings"]
     if "alternatives" in batch:
         nbest = batch["alternatives"], batch["alternative_paddings"]
         targets = speech.nbest_smooth(keys[2], *targets, *nbest, probability=0.05)
-    history = speech.bernoulli_switchout(keys[3], *targets, vocabulary_size=size, temperature=0.5)
+    history = speech.bernoulli_switchout(keys[3], *targets, vocabulary_size=size, temperature=0.7)
     if source is not None:
         lm = {"language_model_step": source.step, "initial_state": source.initial_state(len(x))}
         history = speech.top_k_sampling(keys[4], history, targets[1], **lm, rate=0.03)
@@ -115,7 +115,7 @@ def main(data, text, run, steps, seed):
         train_language_model(external_file, corpus, text.read_text().splitlines(), steps, key)
         fusion = {"language_model": external_file, "source_model": source_file}
 
-    batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.93, 1.07))
+    batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.9, 1.1))
     first = next(batches())
     x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
     model = speech.Transducer(RNNT, len(corpus.vocabulary))
@@ -123,7 +123,7 @@ def main(data, text, run, steps, seed):
     for layer in variables["params"]["output"], variables["params"]["ctc_output"]:
         layer["bias"] = layer["bias"].at[0].set(4)  # Most frames are blanks; this saves steps.
     loss, stream = partial(transducer_loss, model, None), batches(num_devices=4, seed=seed)
-    variables = train(run / "float", loss, variables, stream, 1.2e-2, steps, key)
+    variables = train(run / "float", loss, variables, stream, 1e-2, steps, key)
     speech.save(floats, model, variables, corpus)
     score(floats, held_out)
 
