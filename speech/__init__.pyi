@@ -1,4 +1,5 @@
 from . import audio as audio
+from . import features as features
 from .api import Alignment as Alignment
 from .api import Alternative as Alternative
 from .api import SpeechRecognizer as SpeechRecognizer
