@@ -157,7 +157,9 @@ def test_a_transition_is_read_from_its_parts():
     before = np.genfromtxt(table, delimiter=",", skip_header=1)
     parts = {path: path.read_bytes() for path in Path("runs/transition/parts").iterdir()}
     table.unlink()
-    write_archive.train("transition")
+    # The upgrade step for outputs of earlier releases, which may have been edited.
+    words = write_archive.COMMANDS["transition"].split()
+    assert main([*words, "--run", "runs/transition", "--overwrite"]) == 0
     assert {path: path.read_bytes() for path in Path("runs/transition/parts").iterdir()} == parts
     after = np.genfromtxt(table, delimiter=",", skip_header=1)
     np.testing.assert_allclose(after, before, **ROUNDING)
