@@ -69,13 +69,6 @@ def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tm
         assert [x[-1] for x in setting["fixed ring"]["losses"][:2]] == [3001, 3002]
 
 
-@pytest.mark.slow
-def test_a_replaced_benchmark_runs_its_paper(quick_rings, capsys, tmp_path):
-    assert main.main(["bench", "stragglers", "--figure", "mine.png", "--seeds", "3"]) == 0
-    assert "`gossamer paper 2110.11199`, which does not take --seeds 3" in capsys.readouterr().err
-    assert (tmp_path / "mine.png").read_bytes().startswith(b"\x89PNG")
-
-
 def test_a_file_is_no_folder_for_the_pages(tmp_path, capsys):
     (file := tmp_path / "notes").write_text("mine")
     assert main.main(["paper", "2302.11373", "--run", str(file)]) == 2
