@@ -191,9 +191,11 @@ def test_time_to_loss():
     )
 
 
-def test_the_word_error_rates_of_the_rnnt_example():
-    an4 = read_json("benchmarks/speech/rnnt_example.json")["an4"]
-    assert_says(README, *(f"{an4[name]['wer_percent']:.1f}%" for name in ("example", "bundled")))
+def test_the_word_error_rates_of_the_speech_system():
+    runs = read_json("benchmarks/speech/speech_system.json")
+    means = {name: sum(rates) / 3 for name, rates in runs["test_wer_percent"].items()}
+    minutes = sum(runs["cpu_minutes"]) / 3
+    assert_says(README, f"{means['int4']:.1f}% after {minutes:.0f} CPU", f"{means['float']:.1f}%")
 
 
 def read_row(page, label):

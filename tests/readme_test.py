@@ -209,7 +209,7 @@ def test_the_testing_guides_test_passes_in_a_file_of_its_own(tmp_path):
 
 
 # CI runs `make test` itself, and the installations need a package index.
-NOT_RUN = "make test", "source ", "pip install", "gossamer transcribe --model parakeet"
+NOT_RUN = "make test", "source ", "pip install"
 
 
 @pytest.mark.release
