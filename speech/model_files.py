@@ -75,8 +75,8 @@ def save(
         >>> from gossamer import speech
         >>> trained, corpus = speech.load_trainable("prompts"), speech.open_data("prompts")
         >>> speech.save("mine.safetensors", trained.model, trained.variables, corpus)
-        >>> speech.load("mine.safetensors").transcribe(corpus.dev[0].waveform, 8000).text
-        'all circuits are busy now'
+        >>> speech.load("mine.safetensors").transcribe(corpus.dev[5].waveform, 8000).text
+        'you are now unmuted'
     """
     if not isinstance(model, _Model):
         raise TypeError(
