@@ -76,12 +76,12 @@ def train_language_model(path, corpus, texts, steps, key):
     """Trains and saves a 4-bit model of characters, and returns it bound to its variables."""
     width = max(map(len, texts))
     labels = np.stack([np.pad(corpus.vocabulary.encode(x), (0, width - len(x))) for x in texts])
-    stream = iter(grain.MapDataset.source(labels).shuffle(0).repeat().batch(8).batch(MESH.size))
+    stream = iter(grain.MapDataset.source([*labels]).shuffle(0).repeat().batch(8).batch(MESH.size))
     model = speech.LanguageModel(LANGUAGE_MODEL, len(corpus.vocabulary))
     model = gossamer.quantize(model, "int4_bac")
 
     def loss(variables, key, y):
-        logits = model.apply(variables, y)[:, :-1]
+        logits = model.bind(variables)(y)[:, :-1]
         return optax.softmax_cross_entropy_with_integer_labels(logits, y).mean(where=y > 0)
 
     variables = jax.jit(model.init)(key, labels[:64])
@@ -116,7 +116,7 @@ def main(data, text, run, steps, seed):
         fusion = {"language_model": external_file, "source_model": source_file}
 
     batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.9, 1.1))
-    first = next(batches())
+    first = jax.device_put(next(batches()))
     x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
     model = speech.Transducer(RNNT, len(corpus.vocabulary))
     variables = jax.jit(model.init)(key, *x, first["labels"])

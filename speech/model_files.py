@@ -103,7 +103,8 @@ def save(
         language_model.save(path, trained)
         return
     data = dataclasses.replace(_describe_data(corpus), normalization=normalization)
-    if decoder is not None:
+    if isinstance(model, AcousticModel):
+        assert decoder is not None  # by `_check_outputs`
         states = decoder.alignment.tying, decoder.alignment.log_priors
         data = private_paths.hide_data(data)
         trained = hybrid.Hybrid(model.config, data, *states, variables, policy)

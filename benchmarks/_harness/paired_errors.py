@@ -35,7 +35,8 @@ def print_differences(references: Sequence[str], results: Iterable[tuple[str, Ev
     """Prints a line for each title and result as it comes, with its difference from the first."""
     lengths = np.array([len(text.split()) for text in references])
     wrong = []
-    for title, (errors, heard, _) in results:
+    for title, result in results:
+        errors, heard = result.errors, result.transcripts
         wrong.append(wrong_words(references, [transcript.text for transcript in heard]))
         print(
             f"{title}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "

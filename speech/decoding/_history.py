@@ -15,7 +15,7 @@ from ...core.jax_tools import varying
 from .._sharding import per_example, shard_like, take
 
 # Two independent halves, since JAX has no 64-bit integers by default. Any odd numbers will do.
-_LABEL_FACTORS = np.uint32([0x9E3779B1, 0x27D4EB2F])
+_LABEL_FACTORS = np.array([0x9E3779B1, 0x27D4EB2F], np.uint32)
 
 
 class History(NamedTuple):

@@ -176,7 +176,8 @@ def decode(
         The label sequences, the best first.
     """
     apply: Callable[..., Any] = partial(model.apply, params)
-    encoded, paddings = apply(*batch_inputs(data, batch), method="encode")
+    outputs: Any = apply(*batch_inputs(data, batch), method="encode")
+    encoded, paddings = outputs
     networks: dict[str, Any] = {
         "predictor_step": partial(apply, method="predict_step"),
         "joiner": partial(apply, method="join"),

@@ -131,7 +131,7 @@ def fit_bounds(seconds: np.ndarray, num_buckets: int) -> np.ndarray:
     lengths, counts = np.unique(rounded, return_counts=True)
 
     def padded_seconds(bounds: np.ndarray) -> float:
-        return counts @ bounds[np.searchsorted(bounds, lengths)]
+        return float(counts @ bounds[np.searchsorted(bounds, lengths)])
 
     bounds = lengths[-1:]
     for _ in range(num_buckets - 1):
