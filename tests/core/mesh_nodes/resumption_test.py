@@ -49,7 +49,9 @@ def check_means(found, saved, template):
     for path, array in paths.flatten(found).items():
         expected = np.asarray(saved[path])
         if "per_node" in path:
-            expected = np.broadcast_to(expected.mean(axis=0), template[path].shape)
+            # Counts have no mean, so the first node's stand for all.
+            one = expected.mean(axis=0) if expected.dtype.kind == "f" else expected[0]
+            expected = np.broadcast_to(one, template[path].shape)
             assert array.sharding.is_equivalent_to(template[path].sharding, array.ndim)
         np.testing.assert_allclose(array, expected, rtol=1e-6, strict=True)
 
