@@ -185,8 +185,10 @@ def test_named_arrays_that_were_saved_as_any_tree_are_restored(monkeypatch):
     mesh = make_mesh(NODES, 1)
     weights = {"kernel": named_arrays.NamedArray(jnp.asarray(KERNEL), ("embed", "layer", "mlp"))}
     saved = jax.tree.map(lambda x: x + 1, local_sgd(mesh).init(weights))
+    later_fields = {"node_skips": None, "node_fingerprint": None}  # which that release lacked
+    saved = saved._replace(**later_fields)
     monkeypatch.setitem(sys.modules, "haliax", named_arrays)
     template = local_sgd(mesh).init(weights)
-    assert jax.tree.structure(template) != jax.tree.structure(saved)
-    restored = gossamer.from_checkpoint(saved, template)
+    restored = gossamer.from_checkpoint(saved, template)._replace(**later_fields)
+    assert jax.tree.structure(restored) != jax.tree.structure(saved)
     np.testing.assert_equal(*(jax.tree.leaves(jax.device_get(x)) for x in (restored, saved)))
