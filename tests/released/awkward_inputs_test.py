@@ -117,4 +117,5 @@ def test_classifiers_of_each_format_give_the_same(written_by, model, unpack):
 def test_the_default_recognizer_stays(written_by, unpack, monkeypatch):
     unpack(f"awkward-{written_by}")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(Path("settings").absolute()))
+    monkeypatch.delenv("GOSSAMER_MODEL")  # The suite sets it, and it precedes the stored choice.
     assert default_model.read() == "prompts"

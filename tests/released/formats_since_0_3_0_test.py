@@ -165,7 +165,12 @@ def test_a_transition_is_read_from_its_parts():
     np.testing.assert_allclose(after, before, **ROUNDING)
 
 
+# Whisper's runs have had one format since 0.7.0.
+with_whisper = pytest.mark.parametrize("release", RELEASES[:-1])
+
+
 @pytest.mark.slow
+@with_whisper
 def test_the_merged_weights_of_whisper_give_the_same_logits(release, unpack):
     unpack(f"whisper-{release}")
     released = read_json("expected.json")["logits"]
@@ -173,6 +178,7 @@ def test_the_merged_weights_of_whisper_give_the_same_logits(release, unpack):
 
 
 @pytest.mark.sampled(1)
+@with_whisper
 def test_whisper_transcribes_the_same_in_four_bits(release, unpack):
     unpack(f"whisper-{release}")
     released = read_json("expected.json")["result"]
