@@ -102,7 +102,11 @@ def test_assert_same_first_step_fails_a_wrong_optimizer(method, fault, options, 
     train = make_train(ROWS.astype(jnp.bfloat16), 1, lambda *x: mean_square(*x) / 100)
     testing.assert_same_first_step(train, **options)
     right = getattr(training, method)
-    monkeypatch.setattr(training, method, lambda x, y: right(optax.chain(x, FAULTS[fault]), y))
+
+    def wrong(inner, *arguments, **keywords):
+        return right(optax.chain(inner, FAULTS[fault]), *arguments, **keywords)
+
+    monkeypatch.setattr(training, method, wrong)
     with pytest.raises(AssertionError, match=DIFFERS):
         testing.assert_same_first_step(train, **options)
 
