@@ -140,8 +140,8 @@ def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
         yield
         return
     with contextlib.ExitStack() as stack:
-        # If writing fails as well, the block will say why. An export may lack filelock.
-        with contextlib.suppress(OSError, ImportError):
+        # If writing fails as well, the block will say why.
+        with contextlib.suppress(OSError):
             if makes_folder:
                 lock.parent.mkdir(parents=True, exist_ok=True)
             stack.enter_context(_temporary_lock(lock, refusal))

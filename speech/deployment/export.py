@@ -4,7 +4,7 @@ import json
 import os
 import re
 import shutil
-from importlib import resources
+from importlib import metadata, resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -46,7 +46,7 @@ CODE = (
 )
 _FILES = (
     *(f"{name}.onnx" for name in ("encoder", "predictor", "joiner", "external", "source")),
-    *(exported.MANIFEST, "front_end.npz", "__main__.py", "gossamer", "__pycache__"),
+    *(exported.MANIFEST, "front_end.npz", "__main__.py", "gossamer", "filelock", "__pycache__"),
 )
 START = '''"""Transcribes audio: python {name} recording.wav"""
 
@@ -157,7 +157,8 @@ def front_end(recognizer: Recognizer) -> FrontEnd:
 
 
 def copy_code(path: Path, name: str) -> None:
-    """Copies `CODE` into a folder and adds a `__main__.py`."""
+    """Copies `CODE` and filelock into a folder and adds a `__main__.py`."""
+    _copy_filelock(path / "filelock")
     with resources.as_file(resources.files("gossamer")) as root:
         for entry in CODE:
             source, target = root / entry, path / "gossamer" / entry
@@ -169,3 +170,12 @@ def copy_code(path: Path, name: str) -> None:
                 target.write_text(code, encoding="utf-8")
     start = START.format(name=re.sub(r"[^\w .+-]", "_", name))  # the name stands in a docstring
     (path / "__main__.py").write_text(start, encoding="utf-8")
+
+
+def _copy_filelock(target: Path) -> None:
+    """Copies the package that locks an export's output, which is pure Python, with its license."""
+    with resources.as_file(resources.files("filelock")) as source:
+        shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
+    for file in metadata.files("filelock") or ():
+        if file.name == "LICENSE":
+            (target / file.name).write_bytes(file.read_binary())

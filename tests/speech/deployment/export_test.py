@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.core.files import locks
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
@@ -48,6 +49,28 @@ runpy.run_path("exported", run_name="__main__")
     assert done.stdout == f"noise.wav\t{expected.text}\n"
     assert "other.wav: has 16000 samples per second instead of 8000" in done.stderr
     assert done.returncode == 2
+
+
+@pytest.mark.slow
+def test_a_folder_refuses_a_second_writer_with_its_own_filelock(make_recognizer, noise, tmp_path):
+    export(make_recognizer(), tmp_path / "exported")
+    soundfile.write(tmp_path / "noise.wav", noise(1.0), 8000)
+    (tmp_path / "texts").mkdir()
+    code = """
+import runpy, sys
+sys.argv = ["exported", "noise.wav", "--output", "texts", "--no-vad"]
+try:
+    runpy.run_path("exported", run_name="__main__")
+finally:
+    print(sys.modules["filelock"].__file__)
+"""
+    with locks.sole_writer_of_file(tmp_path / "texts" / "noise.txt"):
+        done = subprocess.run(
+            [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+    assert "another process is writing it" in done.stderr
+    assert (tmp_path / done.stdout.splitlines()[-1]).parent == tmp_path / "exported" / "filelock"
+    assert (tmp_path / "exported" / "filelock" / "LICENSE").is_file()
 
 
 @pytest.mark.release
