@@ -196,6 +196,8 @@ def _straight_through(policy: str) -> Program:
         return Net().apply({"params": params}, x)
 
     options = {} if policy == "default" else {"policy": getattr(gossamer, policy)()}
+    if policy == "nvfp4":  # the upgrade step of 0.11.0, which names the earlier default
+        options = {"policy": gossamer.nvfp4(max_weight=None)}
     optimizer = gossamer.straight_through(MOMENTUM, apply, BATCH, **options)
     return Program(
         _create_state(Net(), optimizer),
