@@ -46,6 +46,16 @@ def read_size(head: bytes) -> int | None:
     return 8 + int.from_bytes(head[4:8], "little" if head[:4] == b"RIFF" else "big")
 
 
+def is_media_container(path: pathlib.Path) -> bool:
+    """Tells by its first bytes whether a file is M4A, WebM, WMA, FLV or a video of their kinds."""
+    try:
+        with path.open("rb") as source:
+            head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
+    except OSError:  # which reading the sound will report
+        return False
+    return _is_movie(head) or _match(_OF_FFMPEG, head) is not None
+
+
 def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
     """Finds the bytes of each file within an open file."""
     head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
@@ -53,7 +63,7 @@ def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
         starts = file_bytes.search(path, _find_starts, signature)
     elif head.startswith(ogg_chains.MARK):
         starts = file_bytes.search(path, ogg_chains.find_starts)
-    elif head[4:8] == b"ftyp":
+    elif _is_movie(head):
         starts = file_bytes.search(path, _find_movie_starts)
     else:
         starts = []
@@ -61,6 +71,11 @@ def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
     # The first file also has the tags that precede it.
     bounds = [0, *starts[1:], path.stat().st_size]
     return [range(start, end) for start, end in itertools.pairwise(bounds)]
+
+
+def _is_movie(head: bytes) -> bool:
+    """Tells whether some bytes begin a file of MP4 or QuickTime."""
+    return head[4:8] == b"ftyp"
 
 
 def _match(signatures: Iterable[bytes], head: bytes) -> re.Pattern[bytes] | None:
@@ -89,7 +104,7 @@ def _find_movie_starts(content: mmap.mmap) -> list[int]:
     """Follows the boxes of MP4 or QuickTime to each `ftyp`, which begins a file."""
     starts, position = [], 0
     while len(head := content[position : position + 16]) == 16:
-        if head[4:8] == b"ftyp":
+        if _is_movie(head):
             starts.append(position)
         size = int.from_bytes(head[:4], "big")
         if size == 1:  # then 64 bits follow the name

@@ -87,6 +87,15 @@ class TableRules(enum.IntEnum):
         """Whether a soft hyphen, or a like invisible character, leaves its word whole."""
         return self >= TableRules.V0_11
 
+    @property
+    def decodes_with_pyav(self) -> bool:
+        """Whether PyAV first decoded the M4A, WebM, WMA and FLV files that a list names.
+
+        Otherwise it was the user's program ffmpeg, which ended with the first of joined files, and
+        whose lengths differ by milliseconds between its versions.
+        """
+        return self >= TableRules.V0_11
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

@@ -39,6 +39,12 @@ def digest(parts: Mapping[str, Iterable[Any]]) -> Digests:
     return digests
 
 
+def read(folder: str | Path) -> Digests:
+    """The digests that a run began with; empty if it kept none."""
+    path = Path(folder) / FILE
+    return json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+
+
 def changes(folder: str | Path, found: Digests) -> str:
     """How the digests `found` in the data now differ from those that a run began with.
 
@@ -46,8 +52,7 @@ def changes(folder: str | Path, found: Digests) -> str:
         A list for a message, such as "training texts (362 then, 490 now), classes"; empty if
         nothing changed, or the run kept no digests.
     """
-    path = Path(folder) / FILE
-    kept = json.loads(path.read_text(encoding="utf-8")) if path.exists() else found
+    kept = read(folder) or found
     named = []
     for name in {**kept, **found}:
         old, new = (digests.get(name, {"number": 0}) for digests in (kept, found))

@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from ...core.audio import containers
+from ...core.audio import containers, joined_files
 from ...core.audio.reading import MAX_SECONDS
 from .. import audio
 
@@ -39,6 +39,8 @@ class Reading:
     on_error: Literal["raise", "skip"] = "raise"
     # See audio.read. It is not in the repr, so that data of earlier releases keep their digest.
     whole: bool = dataclasses.field(default=True, repr=False)
+    # False ends with the first of joined M4A, WebM, WMA or FLV files, as releases up to 0.10.0 did.
+    whole_media: bool = dataclasses.field(default=True, repr=False)
 
 
 def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
@@ -82,6 +84,7 @@ def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
 
 def _read(row: Row, reading: Reading) -> np.ndarray:
     """The checked waveform of a row; errors name its manifest line."""
+    ends_early = not reading.whole_media and joined_files.is_media_container(row.path)
     try:
         waveform = audio.read(
             row.path,
@@ -90,7 +93,7 @@ def _read(row: Row, reading: Reading) -> np.ndarray:
             end=row.end,
             channel=reading.channel if row.channel is None else row.channel,
             max_seconds=reading.max_seconds,
-            whole=reading.whole,
+            whole=reading.whole and not ends_early,
         )
     except audio.AudioError as error:
         raise audio.AudioError(f"{row.source}: {error}") from None
@@ -106,8 +109,11 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
     # What earlier releases have prepared stays in use, unless they may have left out sound.
-    if reading.whole and any(map(containers.may_end_early, {row.path for row in rows})):
+    paths = {row.path for row in rows}
+    if reading.whole and any(map(containers.may_end_early, paths)):
         digest.update(b"whole")
+    if reading.whole_media and any(map(joined_files.is_media_container, paths)):
+        digest.update(b"whole media")
     for row in rows:
         digest.update(repr(row).encode())
         if row.path.is_file():

@@ -264,7 +264,9 @@ def manifest(
         unsplit=unsplit,
         rules=rules,
     )
-    reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error, whole)
+    reading = records.Reading(
+        sample_rate, channel, min_seconds, max_seconds, on_error, whole, rules.decodes_with_pyav
+    )
     name = pathlib.Path(path).stem
     corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
     return dataclasses.replace(corpus, has_splits=len(unsplit) < len(rows))

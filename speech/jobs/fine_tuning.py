@@ -11,6 +11,7 @@ import numpy as np
 from jax.tree_util import Partial
 
 from ...core.quantization import model_cache
+from ...core.runs import data_digest
 from ...core.training import host_memory, runner
 from ...core.training.step import Loss
 from ..config.fine_tuning_folder import ADAPTERS
@@ -19,7 +20,7 @@ from ..config.run import OptimizerConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora import alternatives
 from ..corpora.corpus import Corpus
-from ..training import recipe
+from ..training import older_lengths, recipe
 from ..training.fine_tuning import adapters, written_corpus
 from ..training.fine_tuning.adapters import Params
 from ..training.fine_tuning.window_batches import Examples, Hearing, WindowBatches
@@ -96,13 +97,15 @@ def read_alternatives(config: Run, written: Written) -> Lists:
     raise ValueError(f"{path} lists no training recording; create it with `gossamer alternatives`.")
 
 
-def describe_data(written: Written, lists: Lists) -> dict[str, Any]:
-    """Returns what a resumed run must find unchanged of its data, for `data_digest.digest`."""
+def digest_data(config: Run, written: Written, lists: Lists) -> data_digest.Digests:
+    """Digests what a resumed run must find unchanged of its data."""
     parts: dict[str, Any] = {"n-best lists": lists.values()}
     for name in written.rows:
         split = getattr(written.corpus, name)
         parts[f"{name} recordings"] = zip(split.texts, split.seconds, strict=True)
-    return parts
+    rows = [row for listed in written.rows.values() for row in listed]
+    found = data_digest.digest(parts)
+    return older_lengths.accept(found, config.folder, config.data.table_rules, lambda: rows)
 
 
 def _make_task(

@@ -10,6 +10,7 @@ from typing import Any, Literal
 import cattrs
 
 from ...core.files import whole_file
+from ...core.files.table_rules import CURRENT_RULES
 from ...core.guards.texts import show
 from ...core.models.model_files import WEIGHTS, open_model
 from ...core.runs import data_digest, metrics, run_folder
@@ -59,7 +60,7 @@ def read_held_out(
     """Reads a run's corpus or another, the split to score (test, else dev), and its languages."""
     data = _read_config(folder).data
     if not is_own_corpus(folder, corpus):
-        data = dataclasses.replace(data, whole_recordings=True)
+        data = dataclasses.replace(data, table_rules=CURRENT_RULES, whole_recordings=True)
     data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
     written = written_corpus.load(data, tokens, trains=False)
     if corpus is None:
@@ -106,10 +107,11 @@ def score(folder: Path, command: str, corpus: str | None = None) -> None:
 
 def _tell_of_changes(folder: Path, written: written_corpus.Written) -> None:
     """Says if the splits are no longer the run's, so that trained rows may be among the scored."""
-    if (path := folder / data_digest.FILE).exists():
-        digests = data_digest.digest(fine_tuning.describe_data(written, {}))
+    if kept := data_digest.read(folder):
+        config = dataclasses.replace(_read_config(folder), run=folder)
+        digests = fine_tuning.digest_data(config, written, {})
         of_splits = {name: digests[name] for name in digests if name.endswith("recordings")}
-        data_digest.tell(folder, json.loads(path.read_bytes()) | of_splits)
+        data_digest.tell(folder, {**kept, **of_splits})
 
 
 def _read_config(folder: Path) -> Any:

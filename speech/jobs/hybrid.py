@@ -99,7 +99,8 @@ def train(config: HybridRun) -> Hybrid:
         run_lexicon = pronunciations.load(config.lexicon, words, language=config.data.text_language)
     else:
         run_lexicon = pronunciations.of_run(config.start_from, None, words)
-    folder = runner.open_run(config, folder, training_data.digest(corpus), upgrade=upgrade_config)
+    digests = training_data.digest_for_run(config.speech, corpus, folder)
+    folder = runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.lexicon)
     _write_words(config, folder, corpus.train.texts, run_lexicon)
     console = runner.console()

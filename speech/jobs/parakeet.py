@@ -7,7 +7,7 @@ from pathlib import Path
 from ...core.files import whole_file
 from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import model_cache
-from ...core.runs import data_digest, data_paths, folder_lock, progress, run_folder
+from ...core.runs import data_paths, folder_lock, progress, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
@@ -43,7 +43,7 @@ def train(config: ParakeetRun) -> Path:
         raise ValueError(f"`--blocks` must be at most {checkpoint.num_blocks} for this model.")
     written = written_corpus.load(config.data, TextTokens(checkpoint.tokens))
     lists = fine_tuning.read_alternatives(config, written)
-    digests = data_digest.digest(fine_tuning.describe_data(written, lists))
+    digests = fine_tuning.digest_data(config, written, lists)
     runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.start_from)
     if (folder / MODEL).exists():  # the run has finished

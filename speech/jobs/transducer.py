@@ -85,7 +85,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     params = initial_parameters(model, config.seed)
     if is_new:
         params = starting_parameters(config, model, params, data, source)
-    digests = training_data.digest(data, config.model.trunk)
+    digests = training_data.digest_for_run(config, data, folder)
     folder = runner.open_run(config, folder, digests, upgrade=upgrade_config)
     data_paths.note(folder, config.data.corpus, config.model.trunk)
 

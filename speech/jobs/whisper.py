@@ -3,6 +3,7 @@
 import collections
 import dataclasses
 import functools
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -144,7 +145,7 @@ def _digest(
     lists: fine_tuning.Lists,
 ) -> data_digest.Digests:
     """Digests the data and weights that a resumed run must find unchanged."""
-    parts = {"languages": languages.values()} | fine_tuning.describe_data(written, lists)
+    parts: dict[str, Iterable[Any]] = {"languages": languages.values()}
     if not config.rank:  # else the run keeps its own copy
         parts["pretrained weights"] = (x for _, x in sorted(checkpoint.load_params().items()))
-    return data_digest.digest(parts)
+    return {**data_digest.digest(parts), **fine_tuning.digest_data(config, written, lists)}

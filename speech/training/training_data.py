@@ -29,7 +29,7 @@ from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
 from ..text import Vocabulary, normalize, remove_marks
-from . import loader, sides
+from . import loader, older_lengths, sides
 from .batch_reading import Encode
 
 SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then heard in training
@@ -245,6 +245,12 @@ def digest(data: Corpus, trunk_name: str | None = None) -> data_digest.Digests:
     for name, split in {"training": data.train, "dev": data.dev, "test": data.test}.items():
         parts[f"{name} recordings"] = zip(split.texts, split.seconds, strict=True)
     return data_digest.digest(parts)
+
+
+def digest_for_run(config: SpeechConfig, data: Corpus, folder: str | Path) -> data_digest.Digests:
+    """The digests with which the run in `folder` begins or resumes."""
+    found = digest(data, config.model.trunk)
+    return older_lengths.accept(found, folder, config.data.table_rules, lambda: load_rows(config))
 
 
 def batches_for(config: SpeechConfig, data: Corpus) -> Any:

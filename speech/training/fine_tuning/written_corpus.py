@@ -86,7 +86,12 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
     if trains and not any(row.split == "train" for row in rows):
         raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
     reading = records.Reading(
-        RATE, min_seconds=0.1, max_seconds=30.0, on_error=data.on_error, whole=data.whole_recordings
+        RATE,
+        min_seconds=0.1,
+        max_seconds=30.0,
+        on_error=data.on_error,
+        whole=data.whole_recordings,
+        whole_media=data.table_rules.decodes_with_pyav,
     )
     recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,

@@ -9,12 +9,14 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.files.table_rules import CURRENT_RULES
-from gossamer.core.runs import run_folder
+from gossamer.core.files.table_rules import CURRENT_RULES, TableRules
+from gossamer.core.runs import data_digest, run_folder
 from gossamer.speech.config.run import DataConfig, LabelNoiseConfig, LearnersConfig, SpeechConfig
 from gossamer.speech.corpora import alternatives
 from gossamer.speech.training import training_data
 from gossamer.speech.training.training_data import RemoteBatches
+
+from ...core.audio.media import ffmpeg, needs_ffmpeg
 
 
 @pytest.fixture
@@ -153,6 +155,55 @@ def test_a_new_run_reads_joined_files_whole_and_a_stored_one_keeps_its_data(tmp_
     with pytest.warns(UserWarning, match="is read only up to 1.0 s"):
         assert seconds(tmp_path) == [1]
     assert seconds(tmp_path / "new") == [2]
+
+
+def listing(folder, name, rules, texts=("yes",)):
+    """A run on one recording, with a row for each text."""
+    rows = "".join(f"{name}\t{text}\ttrain\t{text}\n" for text in texts)
+    (folder / "list.tsv").write_text(f"audio\ttext\tsplit\tname\n{rows}")
+    return SpeechConfig(
+        data=DataConfig(str(folder / "list.tsv"), letters="eosny", table_rules=rules)
+    )
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+def test_a_run_of_0_10_0_keeps_the_first_of_joined_media_and_a_new_one_reads_all(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "prepared"))  # which both runs share
+    path = ffmpeg(tmp_path, "-f lavfi -i sine=d=1:r=8000 a.m4a")
+    path.write_bytes(2 * path.read_bytes())
+    with pytest.warns(UserWarning, match="only the first of its joined files"):
+        stored = training_data.load_corpus(listing(tmp_path, "a.m4a", TableRules.V0_4))
+    new = training_data.load_corpus(listing(tmp_path, "a.m4a", CURRENT_RULES))
+    assert stored.train.seconds == pytest.approx([1], abs=0.05)
+    assert new.train.seconds == pytest.approx([2], abs=0.1)
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+@pytest.mark.parametrize(
+    ("name", "rules", "texts", "resumes"),
+    [
+        ("a.wma", TableRules.V0_4, ["yes"], True),
+        ("a.wma", TableRules.V0_4, ["yes", "no"], False),
+        ("a.wma", CURRENT_RULES, ["yes"], False),
+        ("a.wav", TableRules.V0_4, ["yes"], False),
+    ],
+)
+def test_only_another_decoder_excuses_other_lengths(
+    name, rules, texts, resumes, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "prepared"))
+    ffmpeg(tmp_path, f"-f lavfi -i sine=d=1:r=44100 {name}")
+    data = training_data.load_corpus(listing(tmp_path, name, rules))
+    longer = replace(data, train=replace(data.train, seconds=data.train.seconds + 0.001))
+    folder = run_folder.open_run(tmp_path / "run", {}, seed=0, data=training_data.digest(longer))
+    config = listing(tmp_path, name, rules, texts)
+    found = training_data.digest_for_run(config, training_data.load_corpus(config), folder)
+    changes = data_digest.changes(folder, found)
+    assert not changes if resumes else changes.startswith("training recordings")
 
 
 @pytest.mark.parametrize(
