@@ -165,7 +165,7 @@ def test_a_transition_is_read_from_its_parts():
     np.testing.assert_allclose(after, before, **ROUNDING)
 
 
-# Whisper's runs have had one format since 0.7.0.
+# The archive of 0.10.0 has no run of Whisper.
 with_whisper = pytest.mark.parametrize("release", RELEASES[:-1])
 
 
