@@ -75,8 +75,10 @@ def test_a_checkpoint_of_0_5_0_resumes_with_its_rules(name, unpack):
     program = quantized_programs.create(name, release="0.5.0")
     read = upgrade if name in UPGRADED else quantized_programs.restore
     state = read(name, Path("quantized", name, "checkpoint"), program.first_state)
-    check_packing(name, program, state)  # before any call but that of `init`
+    if not name.startswith("function"):  # whose program has no `init`
+        check_packing(name, program, state)  # before any call but that of `init`
     check_resumption(name, program, state)
+    check_packing(name, program, state)
 
 
 @pytest.mark.slow
