@@ -90,6 +90,12 @@ def run_first_cell(path, python):
     assert "Restart session" in said, said
 
 
+def install_again(path, python):
+    """Adds the extra that a notebook's first cell names."""
+    succeed(python, "-m", "pip", "uninstall", "--yes", "gossamer", cwd=python.parent)
+    run_first_cell(path, python)
+
+
 def has_extra(path):
     return 'EXTRAS = "[' in read_first_cell(path)
 
@@ -127,12 +133,6 @@ def test_colabs_numba_still_accepts_numpy(python, tmp_path):
     succeed(python, "-c", code, cwd=tmp_path)
 
 
-def test_programs_compile_for_a_t4(python, tmp_path, monkeypatch):
-    monkeypatch.setenv("GOSSAMER_BENCHMARKS", str(ROOT / "benchmarks"))
-    script = ROOT / "benchmarks/devices/compile_ahead.py"
-    succeed(python, script, "--gpu", "T4", *T4_PROGRAMS, cwd=tmp_path)
-
-
 def replaces_protobuf(path):
     return any(f"[{extra}]" in read_first_cell(path) for extra in ("datasets", "pretrained"))
 
@@ -143,7 +143,13 @@ def replaces_protobuf(path):
 )
 def test_notebook_runs(path, python, tmp_path, request):
     if has_extra(path):
-        succeed(python, "-m", "pip", "uninstall", "--yes", "gossamer", cwd=tmp_path)
-        run_first_cell(path, python)
+        install_again(path, python)
     provide_for(path, request)
     assert_runs(path, tmp_path, python, MINIATURES.get(path.stem))
+
+
+def test_programs_compile_for_a_t4(python, tmp_path, monkeypatch):
+    install_again(FOLDER / "transducer.ipynb", python)  # The programs include speech models.
+    monkeypatch.setenv("GOSSAMER_BENCHMARKS", str(ROOT / "benchmarks"))
+    script = ROOT / "benchmarks/devices/compile_ahead.py"
+    succeed(python, script, "--gpu", "T4", *T4_PROGRAMS, cwd=tmp_path)
