@@ -43,7 +43,7 @@ def test_it_learns_four_words_in_four_bits_and_resumes(tmp_path):
         for split in ("train", "test")
     ]
     (tmp_path / "digits.tsv").write_text("\n".join(["audio\ttext\tsplit", *rows]), encoding="utf-8")
-    (tmp_path / "more.txt").write_text("one two\nthree four\n", encoding="utf-8")
+    (tmp_path / "more.txt").write_text("one\ntwo\nthree\nfour\n", encoding="utf-8")
     options = "--data", "digits.tsv", "--text", "more.txt", "--steps", "200"
     command = [sys.executable, EXAMPLE, *options]
 
