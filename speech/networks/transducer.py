@@ -209,7 +209,7 @@ class Transducer(nn.Module):
             hidden = quantize_before_dropout(self.policy, next_layers[layer], hidden)
             hidden = self._dropout(hidden, deterministic)
         state = EncoderState(tuple(last_states), tuple(waiting))
-        return self.encoder_projection(hidden), paddings, state
+        return _unfused_rows(self.encoder_projection(hidden)), paddings, state
 
     def predict(self, labels: jax.Array, *, deterministic: bool = True) -> jax.Array:
         """Runs the predictor over whole label sequences.
@@ -225,7 +225,7 @@ class Transducer(nn.Module):
         rate = self.config.embedding_dropout
         embedded = layers.dropout(self, embedded, rate, deterministic=deterministic, by_vector=True)
         hidden, _ = self.predictor(embedded, deterministic=deterministic)
-        return self.predictor_projection(self._dropout(hidden, deterministic))
+        return _unfused_rows(self.predictor_projection(self._dropout(hidden, deterministic)))
 
     def _dropout(self, x: Tensor, deterministic: bool) -> Tensor:
         return layers.dropout(self, x, self.config.dropout, deterministic=deterministic)
@@ -263,6 +263,14 @@ class Transducer(nn.Module):
     def connect(self, encoded: jax.Array) -> jax.Array:
         """Logits of the auxiliary CTC loss, ``[..., joiner] -> [..., vocabulary]``."""
         return self.ctc_output(jnp.tanh(encoded))
+
+
+def _unfused_rows(x: jax.Array) -> jax.Array:
+    """Returns an input of the joiner, whose gradient a GPU then writes to memory row by row.
+
+    XLA may lay that gradient out with time last, and fails to transpose it inside a product.
+    """
+    return unfused(x.reshape(-1, x.shape[-1])).reshape(x.shape)
 
 
 def join_pairs(frames: Tensor, paddings: jax.Array) -> tuple[Tensor, jax.Array]:
