@@ -25,7 +25,7 @@ import jax.numpy as jnp
 import optax
 
 from ..guards import user_warnings
-from ..jax_tools import accelerators, trees
+from ..jax_tools import accelerators, trees, varying
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ..replicas import branches, chain_order, in_place, outer_loop, stacks
@@ -341,7 +341,7 @@ class _Transform(NamedTuple):
 
         state = self._widen_state(state)
         weights = self.rounding.attach(state.float_params)
-        floats = _choose_floats(state.step == 0, weights, params)
+        floats = _choose_floats(state.step == 0, weights, params, updates)
         gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
         changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
         floats = optax.apply_updates(floats, changes)
@@ -401,14 +401,15 @@ def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others
     return stacks.map_alike(function, [without_name(weight) for weight in weights], *others)
 
 
-def _choose_floats(is_first_step: jax.Array, weights: Any, params: optax.Params) -> optax.Params:
+def _choose_floats(
+    is_first_step: jax.Array, weights: Any, params: optax.Params, gradients: optax.Updates
+) -> optax.Params:
     """Returns the state's floats, except for those that the user has replaced in `params`."""
     leaves, structure = jax.tree.flatten(weights, is_trainable)
-    given = structure.flatten_up_to(params)
+    given, gradients = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
     places = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
-    chosen = _choose_quantized(
-        is_first_step, [leaves[i] for i in places], [given[i] for i in places]
-    )
+    of_quantized = ([column[i] for i in places] for column in (leaves, given, gradients))
+    chosen = _choose_quantized(is_first_step, *of_quantized)
     by_place = dict(zip(places, chosen, strict=True))
     return structure.unflatten(
         by_place[i] if i in by_place else _choose_unquantized(leaf, given[i])
@@ -417,7 +418,10 @@ def _choose_floats(is_first_step: jax.Array, weights: Any, params: optax.Params)
 
 
 def _choose_quantized(
-    is_first_step: jax.Array, weights: list[Trainable], params: list[jax.Array]
+    is_first_step: jax.Array,
+    weights: list[Trainable],
+    params: list[jax.Array],
+    gradients: list[jax.Array],
 ) -> list[jax.Array]:
     """Returns the state's float weights, unless the user has replaced them before the first step.
 
@@ -440,11 +444,20 @@ def _choose_quantized(
     if is_small and accelerators.find_platform() == "gpu":
         chosen = choose(slice(None), kept)
     else:
+        # Before the backward pass, the branches would add a copy of the floats to its peak memory.
+        kept, given = _wait_for(jax.lax.stop_gradient(gradients), (kept, given))
         # A branch needs all its operands in memory at once, so a large model takes several.
         chosen = []
         for part in _divide([x.size for x in kept], _MOST_AT_ONCE):
             chosen += in_place.only_if(is_first_step, functools.partial(choose, part), kept[part])
     return list(map(with_gradients_of, chosen, sources))
+
+
+def _wait_for(gradients: list[jax.Array], arrays: Any) -> Any:
+    """Returns the arrays, which the compiled program then uses only after all gradients exist."""
+    if any(map(varying.axes_of, jax.tree.leaves((gradients, arrays)))):
+        return arrays  # Under `shard_map`, a barrier would make each vary over the axes of all.
+    return jax.lax.optimization_barrier((gradients, arrays))[1]
 
 
 def _divide(sizes: list[int], limit: int) -> Iterator[slice]:
