@@ -6,7 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+from safetensors.numpy import load_file
 
 from gossamer import speech
 from gossamer.speech.corpora.corpus import PROMPTS
@@ -53,6 +55,6 @@ def test_it_learns_four_words_in_four_bits_and_resumes(tmp_path):
     assert speech.load(path, beam=4).transcribe(f"{PROMPTS}/digits/3.flac").text == "three"
     assert speech.load_trainable(path).model.policy == speech.Transducer.named_policies["int4_bac"]
 
-    saved = path.read_bytes()
+    saved = load_file(path)  # The bytes vary: safetensors writes its metadata in any order.
     assert "step" not in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=1500)
-    assert path.read_bytes() == saved
+    np.testing.assert_equal(load_file(path), saved)
