@@ -81,6 +81,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     data = training_data.load_corpus(config)  # takes long
     config = training_data.fit_buckets(config, data)
     training_data.check(config, data)
+    written = training_data.find_numerals(config, data.test)  # now: the list may change meanwhile
     model = build_model(config, data)
     params = initial_parameters(model, config.seed)
     if is_new:
@@ -112,7 +113,6 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     best = recognizer_of(trained.model)
     shared = best._replace(config=private_paths.hide_transducer(config))
     runner.write_once(lambda: recognizer.save(folder / PACKED, shared))
-    written = training_data.find_numerals(config, data.test)
     packed = recognizer.load(folder / PACKED)
     return score(folder, packed, data, command, trained.seconds, written=written)
 

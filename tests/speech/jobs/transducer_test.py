@@ -49,6 +49,8 @@ def test_a_run_on_a_trunk_is_calibrated_trained_in_a_band_and_packed(noise, tmp_
     spoken = Utterances.of([Utterance("u", "ab ba", noise(0.5), 8000)])
     data = Corpus("one", spoken, spoken, spoken, Vocabulary.of(["ab ba"]), 8000)
     monkeypatch.setattr(transducer.training_data, "load_corpus", lambda config: data)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "patients.tsv").write_text("audio\ttext\tsplit\nu.wav\tab ba\ttrain\n")
     preset = CONFIGS["english-quantized"].config
     config = replace(
         preset,
