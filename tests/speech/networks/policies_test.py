@@ -177,7 +177,10 @@ def test_quantized_learners_learn():
     state = loop.init_state(variables, optimizer, jax.random.key(1), num_learners=2)
     first = jax.device_get(state.params)
     step = learners.parallelize(
-        loop.train_step(recipe.loss_function(CONFIG, model), optimizer, axis_name="learner"), 2
+        loop.train_step(
+            recipe.loss_function(CONFIG, model), optimizer, axis_name="learner", consensus_every=1
+        ),
+        2,
     )
     losses = []
     for _ in range(CONFIG.optimizer.steps):
