@@ -235,7 +235,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "with `--data`": ["evaluate", "prompts", "--data", "absent.tsv"],
         "bundled models (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
         "(english, english-transducer, hybrid": ["transcribe", "--model", "x", "0.wav"],
-        "norun: there is no such folder;": ["transcribe", "--model", "norun", "0.wav"],
+        "nor a bundled model of that name": ["transcribe", "--model", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],
         "hybrid: a hybrid, where": ["alternatives", "hybrid", "--output", "n.jsonl"],
         "Transformers train in float": ["train", "translation", "--quantize", "int4"],

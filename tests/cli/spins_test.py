@@ -48,7 +48,7 @@ def test_a_run(tmp_path, capsys, asked, spin_parts):
     assert not (tmp_path / "run/textures").exists()
     assert main([*words, "--export", "ovf", "vtk"]) == 0
     assert asked[0] == list(spin_parts)
-    files = {path.name for path in (tmp_path / "run/textures").iterdir()}
+    files = {path.name for path in (tmp_path / "run/textures").glob("[!.]*")}
     places = ("axis-90K", "axis-120K", "film-90K", "film-120K")
     assert files == {f"{name}.{ending}" for name in places for ending in ("ovf", "vtk")}
     assert main([*words, "--seed", "1"]) == 2

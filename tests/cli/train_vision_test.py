@@ -78,6 +78,7 @@ def draw_strip(generator, label):
 @pytest.mark.parametrize("draw", [draw_arrow, draw_strip])
 def test_augmentation_changes_no_label_of_a_users_images(draw, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(train_vision, "offer_devices", lambda config: None)  # tests have theirs
     generator = np.random.default_rng(0)
     for split in "train", "test":
         for label in 0, 1:
