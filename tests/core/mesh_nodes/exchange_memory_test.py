@@ -82,8 +82,8 @@ def test_outer_steps_take_only_sharded_copies_beyond_dense_muon(name):
     assert device_bytes(name) <= device_bytes("dense_muon") + copies * SHARD_BYTES
 
 
-# The most memory, in that of dense AdamW.
-LEAN = {"diloco": 1.6, "muloco": 1.5, "lean_local_steps": 1.75, "ring": 1.5, "one_peer": 1.5}
+# The most memory, in that of dense AdamW. The count of skipped gradients takes 0.03 of it.
+LEAN = {"diloco": 1.6, "muloco": 1.55, "lean_local_steps": 1.75, "ring": 1.55, "one_peer": 1.55}
 LEAN["diloco_1_bit"] = LEAN["diloco"]
 
 
