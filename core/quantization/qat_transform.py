@@ -406,10 +406,14 @@ def _choose_floats(
 ) -> optax.Params:
     """Returns the state's floats, except for those that the user has replaced in `params`."""
     leaves, structure = jax.tree.flatten(weights, is_trainable)
-    given, gradients = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
+    given, by_leaf = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
     places = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
-    of_quantized = ([column[i] for i in places] for column in (leaves, given, gradients))
-    chosen = _choose_quantized(is_first_step, *of_quantized)
+    chosen = _choose_quantized(
+        is_first_step,
+        [leaves[i] for i in places],
+        [given[i] for i in places],
+        [by_leaf[i] for i in places],
+    )
     by_place = dict(zip(places, chosen, strict=True))
     return structure.unflatten(
         by_place[i] if i in by_place else _choose_unquantized(leaf, given[i])
