@@ -73,7 +73,8 @@ def test_follows_the_dense_matrices(family, size, order, engine):
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):
     inner = optax.chain(optax.clip_by_global_norm(1.0), optax.adam(0.03))
-    found, _ = train(nodes.node_dpsgd(inner, graph, SIZE), engine, num_steps=20)
+    # After the update, a complete graph would make the nodes equal too.
+    found, _ = train(nodes.node_dpsgd(inner, graph, SIZE, order="awc"), engine, num_steps=20)
     for leaf in found.values():
         members = leaf.reshape(N // SIZE, SIZE, -1)
         np.testing.assert_array_equal(members[:, 0], members[:, 1])

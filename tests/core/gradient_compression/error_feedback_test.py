@@ -269,7 +269,7 @@ def test_composes_with_gossip_between_nodes():
     optimizer = optax.chain(
         sparsification.scalecom(6.0, 0.5),
         optax.sgd(0.1, momentum=0.9),
-        gossip.mix(graph, axis_name="node"),
+        gossip.mix(graph, axis_name="node", order="awc"),
     )
 
     def update(params, g, state):
