@@ -25,14 +25,20 @@ def main() -> None:
     digests = {"version": compressed_tensors.__version__, "weight": cases["digest"](weight)}
     for name, scheme in SCHEMES.items():
         arguments = preset_name_to_scheme(scheme, ["Linear"]).weights
+        assert arguments is not None
+        assert arguments.group_size is not None
+        groups = weight.unflatten(1, (-1, arguments.group_size))
         if name == "int4":
             arguments = arguments.model_copy(update={"scale_dtype": torch.bfloat16})
-        shared = {"global_scale": generate_gparam(*weight.aminmax())} if name == "nvfp4" else {}
-        groups = weight.unflatten(1, (-1, arguments.group_size))
-        scales, _ = calculate_qparams(*groups.aminmax(dim=-1), arguments, **shared)
-        values = quantize(weight, scales, None, arguments, **shared)
-        floats = dequantize(values, scales, None, arguments, **shared)
-        arrays = {"values": values, "scales": scales, "floats": floats, **shared}
+        global_scale = generate_gparam(*weight.aminmax()) if name == "nvfp4" else None
+        lowest, highest = groups.aminmax(dim=-1)
+        scales, _ = calculate_qparams(lowest, highest, arguments, global_scale=global_scale)
+        # The formats are symmetric, so there is no zero point, which the annotation does not allow.
+        values = quantize(weight, scales, None, arguments, global_scale=global_scale)  # pyright: ignore[reportArgumentType]
+        floats = dequantize(values, scales, None, arguments, global_scale=global_scale)
+        arrays = {"values": values, "scales": scales, "floats": floats}
+        if global_scale is not None:
+            arrays["global_scale"] = global_scale
         digests[name] = {key: cases["digest"](array) for key, array in arrays.items()}
     text = json.dumps(digests, indent=1) + "\n"
     (FOLDER / "gpu_formats_digests.json").write_text(text, encoding="utf-8")

@@ -9,6 +9,7 @@ settings are the defaults, which include activation ordering. It does not import
 # pyright: reportMissingImports=false
 import sys
 import time
+from typing import Any
 
 import numpy as np
 import torch
@@ -28,7 +29,10 @@ def main() -> None:
     model = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
     tokens = np.load(tokens_file)
     dataset = Dataset.from_dict({"input_ids": tokens, "attention_mask": np.ones_like(tokens)})
-    layers = {name: x for name, x in model.named_modules() if name.endswith("_proj")}
+    # `Any`, since llm-compressor adds the scales and the scheme to the layers as it runs.
+    layers: dict[str, Any] = {
+        name: x for name, x in model.named_modules() if name.endswith("_proj")
+    }
     unsuited = [name for name, x in layers.items() if x.in_features % GROUP_SIZES[format_name]]
     recipe = GPTQModifier(
         targets="Linear", scheme=SCHEMES[format_name], ignore=["lm_head", *unsuited]
@@ -52,7 +56,7 @@ def main() -> None:
         weights[name] = fake_quantize(
             layer.weight.data,
             layer.weight_scale,
-            None,
+            None,  # pyright: ignore[reportArgumentType]
             layer.quantization_scheme.weights,
             global_scale=getattr(layer, "weight_global_scale", None),
         )
