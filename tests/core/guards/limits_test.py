@@ -67,7 +67,10 @@ BEYOND = {
         lambda: read_table(put("a", 'text,b\n"' + ("a" * 999 + "\n") * 11_000 + '",c')),
         "line 2: has more than",
     ),
-    "columns": (lambda: read_table(put("a", "text" + "\tc" * 100_000)), "10,000 columns"),
+    "columns": (
+        lambda: read_table(put("a", "text" + "\tc" * 100_000)),
+        "100,001 columns; .* at most 10,000",
+    ),
     "numbers": (
         lambda: measured_file.read(put("a", "1," * 9000 + "1\n" + "1,2\n" * 3000)),
         "20,000,000 cells",

@@ -229,7 +229,7 @@ def expect_refusals(model, scheme):
         "found no weights to quantize|nothing is quantized": all(in_float),
         "uses in no matmul": scheme.has_own_rules and any(in_float),
         "kernel of a grouped convolution": scheme.has_own_rules and has_groups,
-        "added to its LoRA adapter before": has_adapter and scheme.activation_bits < 32,
+        "added to the weight before the matmul": has_adapter and scheme.activation_bits < 32,
     }
     try:
         yield
