@@ -15,9 +15,9 @@ a h < 1 + min(lambda), which is 2/3 on a ring of even n. The factors of ATC are 
 ATC is stable whenever synchronous SGD is.
 
 A replica is a position on a named axis, so the same code runs under ``jax.vmap``, ``jax.shard_map``
-and ``jax.pmap``. Sums have a fixed order, so all three agree bit for bit in float32 and float64.
-There are two exceptions: the complete graph's all-reduce, and Adam on a CPU with jax 0.12, where
-the compiler fuses a multiplication with the sum under only one of them.
+and ``jax.pmap``. Sums have a fixed order, so all three mix the same updates to the same bits, in
+float32 and float64, except by the complete graph's all-reduce. The updates themselves may differ
+in the last bits, since XLA compiles gradients and Adam differently for a batch of replicas.
 
 Transforms before `mix` see only one replica: gradient clipping is local, and momentum is not
 averaged. Batch normalization statistics are not averaged either. For evaluation, average them

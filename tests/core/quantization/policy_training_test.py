@@ -93,7 +93,7 @@ def test_clip_labels():
 @pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_training_under_gossip_is_the_same_on_devices_as_simulated(engine):
-    """Weights, clips and codes of four learners on a ring, bit for bit."""
+    """Weights, clips and codes of four learners on a ring."""
     policy = Policy(weights=((".*kernel", quantizers.lsq(4, granularity.gates(4))),))
     site = quantizers.pact_plus(4, symmetric=True)
     params = {"lstm": {"kernel": jax.random.normal(jax.random.key(0), (6, 8))}}
@@ -119,7 +119,13 @@ def test_training_under_gossip_is_the_same_on_devices_as_simulated(engine):
             found, _ = step(found, batch)
         return found.params
 
-    simulated = run("vmap")
-    chex.assert_trees_all_equal(run(engine), simulated)
+    def find_codes(variables):
+        codes = fake_quantize(policy).codes(variables["params"], variables["clips"]["weights"])
+        return codes["lstm"]["kernel"].codes
+
+    simulated, on_devices = run("vmap"), run(engine)
+    chex.assert_trees_all_equal(*map(jax.vmap(find_codes), (on_devices, simulated)))
+    # Before any gossip, XLA rounds the clips' gradients and Adam's updates otherwise under `vmap`.
+    chex.assert_trees_all_close(on_devices, simulated, rtol=3e-7, atol=1e-8)
     moved = jax.tree.map(lambda new, old: jnp.any(new != old), simulated, state.params)
     assert all(jax.tree.leaves(moved))
