@@ -25,7 +25,7 @@ sys.exit(status)
 @pytest.mark.parametrize(
     "file",
     [
-        "core/depthwise_test.py",
+        "core/kernels/depthwise_test.py",
         "core/kernels/library_test.py",
         "core/layers/attention_test.py",
         "core/layers/native_recurrence_test.py",
