@@ -306,4 +306,7 @@ def test_an_image_model(name, policy_name, kernels):
     _, compared, expected_gradients = differentiate(reference, variables)
     assert_same_layers(compared["errors"], max_error)
     assert_same_gradients(gradients, expected_gradients)
-    assert all(np.any(x) for name, x in gradients.items() if name.endswith("clip_high"))
+    idle = [path for path, x in gradients.items() if path.endswith("clip_high") and not np.any(x)]
+    # EfficientNet declares a first expansion that it does not use, so that PyTorch's weights load.
+    unused = ["params/layers.0/conv1/kernel_input_clip_high"] if name == "efficientnet_b0" else []
+    assert idle == unused
