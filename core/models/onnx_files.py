@@ -56,12 +56,11 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
         raise ValueError(
             f"{files.name}: is an adapter; merge it by PEFT's `merge_and_unload`, and save."
         )
-    repository, revision = files.name.partition("@")[0], files.commit or ""
     settings = [files.read_json(x) for x in ("config.json", "tokenizer_config.json")]
     if auto_class == _onnx_export.CTC:  # whose extractor decides whether the graph takes a mask
         settings.append(files.read_json("preprocessor_config.json"))
     # All that the export depends on: a commit of the hub stands for its weights.
-    identity = f"{revision or files.digest_weights()} {settings} {[*image_size]} {auto_class}"
+    identity = f"{files.commit or files.digest_weights()} {settings} {[*image_size]} {auto_class}"
     folder = caching.cache_dir() / "onnx" / hashlib.sha256(identity.encode()).hexdigest()[:32]
     with locks.one_at_a_time(folder.parent, "exports a model"):
         if (folder / "model.onnx").is_file():
@@ -73,17 +72,26 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
                 f"one, {extras.describe(missing[0], 'torch')}"
             )
         show(f"Exporting {files.name} to ONNX, once.", file=sys.stderr)
-        with whole_folder.draft(folder, keeps_others=True) as draft:
-            name = repository if revision else files.name
-            command = [sys.executable, "-P", "-m", _onnx_export.__name__, name, revision]
-            command += [auto_class, str(draft), *map(str, image_size)]
-            done = subprocess.run(command, capture_output=True, text=True, errors="replace")
-            if done.returncode:
-                reason = done.stderr.strip().rpartition("\n")[2] or "it was killed"
-                raise ValueError(f"{files.name}: PyTorch cannot export it: {reason:.300}")
-            (draft / cache_kinds.ORIGIN).write_text(files.name, encoding="utf-8")
         cache_entries.claim(folder, cache_kinds.EXPORTS)
+        try:
+            _export(files, auto_class, image_size, folder)
+        finally:
+            cache_entries.abandon(folder, cache_kinds.EXPORTS)
     return folder
+
+
+def _export(files: ModelFiles, auto_class: str, image_size: Sequence[int], folder: Path) -> None:
+    """Has PyTorch write the files of `export_once`, in a process of its own: all or none."""
+    revision = files.commit or ""
+    name = files.name.partition("@")[0] if revision else files.name
+    with whole_folder.draft(folder, keeps_others=True) as draft:
+        command = [sys.executable, "-P", "-m", _onnx_export.__name__, name, revision]
+        command += [auto_class, str(draft), *map(str, image_size)]
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace")
+        if done.returncode:
+            reason = done.stderr.strip().rpartition("\n")[2] or "it was killed"
+            raise ValueError(f"{files.name}: PyTorch cannot export it: {reason:.300}")
+        (draft / cache_kinds.ORIGIN).write_text(files.name, encoding="utf-8")
 
 
 def _find_missing(packages: Sequence[str]) -> list[str]:

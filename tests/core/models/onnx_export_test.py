@@ -66,7 +66,6 @@ def test_an_export_gives_the_logits_and_asks_for_no_conversion(
     with np.load("expected.npz") as expected:  # sums of float32 through a layer, in another order
         np.testing.assert_allclose(apply(params, expected["images"]), expected["logits"], atol=1e-4)
 
-    (folder / cache_entries.MARK).unlink()  # as release 0.4.0 left it
     (entry,) = cache_entries.list_entries(caching.cache_dir())
     assert (entry.path, entry.kind, entry.origin) == (folder, cache_kinds.EXPORTS, "lab/old")
     cache_entries.remove(folder, entry.kind)
