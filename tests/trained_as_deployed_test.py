@@ -231,7 +231,8 @@ def test_a_speech_model(name, policy_name, kernels):
 
 def create_image_model(name):
     """Returns a narrow model. Of the blocks that a stage only repeats, it has one."""
-    model = vision.create(name, 5, width=1 / 8)
+    # A narrower SENet squeezes to a single ReLU, which may be dead, and its clips then idle.
+    model = vision.create(name, 5, width=1 if name == "senet18" else 1 / 8)
     fields = [field for field in ("blocks", "layers") if hasattr(model, field)]
     return model.clone(**{x: tuple(min(n, 1) for n in getattr(model, x)) for x in fields})
 
@@ -268,7 +269,7 @@ def assert_same_layers(errors, max_error):
 
 @table(itertools.product(CATALOG, TRACED), in_ci=["resnet6-learned-native"])
 def test_an_image_model(name, policy_name, kernels):
-    side = 64 if name == "alexnet" else 32 if name.startswith("vgg") else 16
+    side = 64 if name == "alexnet" else 32 if name.startswith(("vgg", "densenet161")) else 16
     in_float, images = create_image_model(name), draw(4, side, side, 3)
     model = gossamer.quantize(in_float, TRACED[policy_name])
     calibrate = jax.jit(functools.partial(model.from_float, train=True, rngs=KEY))
