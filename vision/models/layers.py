@@ -179,6 +179,7 @@ def max_pool(x: jax.Array, size: int, stride: int, padding: int = 0) -> jax.Arra
     Elementwise operations fuse, forward and backward; the window operations of XLA do not, and are
     many times slower on a CPU.  Equal maxima share the gradient.
     """
+    _check_window(x, size, padding)
     edges = (padding, padding)
     x = jnp.pad(x, ((0, 0), edges, edges, (0, 0)), constant_values=-jnp.inf)
     return functools.reduce(jnp.maximum, taps(x, (size, size), stride, 0).values())
@@ -186,8 +187,18 @@ def max_pool(x: jax.Array, size: int, stride: int, padding: int = 0) -> jax.Arra
 
 def mean_pool(x: jax.Array, size: int, stride: int, padding: int = 0) -> jax.Array:
     """The mean of each window, in which padding counts as zeros."""
+    _check_window(x, size, padding)
     edges: Any = ((padding, padding), (padding, padding))  # flax declares a string
     return nn.avg_pool(x, (size, size), (stride, stride), edges)
+
+
+def _check_window(x: jax.Array, size: int, padding: int) -> None:
+    """Refuses to pool where no window fits, since the mean of an empty result would be NaN."""
+    if min(x.shape[1:3]) + 2 * padding < size:
+        raise ValueError(
+            "The images are too small for this network, whose pooling leaves no pixel of them. "
+            "Enlarge them: CIFAR forms are made for 32 x 32 pixels, ImageNet forms for 224 x 224."
+        )
 
 
 def spatial_mean(x: jax.Array) -> jax.Array:

@@ -87,3 +87,13 @@ def test_refuses_what_it_cannot_make():
         models.create("resnet18", width=0.0)
     with pytest.raises(ValueError, match="`dtype` must be float32 or bfloat16"):
         models.create("resnet18", dtype="float16")
+
+
+@pytest.mark.parametrize(("name", "least"), [("vgg19", 32), ("alexnet", 63), ("densenet161", 29)])
+def test_refuses_images_of_which_pooling_leaves_nothing(name, least):
+    network = models.create(name, width=1 / 8)
+    if name == "densenet161":
+        network = network.clone(layers=(1, 1, 1, 1))  # traced sooner, with the same pooling
+    variables_of(network, least)
+    with pytest.raises(ValueError, match="images are too small for this network"):
+        variables_of(network, least - 1)
