@@ -25,7 +25,7 @@ NOT_NUMERICAL = {"find", "read", "read_map", "read_spectra", "write_spins", "dra
 OUTSIDE = TypeError, "Call it outside the transformation"
 EAGER = dict.fromkeys(("jit", "vmap", "grad"), OUTSIDE)
 GRAD_ONLY = dict.fromkeys(("jit", "vmap"), OUTSIDE)
-DISCRETE = {"grad": (ValueError, "stop_gradient.*finite differences")}
+THERMAL = {"grad": (ValueError, "stop_gradient.*finite differences")}
 
 
 class Case(NamedTuple):
@@ -123,26 +123,28 @@ CASES = {
     "mean_field": Case(lambda x: spins.mean_field(easy_axis(x)), is_cheap=False),
     "random_phase": Case(lambda x: spins.random_phase(easy_axis(x))),
     "torelli_olsen": Case(lambda x: spins.torelli_olsen(easy_axis(x))),
-    "heat_bath": of_sampler(lambda x: step(spins.heat_bath(easy_axis(x))), DISCRETE),
-    "heat_bath, isotropic": of_sampler(lambda x: step(spins.heat_bath(magnet(x, field=300.0)))),
-    "over_relaxation": of_sampler(lambda x: step(spins.over_relaxation(easy_axis(x))), DISCRETE),
+    "heat_bath": of_sampler(lambda x: step(spins.heat_bath(easy_axis(x))), THERMAL),
+    "heat_bath, isotropic": of_sampler(
+        lambda x: step(spins.heat_bath(magnet(x, field=300.0))), THERMAL
+    ),
+    "over_relaxation": of_sampler(lambda x: step(spins.over_relaxation(easy_axis(x))), THERMAL),
     "over_relaxation, isotropic": of_sampler(
-        lambda x: step(spins.over_relaxation(magnet(x, field=300.0)))
+        lambda x: step(spins.over_relaxation(magnet(x, field=300.0))), THERMAL
     ),
-    "metropolis": of_sampler(lambda x: step(spins.metropolis(magnet(2.0)), 10 * x), DISCRETE),
-    "wolff": of_sampler(lambda x: step(spins.wolff(ising(x))), DISCRETE),
-    "swendsen_wang": of_sampler(lambda x: step(spins.swendsen_wang(ising(x))), DISCRETE),
+    "metropolis": of_sampler(lambda x: step(spins.metropolis(magnet(2.0)), 10 * x), THERMAL),
+    "wolff": of_sampler(lambda x: step(spins.wolff(ising(x))), THERMAL),
+    "swendsen_wang": of_sampler(lambda x: step(spins.swendsen_wang(ising(x))), THERMAL),
     "multispin_metropolis": of_sampler(
-        lambda x: unpack(step(spins.multispin_metropolis(ising(x)))),
-        {"grad": (UserWarning, "stop_gradient")},
+        lambda x: unpack(step(spins.multispin_metropolis(ising(x)))), THERMAL
     ),
-    "llg": of_sampler(lambda x: step(spins.llg(easy_axis(x), time_step=x / 200), x)),
+    "llg": of_sampler(lambda x: step(spins.llg(easy_axis(x), time_step=x / 200), 2.0)),
+    "llg, by the temperature": of_sampler(lambda x: step(spins.llg(easy_axis(2.0)), x), THERMAL),
     "tempering": of_sampler(
-        lambda x: step(spins.tempering(spins.llg(magnet(x))), [20.0, 25.0]), DISCRETE
+        lambda x: step(spins.tempering(spins.llg(magnet(x))), [20.0, 25.0]), THERMAL
     ),
-    "chain": of_sampler(lambda x: step(spins.chain(*[spins.heat_bath(ising(x))] * 2)), DISCRETE),
-    "repeat": of_sampler(lambda x: step(spins.repeat(spins.heat_bath(ising(x)), 2)), DISCRETE),
-    "spread": of_sampler(sharded, DISCRETE),
+    "chain": of_sampler(lambda x: step(spins.chain(*[spins.heat_bath(ising(x))] * 2)), THERMAL),
+    "repeat": of_sampler(lambda x: step(spins.repeat(spins.heat_bath(ising(x)), 2)), THERMAL),
+    "spread": of_sampler(sharded, THERMAL),
     "average": Case(lambda x: spins.average(ising(1.0), None, x), EAGER),
     "scan": Case(lambda x: spins.scan(ising(1.0), [x], key=key()), EAGER),
     "curie_temperature": Case(lambda x: spins.curie_temperature(ising(x), key=key()), EAGER),
