@@ -16,7 +16,8 @@ def fake_quantize(quantizer, clips, x):
     clips = {name: clip.reshape(-1, *[1] * (x.ndim - 1)) for name, clip in clips.items()}
     if "clip_low" in clips:
         low, high = jnp.minimum(clips["clip_low"], 0), jnp.maximum(clips["clip_high"], 0)
-        scale = (high - low) / (2**quantizer.bits - 1)
+        # After a dead ReLU, calibration finds no range at all.
+        scale = jnp.maximum((high - low) / (2**quantizer.bits - 1), 1e-12)
         lowest = round_through(low / scale)
         highest, has_residual = lowest + 2**quantizer.bits - 1, quantizer.residual
     else:
