@@ -18,9 +18,7 @@ from gossamer.core.models import hub
 with tarfile.open(Path(__file__).with_name("guides.tar.xz")) as archive:
     SCRIPTS = {member.name: archive.extractfile(member).read().decode() for member in archive}
 
-UPGRADE_STEPS: dict[str, dict[str, str]] = {
-    "docs/speech.md": {"speech.load()": 'speech.load("english")'},
-}
+UPGRADE_STEPS: dict[str, dict[str, str]] = {}
 """For each page, the text that the changelog tells users to replace, and its replacement."""
 
 IN_CI = "docs/gossip.md", "docs/training.md"
