@@ -16,7 +16,8 @@ from ..decoding.fusion import FusedModels
 from ..transcript import Transcript
 
 CHUNK = 64  # recordings between two writes
-LINE_START = '{"name": '
+# Hand-written lines have no such key, so an incomplete line that starts with it is this job's.
+_LINE_START = b'{"recognizer": '
 
 
 def decode(
@@ -97,9 +98,9 @@ def _append(
     lines = [
         json.dumps(
             {
+                "recognizer": source,
                 "name": utterance.name,
                 "alternatives": [transcript.text for transcript in transcripts],
-                "recognizer": source,
             },
             ensure_ascii=False,
         )
@@ -110,34 +111,38 @@ def _append(
 
 
 def _finished(path: Path, source: str) -> set[str]:
-    """The names of the utterances for which the recognizer `source` has n-best lists in a file.
+    """Returns the names of the utterances for which a file has n-best lists of `source`.
 
-    An incomplete last line, left by an interrupted job, is cut off the file. A line that this job
-    cannot have written raises `ValueError`, so that no other file is changed.
+    It also readies the file for more lines: the incomplete last line of an interrupted job is cut
+    off, and a complete one gets its line break. Any other malformed line raises `ValueError`, and
+    the file stays as it is.
     """
     if not path.exists():
         return set()
-    *lines, incomplete_line = path.read_bytes().decode("utf-8", "replace").split("\n")
+    contents = path.read_bytes()
+    lines = contents.split(b"\n")
     names = set()
     for number, line in enumerate(lines, start=1):
+        if not line.strip():
+            continue
         try:
             entry = json.loads(line)
+            name = entry["name"]
             if entry.get("recognizer") == source:
-                names.add(entry["name"])
-        except (ValueError, KeyError, AttributeError) as error:
-            raise _foreign(path, number, line) from error
-    if incomplete_line:
-        if not incomplete_line.startswith(LINE_START) and not LINE_START.startswith(
-            incomplete_line
-        ):
-            raise _foreign(path, len(lines) + 1, incomplete_line)
-        with path.open("r+b") as file:
-            file.truncate(path.read_bytes().rfind(b"\n") + 1)
+                names.add(name)
+        except (ValueError, KeyError, TypeError) as error:
+            is_interrupted = number == len(lines) and _LINE_START.startswith(
+                line[: len(_LINE_START)]
+            )
+            if is_interrupted:
+                os.truncate(path, len(contents) - len(line))
+                return names
+            start = line.decode(errors="replace")[:80]
+            raise ValueError(
+                f"{path}, line {number}: not a line of alternatives, got {start!r}; correct or "
+                "remove it, or name another file."
+            ) from error
+    if lines[-1]:
+        with path.open("ab") as file:
+            file.write(b"\n")
     return names
-
-
-def _foreign(path: Path, number: int, line: str) -> ValueError:
-    """The error of a line that this job did not write."""
-    return ValueError(
-        f"{path}, line {number}: not a line of alternatives, got {line[:80]!r}; name another file."
-    )

@@ -60,3 +60,20 @@ def test_a_file_of_something_else_is_left_alone(tmp_path, read, text):
     with pytest.raises(ValueError, match=r"notes\.txt, line .: not a line of alternatives"):
         nbest_lists.decode(path, "one", None, UTTERANCES)
     assert path.read_bytes() == text.encode("latin1")
+
+
+@pytest.mark.parametrize("line_break", ["\n", "\r\n", "\n\n"])
+def test_a_hand_written_last_line_without_a_line_break_stays(tmp_path, read, line_break):
+    path = tmp_path / "nbest.jsonl"
+    lines = ['{"name": "a", "alternatives": ["x"]}', '{"name": "b", "alternatives": ["y", "z"]}']
+    path.write_bytes(line_break.join(lines).encode())
+    nbest_lists.decode(path, "one", None, UTTERANCES[:1])
+    assert alternatives.read(path) == {"a": ("x",), "b": ("y", "z"), "0": ("é", "b")}
+
+
+def test_a_hand_written_last_line_with_a_typo_is_refused_and_stays(tmp_path, read):
+    path, line = tmp_path / "nbest.jsonl", '{"name": "a", "alternatives": ["x"]'
+    path.write_text(line)
+    with pytest.raises(ValueError, match=r"line 1: .* correct"):
+        nbest_lists.decode(path, "one", None, UTTERANCES)
+    assert path.read_text() == line
