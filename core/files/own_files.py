@@ -10,6 +10,7 @@ an interruption leaves no file unlisted, and several processes can share a folde
 
 import collections
 import contextlib
+import errno
 import hashlib
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,6 +20,7 @@ from . import whole_file
 
 RECORD = ".gossamer-outputs"
 _QUICKSTART_RECORD = ".gossamer-quickstart"  # of releases up to 0.10.0, in the same format
+_NO_ROOM = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
 _MAX_NAMED = 10  # files in a message; a folder of transcripts may hold thousands
 
 
@@ -52,36 +54,33 @@ def check(outputs: Iterable[Path | None], *, overwrite: bool) -> None:
 def recording(outputs: Iterable[Path], *, overwrite: bool) -> Iterator[None]:
     """Is `protect` without its first check, for a caller that has used `find_users_files`."""
     paths = {_resolve(path): path for path in outputs}
+    # Each record is read once, since a folder may hold a hundred thousand outputs.
+    records = {folder: _read_record(folder) for folder in {target.parent for target in paths}}
 
     def check_and_record(target: Path, draft: Path) -> None:
         if target not in paths:
             return
-        check([paths[target]], overwrite=overwrite)
-        record = target.with_name(RECORD)
-        # Without its line a file counts as the user's, which is safe. A link could lead anywhere.
-        if not record.is_symlink():
-            with contextlib.suppress(OSError), record.open("ab") as file:
-                file.write(_make_line(target.name, draft) + b"\n")
+        recorded = records[target.parent]
+        if not overwrite and _has_contents(target) and not _is_listed(target, recorded):
+            check([paths[target]], overwrite=False)  # Another process may have listed it since.
+        line = _make_line(target.name, draft)
+        if line not in recorded:
+            _append(target.with_name(RECORD), line)
+            recorded.add(line)
 
     with whole_file.before_each_rename(check_and_record):
         yield
 
 
 def find_users_files(paths: Iterable[Path]) -> list[Path]:
-    """Returns the paths whose contents the record of their folder does not list.
-
-    An empty file, such as `mktemp` makes, has nothing to lose.
-    """
+    """Returns the paths whose contents the record of their folder does not list."""
     by_folder: dict[Path, list[Path]] = collections.defaultdict(list)
-    for path in paths:
-        if os.path.isfile(path) and os.path.getsize(path):
-            by_folder[_resolve(path).parent].append(path)
+    for path in filter(_has_contents, paths):
+        by_folder[_resolve(path).parent].append(path)
     users_files = []
     for folder, files in by_folder.items():
         recorded = _read_record(folder)
-        users_files += [
-            path for path in files if _make_line(_resolve(path).name, path) not in recorded
-        ]
+        users_files += [path for path in files if not _is_listed(path, recorded)]
     return users_files
 
 
@@ -100,6 +99,31 @@ def describe(users_files: Sequence[Path]) -> str:
 def _resolve(path: Path) -> Path:
     """Follows links, as `whole_file` does when it writes."""
     return Path(os.path.realpath(path))
+
+
+def _has_contents(path: Path) -> bool:
+    """An empty file, such as `mktemp` makes, has nothing to lose."""
+    return os.path.isfile(path) and os.path.getsize(path) > 0
+
+
+def _is_listed(path: Path, recorded: set[bytes]) -> bool:
+    return _make_line(_resolve(path).name, path) in recorded
+
+
+def _append(record: Path, line: bytes) -> None:
+    """Adds a line to a record. On a full disk this raises, so that the output is not written."""
+    if record.is_symlink():  # which could lead anywhere
+        return
+    try:
+        with record.open("a+b") as file:
+            file.seek(max(file.tell() - 1, 0))
+            has_partial_line = file.read(1) not in (b"", b"\n")  # which a full disk has left
+            file.write((b"\n" if has_partial_line else b"") + line + b"\n")
+    except OSError as error:
+        # A record that we may never write, such as another user's, does not stop the command.
+        # Without its line the output counts as the user's, which is safe.
+        if error.errno in _NO_ROOM:
+            raise
 
 
 def _read_record(folder: Path) -> set[bytes]:

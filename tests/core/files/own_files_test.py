@@ -1,4 +1,7 @@
+import contextvars
 import os
+import resource
+import signal
 
 import pytest
 
@@ -82,6 +85,51 @@ def test_other_files_and_later_writes_are_not_recorded(tmp_path):
         whole_file.write_text(tmp_path / "state", "1")
     whole_file.write_text(tmp_path / "page", "2")
     assert not (tmp_path / own_files.RECORD).exists()
+
+
+def test_a_full_disk_leaves_no_output_without_its_line(tmp_path):
+    paths = [tmp_path / f"{number}.txt" for number in range(20)]
+    usual_handler = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+    usual_limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (500, usual_limits[1]))  # ends within a line
+    try:
+        with pytest.raises(OSError, match="too large"):
+            [write(path, "hello") for path in paths]
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, usual_limits)
+        signal.signal(signal.SIGXFSZ, usual_handler)
+    assert not own_files.find_users_files(paths)
+    for path in reversed(paths):
+        write(path, "hello")
+    assert not own_files.find_users_files(paths)
+
+
+def test_a_record_that_cannot_be_written_does_not_stop_the_command(tmp_path):
+    (tmp_path / own_files.RECORD).mkdir()
+    write(tmp_path / "page", "first")
+    assert (tmp_path / "page").read_text() == "first"
+
+
+def test_a_repetition_neither_reads_the_record_for_each_file_nor_lengthens_it(
+    tmp_path, monkeypatch
+):
+    paths, reads = [tmp_path / f"{number}.txt" for number in range(20)], []
+    read_record = own_files._read_record
+    monkeypatch.setattr(own_files, "_read_record", lambda x: reads.append(x) or read_record(x))
+    for _ in range(2):
+        with own_files.protect(paths, overwrite=False):
+            for path in paths:
+                whole_file.write_text(path, "hello")
+    assert len(reads) <= 4
+    assert len((tmp_path / own_files.RECORD).read_bytes().splitlines()) == len(paths)
+
+
+def test_what_another_command_has_written_meanwhile_is_replaced(tmp_path):
+    path = tmp_path / "page"
+    with own_files.protect([path], overwrite=False):
+        contextvars.Context().run(write, path, "of the other")
+        whole_file.write_text(path, "ours")
+    assert path.read_text() == "ours"
 
 
 def test_a_long_list_is_cut(tmp_path):
