@@ -11,6 +11,7 @@ from . import permissions
 from .whole_file import draft_name
 
 _DEFAULT_MODE = 0o777  # less the umask
+_OF_FILE_MANAGERS = ".DS_Store", "Thumbs.db", "desktop.ini"  # left in folders that they have shown
 
 
 @contextlib.contextmanager
@@ -51,15 +52,20 @@ def draft(path: str | os.PathLike[str], *, keeps_others: bool = False) -> Iterat
 
 
 def check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None:
-    """Refuses an existing `path`, unless it is an export and `overwrite` is set.
+    """Refuses an existing `path`, unless it is an empty folder, or an export that may be replaced.
 
     `names` are the entries that the export may hold; empty if `path` is not an export.
     """
     if not path.exists():
         return
+    if path.samefile("."):  # Whoever is in it would stay in the removed folder.
+        raise ValueError(f"{path}: the working folder cannot be replaced; name a folder inside it.")
+    entries = _list_contents(path) if path.is_dir() else [path.name]
+    if not entries:
+        return
     if not names:
         raise ValueError(f"{path}: exists, and is no export; choose another folder.")
-    if others := sorted(entry.name for entry in path.iterdir() if entry.name not in names):
+    if others := [name for name in entries if name not in names]:
         raise ValueError(
             f"{path}: holds what is no part of an export ({', '.join(others):.80}); choose another "
             "folder."
@@ -69,6 +75,12 @@ def check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None
             f"{path}: exists; choose another folder, or replace it with `overwrite` "
             "(`--overwrite`)."
         )
+
+
+def _list_contents(folder: Path) -> list[str]:
+    """Lists the names in a folder, but not what file managers and macOS (``._NAME``) add."""
+    names = sorted(os.listdir(folder))
+    return [name for name in names if name not in _OF_FILE_MANAGERS and not name.startswith("._")]
 
 
 def _inherit_permissions(new: Path, old: Path) -> None:

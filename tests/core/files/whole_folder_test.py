@@ -42,3 +42,21 @@ def test_what_a_user_has_added_can_be_kept(tmp_path):
         (part / "weights").write_text("new")
     assert sorted(path.name for path in tmp_path.rglob("*")) == [".git", "model", "weights"]
     assert (tmp_path / "model/weights").read_text() == "new"
+
+
+@pytest.mark.parametrize("litter", [None, ".DS_Store", "._model", "Thumbs.db"])
+def test_an_export_may_replace_a_folder_that_holds_nothing_of_the_users(litter, tmp_path):
+    if litter:
+        (tmp_path / litter).write_bytes(b"\0")
+    whole_folder.check_export(tmp_path, (), overwrite=False)
+    (tmp_path / "model").touch()
+    whole_folder.check_export(tmp_path, ["model"], overwrite=True)
+    (tmp_path / ".notes").touch()
+    with pytest.raises(ValueError, match=r"\(\.notes\)"):
+        whole_folder.check_export(tmp_path, ["model"], overwrite=True)
+
+
+def test_an_export_does_not_replace_the_working_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ValueError, match="working folder"):
+        whole_folder.check_export(tmp_path, (), overwrite=True)
