@@ -15,7 +15,7 @@ from .hub_names import REVISIONS
 
 with extras.needed("pretrained"):
     import huggingface_hub
-    from huggingface_hub import errors
+    from huggingface_hub import constants, errors
     from huggingface_hub.utils import validate_repo_id
 
 _NEWEST = "main"  # the revision for which the hub is always asked
@@ -80,7 +80,7 @@ def find_commit(repository: str, revision: str | None, names: Sequence[str]) -> 
 
 def cache_folder() -> Path:
     """Where downloads are kept."""
-    return Path(huggingface_hub.constants.HF_HUB_CACHE)
+    return Path(constants.HF_HUB_CACHE)
 
 
 def known_sha256(path: Path) -> str | None:

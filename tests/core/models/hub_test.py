@@ -1,6 +1,8 @@
 """Downloads from a stand-in for the hub on this machine."""
 
 import hashlib
+import subprocess
+import sys
 
 import pytest
 from huggingface_hub import constants
@@ -64,3 +66,11 @@ def test_the_digest_of_a_large_file_is_known_without_reading_it(mock_hub, monkey
     mock_hub.transfer_by_xet(monkeypatch)
     mock_hub.publish("a/b", NEWER, {"weights": b"large"})
     assert hub.known_sha256(hub.download("a/b", "weights")) == hashlib.sha256(b"large").hexdigest()
+
+
+@pytest.mark.slow
+def test_the_cache_folder_can_be_the_first_call(tmp_path, monkeypatch):
+    monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path))
+    code = "from gossamer.core.models import hub; print(hub.cache_folder())"
+    printed = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120)
+    assert printed.strip() == str(tmp_path)
