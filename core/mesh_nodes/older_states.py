@@ -13,6 +13,8 @@ The state of the wrapped optimizer is converted by `gradient_compression.stored_
 mismatch with the template is left for `resumption` to report.
 """
 
+import math
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import jax
@@ -33,6 +35,10 @@ from .state import (
 )
 from .stored_arrays import Shapes, Shardings, StoredArrays
 from .weight_trees import Weight, find_weights
+
+# Each read walks the whole checkpoint's metadata, so conversions read their sources in groups.
+# These are held on the host, with a copy for each stored node: a group of float32 takes 1 GiB.
+_ELEMENTS_PER_READ = 2**28
 
 
 class Upgrade(NamedTuple):
@@ -84,23 +90,41 @@ def _convert_optimizers(stored: StoredArrays, template: Shapes) -> StoredArrays:
     old = {plain_name(path): path for path in stored.shapes}
     conversions, obsolete = stored_states.find_conversions(old, set(map(plain_name, template)))
     shapes = {path: x for path, x in stored.shapes.items() if plain_name(path) not in obsolete}
-    converted = {}
+    converted, sources = {}, {}
     for name, conversion in conversions.items():
         like = old[conversion.sources[0]]
         path = (*name, PER_NODE) if is_per_node(like) else name
         shapes[path], converted[path] = stored.shapes[like], conversion
+        sources[path] = [old[source] for source in conversion.sources]
+
+    def count_elements(path: Path) -> int:
+        return sum(math.prod(stored.shapes[source]) for source in sources[path])
 
     def read(shardings: Shardings) -> dict[Path, Any]:
         arrays = stored.read({path: x for path, x in shardings.items() if path not in converted})
-        # On the host, and one at a time, since the sources have a copy for each stored node.
-        for path in filter(converted.__contains__, shardings):
-            sources = [old[name] for name in converted[path].sources]
-            on_host = stored.read(dict.fromkeys(sources))
-            array, sharding = converted[path].compute(*map(on_host.get, sources)), shardings[path]
-            arrays[path] = array if sharding is None else processes.put(array, sharding)
+        sizes = {path: count_elements(path) for path in shardings if path in converted}
+        for group in _group_by_size(sizes):
+            on_host = stored.read({source: None for path in group for source in sources[path]})
+            for path in group:
+                array = converted[path].compute(*map(on_host.get, sources[path]))
+                sharding = shardings[path]
+                arrays[path] = array if sharding is None else processes.put(array, sharding)
         return arrays
 
     return StoredArrays(shapes, read)
+
+
+def _group_by_size(sizes: dict[Path, int]) -> Iterator[list[Path]]:
+    """Yields consecutive groups of at most `_ELEMENTS_PER_READ` elements, or of a single path."""
+    group, total = [], 0
+    for path, size in sizes.items():
+        if group and total + size > _ELEMENTS_PER_READ:
+            yield group
+            group, total = [], 0
+        group.append(path)
+        total += size
+    if group:
+        yield group
 
 
 def _find_weights(root: Path, shapes: Shapes) -> list[Weight]:

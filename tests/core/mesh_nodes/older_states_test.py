@@ -1,10 +1,14 @@
 """What the older layout kept for frozen weights is dropped, and nothing else is."""
 
+import collections
+
 import numpy as np
 import optax
+import orbax.checkpoint as ocp
 import pytest
 
 import gossamer
+from gossamer.core.mesh_nodes import older_states
 from gossamer.core.mesh_nodes.state import FINGERPRINT, SKIPS
 from gossamer.core.mesh_nodes.stored_arrays import as_nested_dicts, leaves_by_path
 
@@ -41,3 +45,25 @@ def test_the_state_of_another_optimizer_is_refused():
     stored = in_older_layout(Training(gossamer.local_steps(MOMENTUM, 4)).first[:2])
     with pytest.raises(ValueError, match=r"only the checkpoint has .*trace"):
         gossamer.from_checkpoint(stored, Training(gossamer.local_steps(SGD, 4)).first[:2])
+
+
+@pytest.mark.parametrize(("elements_per_read", "most_reads"), [(2**28, 3), (100, 7)])
+def test_converted_arrays_are_read_in_groups(elements_per_read, most_reads, tmp_path, monkeypatch):
+    params = {f"layer_{number}": np.full((2, 2), number, np.float32) for number in range(20)}
+    state = gossamer.replicate(gossamer.muloco(1e-2).init(params), 2)
+    older = collections.namedtuple("Older", "step inner anchor velocity residual")
+    velocity, residual = gossamer.replicate(params, 2), state.inertia  # the residual is zero
+    with ocp.StandardCheckpointer() as writer:
+        writer.save(
+            tmp_path / "old", older(state.step, state.inner, state.anchor, velocity, residual)
+        )
+
+    reads, restore = [], ocp.PyTreeCheckpointHandler.restore
+    monkeypatch.setattr(older_states, "_ELEMENTS_PER_READ", elements_per_read)
+    monkeypatch.setattr(
+        ocp.PyTreeCheckpointHandler, "restore", lambda *x, **y: reads.append(x) or restore(*x, **y)
+    )
+    restored = gossamer.from_checkpoint(tmp_path / "old", state)
+    assert 1 < len(reads) <= most_reads
+    for name, array in velocity.items():
+        np.testing.assert_allclose(restored.inertia[name], -0.8 * array, rtol=1e-6)
