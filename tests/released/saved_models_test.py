@@ -1,0 +1,65 @@
+"""Speech models that a script saved with a release give their outputs, and its loaders go on."""
+
+import json
+from pathlib import Path
+
+import jax
+import numpy as np
+import pytest
+from flax import traverse_util
+
+import gossamer
+
+from . import saved_models
+
+QUANTIZED = [name for name in saved_models.MODELS if not name.endswith("float")]
+ROUNDING = 1e-5  # of logits below 1, on another processor
+
+
+@pytest.fixture(autouse=True)
+def expected(unpack):
+    unpack("saved-models-0.11.0")
+    return json.loads(Path("saved/expected.json").read_bytes())
+
+
+def read_trained(name):
+    """Returns the float module, its inputs, and the stored variables and outputs."""
+    with np.load(f"saved/{name}.npz") as file:
+        arrays = dict(file)
+    outputs = arrays.pop("outputs")
+    model, inputs = saved_models.create(name, outputs.shape[-1])
+    return model, inputs, traverse_util.unflatten_dict(arrays, sep="|"), outputs
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.filterwarnings("ignore::UserWarning")  # untrained models reach the limit on labels
+@pytest.mark.parametrize("name", saved_models.MODELS)
+def test_a_saved_model_transcribes_the_same(name, expected):
+    texts, scores = zip(*saved_models.transcribe(name), strict=True)
+    expected_texts, expected_scores = zip(*expected[name], strict=True)
+    assert texts == expected_texts
+    assert scores == pytest.approx(expected_scores, rel=1e-4)  # sums over some dozen frames
+
+
+@pytest.mark.sampled(1, 3)
+@pytest.mark.parametrize("name", QUANTIZED)
+def test_packed_layers_give_their_outputs(name):
+    model, inputs, _, outputs = read_trained(name)
+    packed = gossamer.load_pretrained(f"saved/{name}-layers.safetensors", model)
+    np.testing.assert_allclose(saved_models.first_output(packed(*inputs)), outputs, atol=ROUNDING)
+
+
+@pytest.mark.sampled(0, 2)
+@pytest.mark.parametrize("name", QUANTIZED)
+def test_trained_variables_give_their_outputs(name):
+    model, inputs, variables, outputs = read_trained(name)
+    model = gossamer.quantize(model, name.partition("-")[2])
+    found = saved_models.first_output(jax.jit(model.apply)(variables, *inputs))
+    np.testing.assert_allclose(found, outputs, atol=ROUNDING)
+
+
+@pytest.mark.slow
+def test_the_loaders_go_on_from_their_states(expected):
+    for field, batches in saved_models.open_loaders().items():
+        batches.set_state(expected[field]["state"])
+        assert saved_models.read_labels(field, batches) == expected[field]["labels"]
