@@ -47,11 +47,11 @@ OPTIMIZERS_SINCE_0_6 = {
     ),
 }
 OPTIMIZERS_SINCE_0_7 = {
-    "lean_muloco": lambda: gossamer.muloco(2e-2, rate=15, lean=True, balanced=True),
-    "lean_overlap_muloco": lambda: gossamer.muloco(2e-2, rate=15, lean=True, overlap=True),
+    "lean_muloco": lambda: gossamer.muloco(2e-2, rate=15, balanced=True),
+    "lean_overlap_muloco": lambda: gossamer.muloco(2e-2, rate=15, overlap=True),
     "lean_steps": lambda: gossamer.local_steps(MOMENTUM, 2, lean=True),
     "frozen_muloco": lambda: optax.selective_transform(
-        gossamer.muloco(2e-2, rate=15, lean=True), freeze_mask={"hidden": False, "head": True}
+        gossamer.muloco(2e-2, rate=15), freeze_mask={"hidden": False, "head": True}
     ),
 }
 OPTIMIZERS_SINCE_0_8 = {
@@ -109,7 +109,7 @@ def create(name: str) -> Program:
         "nnx": _quantized_nnx,
         "codes": _trainable_codes,
         "nodes": _across_nodes,
-        "compact": lambda optimizer: _across_nodes(optimizer, compact_state=True),
+        "compact": _across_nodes,
         "haliax": _with_named_arrays,
         "straight": _straight_through,
         "heads": _joined_heads,
@@ -245,13 +245,13 @@ def _with_named_arrays(optimizer_name: str) -> Program:
     return _across_nodes(optimizer_name, SimpleNamespace(init=init, apply=apply))
 
 
-def _across_nodes(optimizer_name: str, model: Any = None, **options: Any) -> Program:
+def _across_nodes(optimizer_name: str, model: Any = None) -> Program:
     model = model or Net()
     automatic = (jax.sharding.AxisType.Auto,) * 2
     shape = (4, 1) if optimizer_name == "one_peer" else (2, 2)  # it changes its peer from four on
     mesh = jax.make_mesh(shape, ("learner", "fsdp"), automatic, devices=jax.devices()[:4])
     optimizers = OPTIMIZERS | OPTIMIZERS_SINCE_0_6 | OPTIMIZERS_SINCE_0_7 | OPTIMIZERS_SINCE_0_8
-    optimizer = gossamer.across_nodes(optimizers[optimizer_name](), mesh, **options)
+    optimizer = gossamer.across_nodes(optimizers[optimizer_name](), mesh)
     step = jax.jit(gossamer.per_node(_linen_step, mesh, batch="batch"))
 
     def predict(state):
