@@ -73,6 +73,8 @@ class Plan(Opaque):
 
     lora: LoraPlan | None = None  # see `choose_lora`
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
+    # For each statistic of an NNX module that a call has seen, whether any call has updated it.
+    updates_statistic: Mapping[str, bool] = types.MappingProxyType({})
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,

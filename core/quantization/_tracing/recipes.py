@@ -98,7 +98,7 @@ def choose(
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
-        return "not used in a matmul"
+        return "not used in a matmul" if uses or is_named else candidates.UNUSED
     # Convolutions read packed codes in the native kernel, or as products of patches.
     is_native = convolutions.fits_kernel(quantizer, site.quantizer) and (
         quantizer.blocks.kind != "group"
@@ -116,10 +116,18 @@ def describe_partial_group(group_size: int) -> str:
     return f"a matrix whose input size is not a multiple of the group size, {group_size}"
 
 
+def is_required(policy: Policy, name: str) -> bool:
+    """Tells whether a parameter that a rule matches must be quantized.
+
+    `low_bits` and `q4_0` choose their weights themselves, and a catch-all rule also matches biases.
+    """
+    return not _chooses(policy.weight(name)) and policy.names(name)
+
+
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
-    """Refuses to leave in float what a rule names; `low_bits` and `q4_0` choose themselves."""
+    """Refuses to leave in float what a policy requires to be quantized."""
     in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
-    if missed := sorted(name for name in in_float if not _chooses(policy.weight(name))):
+    if missed := sorted(name for name in in_float if is_required(policy, name)):
         raise ValueError(
             f"`policy` quantizes {', '.join(missed)}, which `function` uses in no matmul, "
             "convolution or embedding lookup. Remove it from the policy's rules."

@@ -145,7 +145,7 @@ class Traced:
         factors = list_factors(self.adapters)
 
         # Only weights that are rounded have sites, so the others must be known first.
-        optional = [name for name in suited if wanted[name].chooses_weights or name in factors]
+        optional = [x for x in suited if x in factors or not recipes.is_required(plan.policy, x)]
         self._follows_plan = plan.edition.keeps_first_decision
         reasons = self._find_reasons(optional)
         if len(reasons) == len(suited) and not stored and not self._follows_plan:

@@ -228,7 +228,7 @@ def test_without_rules_a_function_is_as_it_was(key):
 
 @pytest.mark.slow
 def test_weights_that_meet_nothing_are_named():
-    policy = Policy(((".*", W8),))
+    policy = Policy((("w|b", W8),))
     network = quantize(lambda params, x: x @ params["w"] + params["b"], policy)
     params = {"w": draw(6, 4), "b": jnp.zeros((1, 4))}
     with pytest.raises(ValueError, match=r"quantizes b, which .* no matmul.* Remove it"):
