@@ -27,7 +27,7 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0"]
+RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.11.0"]
 # In place of the fixture `release`: the first tier has each format once, of the newest release.
 newest_release_first = pytest.mark.parametrize(
     "release", [*(pytest.param(x, marks=pytest.mark.slow) for x in RELEASES[:-1]), RELEASES[-1]]
@@ -81,6 +81,14 @@ def test_the_quickstart_replaces_a_file_that_its_record_names(unpack):
     weights = Path("runs/quickstart/dense.msgpack")
     assert weights.read_bytes() == b"weights"
     assert not own_files.find_users_files([weights])
+
+
+def test_the_record_of_outputs_names_the_files_that_were_written(unpack):
+    unpack("0.11.0")
+    table = Path("runs/transition/curves.csv")
+    assert not own_files.find_users_files([table])
+    table.write_text("corrected")
+    assert own_files.find_users_files([table]) == [table]
 
 
 @newest_release_first
@@ -165,8 +173,8 @@ def test_a_transition_is_read_from_its_parts():
     np.testing.assert_allclose(after, before, **ROUNDING)
 
 
-# The archive of 0.10.0 has no run of Whisper.
-with_whisper = pytest.mark.parametrize("release", RELEASES[:-1])
+# Later archives have no run of Whisper.
+with_whisper = pytest.mark.parametrize("release", RELEASES[: RELEASES.index("0.10.0")])
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""States of distributed optimizers that release 0.10.0 stored, for `stored_optimizers_test.py`.
+"""States of distributed optimizers that releases stored, for `stored_optimizers_test.py`.
 
 Each program takes `STEPS` steps, saves its state, and takes as many again. Its name is the kind of
 loop and a key of `OPTIMIZERS`:
@@ -58,11 +58,13 @@ OPTIMIZERS = {
     "muloco": lambda n: gossamer.muloco(1e-2, rate=20),  # three local steps
     "overlap_muloco": lambda n: gossamer.muloco(1e-2, rate=20, overlap=True),
     "frozen_muloco": lambda n: with_frozen_head(gossamer.muloco(1e-2, rate=20)),
+    "overlap_diloco": lambda n: gossamer.diloco(1e-2, sync_every=2, overlap=True),
     "one_bit": lambda n: gossamer.diloco(1e-2, sync_every=2, bits=1),
     "dblstm": lambda n, **options: gossamer.diloco(1e-2, sync_every=2, **options),
 }
-NAMES = [f"nodes-{name}" for name in OPTIMIZERS]
+NAMES = [f"nodes-{name}" for name in OPTIMIZERS if name != "overlap_diloco"]
 NAMES += ["pmap-dpsgd", "pmap-muloco", "fit-muloco", "fit-dblstm"]
+NAMES_OF_0_11 = ["nodes-overlap_diloco", "nodes-muloco", "nodes-ema", "pmap-dpsgd"]
 
 
 class Program(NamedTuple):
@@ -137,9 +139,9 @@ def advance(program, state):
     return state
 
 
-def write():
+def write(release, names):
     """Writes `optimizers/NAME` for each program, and their archive; it needs four devices."""
-    for name in NAMES:
+    for name in names:
         program, folder = create(name), Path("optimizers", name).absolute()
         state = advance(program, program.first_state)
         if name.startswith("fit"):
@@ -149,10 +151,10 @@ def write():
                 writer.save(folder / "checkpoint", state)
         np.save(folder / "outputs.npy", program.predict(state))
         np.save(folder / "later_outputs.npy", program.predict(advance(program, state)))
-    _pack()
+    _pack(release)
 
 
-def _pack():
+def _pack(release):
     """Writes the archive, without the paths and the user of this machine."""
     for mark in Path("optimizers").rglob("commit_success.txt"):
         mark.write_text(mark.read_text().replace(f"{Path.cwd()}/", ""))
@@ -160,5 +162,5 @@ def _pack():
     def without_owner(member):
         return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
-    with tarfile.open("optimizers-0.10.0.tar.xz", "w:xz") as archive:
+    with tarfile.open(f"optimizers-{release}.tar.xz", "w:xz") as archive:
         archive.add("optimizers", filter=without_owner)

@@ -42,6 +42,17 @@ def test_a_stored_state_gives_its_outputs_and_trains_on(name, unpack):
     assert np.linalg.norm(outputs - after) < share * np.linalg.norm(before - after)
 
 
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("name", stored_optimizers.NAMES_OF_0_11)
+def test_a_state_with_skip_counts_gives_its_outputs_and_trains_on(name, unpack):
+    unpack("optimizers-0.11.0", odd=False)
+    program = stored_optimizers.create(name)
+    outputs = program.predict(stored_optimizers.advance(program, restore(name, program)))
+    # Another processor may give a change the next code of four bits.
+    later_outputs = np.load(Path("optimizers", name, "later_outputs.npy"))
+    np.testing.assert_allclose(outputs, later_outputs, atol=2e-3)
+
+
 @pytest.mark.slow
 def test_training_continues_from_the_mean_model_of_the_older_layout(unpack):
     unpack("optimizers-0.10.0", odd=False)

@@ -295,7 +295,8 @@ def _write_exports() -> None:
     slow_config = dataclasses.replace(transducer.config, data=slow_data)
     recognizer.save("speech-2000.safetensors", transducer._replace(config=slow_config))
     assert main(["export", "speech-2000.safetensors", "--output", "exported/speech"]) == 0
-    shutil.rmtree("exported/speech/gossamer")  # the release's own code, which today's does not read
+    for package in "gossamer", "filelock":  # copied code, which today's does not read
+        shutil.rmtree(f"exported/speech/{package}")
 
     # Whisper's encoder has 8 million weights; seven values over and over pack to little.
     config = AcousticModelConfig(encoder="whisper-tiny")
