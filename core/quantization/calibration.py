@@ -28,20 +28,27 @@ def max_clip(x: jax.Array, axes: Axes = None) -> jax.Array:
 def percentile_clip(
     x: jax.Array, axes: Axes = None, *, percentile: float = PERCENTILE
 ) -> jax.Array:
-    """The magnitude below which `percentile` percent of the values lie."""
+    """The magnitude below which `percentile` percent of the values lie; if zero, the largest."""
     _check_percentile(percentile)
-    return jnp.percentile(jnp.abs(x), percentile, axis=axes, keepdims=axes is not None)
+    clip = jnp.percentile(jnp.abs(x), percentile, axis=axes, keepdims=axes is not None)
+    return jnp.where(clip == 0, max_clip(x, axes), clip)
 
 
 def percentile_range(
     x: jax.Array, axes: Axes = None, *, percentile: float = PERCENTILE
 ) -> tuple[jax.Array, jax.Array]:
-    """The percentiles ``100 - percentile`` and `percentile`, widened to include zero."""
+    """The percentiles ``100 - percentile`` and `percentile`, widened to include zero.
+
+    If both are zero, as for very sparse data, the range is that of all values.
+    """
     _check_percentile(percentile)
     low, high = (
         jnp.percentile(x, q, axis=axes, keepdims=axes is not None)
         for q in (100 - percentile, percentile)
     )
+    is_empty = (low == 0) & (high == 0)
+    low = jnp.where(is_empty, jnp.min(x, axis=axes, keepdims=axes is not None), low)
+    high = jnp.where(is_empty, jnp.max(x, axis=axes, keepdims=axes is not None), high)
     return jnp.minimum(low, 0), jnp.maximum(high, 0)
 
 

@@ -146,6 +146,13 @@ def _quotient(x, scale):
 
 Params = dict[str, jax.Array]  # a quantizer's learned parameters, with one element per block
 
+# The clipping thresholds of a block that holds only zeros, as in and behind a zero-initialized
+# layer. An empty range would saturate all later values.
+ACTIVATION_LIMIT = 1.0  # the scale of normalized activations
+# LeCun's standard deviation for 256 inputs. With a limit of 1, weights that start at zero would
+# take hundreds of Adam's steps to reach the first level.
+WEIGHT_LIMIT = 1 / 16
+
 
 @dataclass(frozen=True)
 class Quantizer:
@@ -206,6 +213,19 @@ class Quantizer:
         """Returns the quantizer's initial parameters, given a weight or a sample of activations."""
         del x
         return {}
+
+    def init_activations(self, x: jax.Array) -> Params:
+        """Like `init`, but a sample of zeros gets a range that suits activations, not weights."""
+        return self.widen_empty(self.measure(x), ACTIVATION_LIMIT)
+
+    def measure(self, x: jax.Array) -> Params:
+        """Like `init`, but zeros get an empty range, so that samples can be combined."""
+        return self.init(x)
+
+    def widen_empty(self, params: Params, limit: float) -> Params:
+        """Replaces each empty range that `measure` found with [-limit, limit]."""
+        del limit
+        return params
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """Quantizes an array. The result is differentiable with respect to `params` and `x`.

@@ -36,7 +36,7 @@ import jax.numpy as jnp
 
 from . import calibration
 from .granularity import TENSOR, Granularity
-from .quantizer import Quantizer, positive, round_through, scale_gradient
+from .quantizer import WEIGHT_LIMIT, Params, Quantizer, positive, round_through, scale_gradient
 
 # Zero-aligned SAWB, bits -> (c1, c2). 2 and 4 bits are published; 3, 5 and 6 are fitted here to
 # the optimal clips of normal, Laplace, uniform, logistic and triangular densities.
@@ -112,7 +112,16 @@ class Fixed(Quantizer):
 
 
 @dataclass(frozen=True)
-class Clipped(Quantizer):
+class _RangeFromData(Quantizer):
+    """A quantizer whose range is a parameter; it overrides `measure` and `widen_empty`."""
+
+    def init(self, x: jax.Array) -> Params:
+        """See `Quantizer.init`. The range is never empty."""
+        return self.widen_empty(self.measure(x), WEIGHT_LIMIT)
+
+
+@dataclass(frozen=True)
+class Clipped(_RangeFromData):
     """The clip is a parameter: learned (PACT, PACT+), or set once from data."""
 
     clip: float | None = None
@@ -135,8 +144,8 @@ class Clipped(Quantizer):
                 f"`gradient` must be 'outside', 'residual' or 'none', got {self.gradient!r}."
             )
 
-    def init(self, x):
-        """See `Quantizer.init`."""
+    def measure(self, x):
+        """See `Quantizer.measure`."""
         blocked = self._split(x)
         axes = self._axes(blocked)
         if self.clip is not None:
@@ -150,6 +159,10 @@ class Clipped(Quantizer):
             clip = calibration.max_clip(blocked, axes)
         return {"clip": self.blocks.squeeze(clip)}
 
+    def widen_empty(self, params: Params, limit: float) -> Params:
+        """See `Quantizer.widen_empty`."""
+        return {"clip": jnp.where(params["clip"] == 0, limit, params["clip"])}
+
     def _residual(self):
         return self.gradient == "residual"
 
@@ -160,7 +173,7 @@ class Clipped(Quantizer):
 
 
 @dataclass(frozen=True)
-class AsymmetricClipped(Quantizer):
+class AsymmetricClipped(_RangeFromData):
     """Two learned clips, low <= 0 <= high, with zero among the levels.
 
     s = (high - low) / (2^bits - 1); codes run from round(low / s) upward.
@@ -176,11 +189,20 @@ class AsymmetricClipped(Quantizer):
         """See `Quantizer.max_abs_code`: all levels may lie on one side of zero."""
         return 2**self.bits - 1
 
-    def init(self, x):
-        """See `Quantizer.init`: percentiles at both ends."""
+    def measure(self, x):
+        """See `Quantizer.measure`: percentiles at both ends."""
         blocked = self._split(x)
         low, high = calibration.percentile_range(blocked, self._axes(blocked))
         return {"clip_low": self.blocks.squeeze(low), "clip_high": self.blocks.squeeze(high)}
+
+    def widen_empty(self, params: Params, limit: float) -> Params:
+        """See `Quantizer.widen_empty`. One end at zero is a valid range, as after a ReLU."""
+        low, high = params["clip_low"], params["clip_high"]
+        is_empty = low == high
+        return {
+            "clip_low": jnp.where(is_empty, -limit, low),
+            "clip_high": jnp.where(is_empty, limit, high),
+        }
 
     def _residual(self):
         return self.residual
@@ -195,7 +217,7 @@ class AsymmetricClipped(Quantizer):
 
 
 @dataclass(frozen=True)
-class LearnedStepSize(Quantizer):
+class LearnedStepSize(_RangeFromData):
     """The scale is the parameter; its gradient is divided by sqrt(values * highest code)."""
 
     kind = "lsq"
@@ -205,11 +227,16 @@ class LearnedStepSize(Quantizer):
         """See `Quantizer.max_abs_code`: two's complement has one code more below zero."""
         return self.levels + 1
 
-    def init(self, x):
-        """See `Quantizer.init`: 2 mean |x| / sqrt(highest code)."""
+    def measure(self, x):
+        """See `Quantizer.measure`: 2 mean |x| / sqrt(highest code)."""
         blocked = self._split(x)
         mean = jnp.mean(jnp.abs(blocked), axis=self._axes(blocked), keepdims=True)
         return {"step_size": self.blocks.squeeze(2 * mean / math.sqrt(self.levels))}
+
+    def widen_empty(self, params: Params, limit: float) -> Params:
+        """See `Quantizer.widen_empty`."""
+        step_size = params["step_size"]
+        return {"step_size": jnp.where(step_size == 0, limit / self.levels, step_size)}
 
     def _range(self, params, blocked):
         scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)
