@@ -54,6 +54,12 @@ def test_first_cells_differ_only_in_extras_that_exist():
     assert extras <= set(project["optional-dependencies"])
 
 
+def uninstall(monkeypatch, importable):
+    """Hides gossamer's distribution, and all modules but one."""
+    monkeypatch.setattr(importlib.metadata, "distributions", lambda name: iter(()))
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: name == importable)
+
+
 @pytest.mark.parametrize(
     ("plugin", "extra"), [(None, "cpu"), ("jax_cuda12_plugin", "cuda12"), ("libtpu", "tpu")]
 )
@@ -65,7 +71,7 @@ def test_the_first_cell_installs_what_the_runtime_needs(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(subprocess, "run", pip)
     exec(cell, {})  # gossamer is installed
-    monkeypatch.setattr(importlib.util, "find_spec", lambda name: name == plugin)
+    uninstall(monkeypatch, plugin)
     with pytest.raises(SystemExit, match="Drag"):
         exec(cell, {})
     pip.assert_not_called()
@@ -93,17 +99,31 @@ def test_the_first_cell_installs_sources_uncompiled(url, file, package, tmp_path
     cell = read_first_cell(FOLDER / "peers.ipynb").replace('GIT_URL = ""', f"GIT_URL = {url!r}")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(subprocess, "run", pip := mock.Mock())
-    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
+    uninstall(monkeypatch, None)
     Path(file).touch()
     with pytest.raises(SystemExit):
         exec(cell, {})
     assert pip.call_args.args[0][-3:-1] == ["-Ckernels=none", package]
 
 
+@pytest.mark.parametrize(
+    ("url", "package"),
+    [("", "./gossamer[speech]"), ("file:///x", "gossamer[speech] @ git+file:///x")],
+)
+def test_a_clone_in_the_working_folder_is_no_installation(url, package, tmp_path):
+    (tmp_path / "gossamer").symlink_to(FOLDER.parent)
+    cell = read_first_cell(WHISPER).replace('GIT_URL = ""', f"GIT_URL = {url!r}")
+    pip = "import subprocess, sys; subprocess.run = lambda command, **_: sys.exit(command[-2])\n"
+    # -S hides all installed packages, as in a fresh runtime; -c puts the folder on the path.
+    command = [sys.executable, "-S", "-E", "-B", "-c", pip + cell]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.stderr.strip() == package
+
+
 def test_the_first_cell_keeps_the_installed_numba(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(subprocess, "run", pip := mock.Mock(return_value=mock.Mock(returncode=0)))
-    monkeypatch.setattr(importlib.util, "find_spec", lambda name: name == "numba")
+    uninstall(monkeypatch, "numba")
     monkeypatch.setattr(importlib.metadata, "version", {"numba": "0.61.2"}.get)
     Path("gossamer.zip").touch()
     exec(read_first_cell(WHISPER), {})
