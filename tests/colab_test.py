@@ -24,7 +24,6 @@ PYTHON = "3.13"
 VERSIONS = Path(__file__).with_name("colab_versions.txt")
 MINIATURES = {  # replacements in the code of the notebooks that take long
     "check": {"gossamer check": "gossamer check quantize"},
-    "excitons": {"free, steps=2": "free, steps=1"},
     "explanation": {"steps=200": "steps=20", "test[:15]": "test[:1]"},
     "four_bits": {"join(texts)": "join(texts[:200])"},
     "images": {"steps=60": "steps=10", "linspace(-1, 1, 9)": "linspace(-1, 1, 2)"},
