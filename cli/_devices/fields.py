@@ -106,7 +106,7 @@ def solve_exciton(devices: Devices) -> Trial:
 
     @jax.jit
     def solve(field: jax.Array) -> dict[str, jax.Array]:
-        state = excitons.solve_exciton(material, field, basis=basis, steps=2)["2s"]
+        state = excitons.solve_exciton(material, field, basis=basis)["2s"]
         return {"energy": state.energy, "oscillator strength": state.oscillator_strength}
 
     step = functools.partial(solve, jax.device_put(np.float32(1), devices[0]))

@@ -35,7 +35,6 @@ def muloco(
     nesterov: bool = True,
     rate: float = 100,
     overlap: bool = False,
-    lean: bool = False,
     balanced: bool = False,
     outer_momentum: float = 0.8,
     matrix_axes: muon.MatrixAxes | None = None,
@@ -69,7 +68,6 @@ def muloco(
             step. A ratio of 100 means 14 local steps per synchronization. A ratio of 1 selects
             uncompressed Muon, equivalent to ``optax.contrib.muon`` with ``consistent_rms=0.2``.
         overlap: whether each step sends one chunk of the parameter changes; see `diloco`.
-        lean: ignored, since the outer step always works in place.
         balanced: whether local steps multiply the learning rate by 1 for Muon and 1.5 for AdamW,
             instead of by 0.5 and 3. This brings the loss closer to that of uncompressed Muon.
         outer_momentum: the momentum applied to the averaged parameter changes, in [0, 1).
@@ -106,7 +104,6 @@ def muloco(
         B. Thérien et al., "MuLoCo: Muon is a practical inner optimizer for DiLoCo", 2025,
             arXiv:2505.23725.
     """
-    del lean
     sync_every = count_local_steps(rate)
     adamw = AdamW(learning_rate, b1, b2, eps, eps_root, mu_dtype, weight_decay, mask, nesterov)
     if rate == 1 or axis_name is None:

@@ -38,8 +38,6 @@ def across_nodes(
     optimizer: optax.GradientTransformation | optax.MultiSteps,
     mesh: jax.sharding.Mesh,
     axis_name: str = "learner",
-    *,
-    compact_state: bool | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Wraps an optimizer for multi-node training, with one data-parallel replica per node.
 
@@ -64,7 +62,6 @@ def across_nodes(
             optimizer, an axis named "learner", or the axis that spans machines. On a single
             machine, the fallback is an axis named "data", "batch", "dp" or "replica", or else the
             first axis.
-        compact_state: ignored, since the optimizer state has only one layout.
 
     Returns:
         An optimizer whose state holds a per-node copy of each array that differs between nodes,
@@ -76,7 +73,6 @@ def across_nodes(
         >>> sparse = gossamer.sparse_adamw(1e-3)
         >>> optimizer = gossamer.across_nodes(sparse, mesh)
     """
-    del compact_state
     given_nodes = Nodes(mesh, axis_name)
     if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
         functions: Any = optimizer.init, optimizer.update

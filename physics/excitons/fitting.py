@@ -67,7 +67,6 @@ def fit_material(
     free: Sequence[str] = ("band_gap", "reduced_mass", "dielectric"),
     *,
     basis: Basis | None = None,
-    steps: int = 8,
 ) -> Fit:
     """Fits parameters of a material to measured photon energies.
 
@@ -78,7 +77,6 @@ def fit_material(
         free: the parameters to fit, among "band_gap", "reduced_mass", "screening_length",
             "dielectric" and "p_shift".
         basis: the `Basis` of the exciton; by default one that suits the lines.
-        steps: ignored, since the steps in field are adaptive.
 
     Returns:
         A `Fit` with the `material`, the `errors` of its free parameters, and the `residuals`.
@@ -155,7 +153,7 @@ def fit_material(
 
 
 def choose_free(
-    start: Material, lines: Sequence[Line], *, basis: Basis | None = None, steps: int = 8
+    start: Material, lines: Sequence[Line], *, basis: Basis | None = None
 ) -> tuple[str, ...]:
     """The parameters that the lines determine together, tried in the order of `FIXED`.
 

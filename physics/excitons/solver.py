@@ -151,7 +151,6 @@ def solve_exciton(
     *,
     states: tuple[str, ...] = DEFAULT_STATES,
     basis: Basis | None = None,
-    steps: int = 8,
 ) -> Spectrum:
     """Energies, widths and strengths of the states of an exciton in a field.
 
@@ -164,7 +163,6 @@ def solve_exciton(
         field: F along x, V/um, any shape.
         states: names of the states to follow, as 1s, 2p, 3d.
         basis: functions, rotation and decay; see `Basis`.  Rotated ones need float64.
-        steps: ignored, since the steps in field are adaptive.
 
     Returns:
         A `Spectrum` of the shape of `field`.
@@ -184,8 +182,6 @@ def solve_exciton(
     labels = tuple(parse_state(name, basis) for name in states)
     if not labels:
         raise ValueError("`states` must name at least one state, got none.")
-    if steps < 1:
-        raise ValueError(f"`steps` must be at least 1, got {steps}.")
     field = jnp.asarray(field, jnp.result_type(float))
     shape = field.shape
     if not is_traced(field) and not np.isfinite(field).all():

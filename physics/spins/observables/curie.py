@@ -299,13 +299,12 @@ def locate(
     return float(low + high) / 2
 
 
-def cross(low: Scan, high: Scan, *, draws: int = 400) -> tuple[float, float, float]:
+def cross(low: Scan, high: Scan) -> tuple[float, float, float]:
     """Where the Binder cumulants of two scans cross.
 
     Args:
         low: of the smaller lattice.
         high: of the larger one, at the same temperatures.
-        draws: of no effect.
 
     Returns:
         The temperature, its standard error, both in K, and U there.
@@ -313,7 +312,6 @@ def cross(low: Scan, high: Scan, *, draws: int = 400) -> tuple[float, float, flo
     Raises:
         ValueError: if they do not cross within the temperatures, or noise hides where.
     """
-    del draws
     temperatures = low.temperatures
     pairs = [curve.values("binder") for curve in (low, high)]
     crossing = fit_crossing(temperatures, *np.stack(pairs, axis=1))

@@ -32,7 +32,7 @@ def unrotated(field, basis):
 
 
 def poles(field, energies, basis):
-    spectrum = solve_exciton(TUNGSTEN, field, states=("1s",), steps=1, basis=basis)
+    spectrum = solve_exciton(TUNGSTEN, field, states=("1s",), basis=basis)
     return absorption(spectrum, energies + TUNGSTEN.band_gap, broadening=BROADENING)
 
 

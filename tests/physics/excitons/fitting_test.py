@@ -17,7 +17,7 @@ STATES = ("1s", "2p", "2s")
 @pytest.fixture
 def lines(float64):
     fields = (0.0, 1.0)
-    spectrum = solve_exciton(TUNGSTEN, fields, states=STATES, basis=BASIS, steps=1)
+    spectrum = solve_exciton(TUNGSTEN, fields, states=STATES, basis=BASIS)
     return [
         Line(state, float(energy) + TUNGSTEN.band_gap, field, error=0.1)
         for state in STATES
@@ -31,7 +31,7 @@ def test_four_parameters_come_back(lines):
         TUNGSTEN, reduced_mass=0.23, dielectric=4.1, screening_length=4.0, band_gap=1895.0
     )
     free = ("band_gap", "reduced_mass", "dielectric", "screening_length")
-    fit = fit_material(start, lines, free, basis=BASIS, steps=1)
+    fit = fit_material(start, lines, free, basis=BASIS)
     for name in free:
         # The bases of guess and truth differ by their decay.
         assert getattr(fit.material, name) == pytest.approx(getattr(TUNGSTEN, name), rel=1e-3)
@@ -44,7 +44,7 @@ def test_lines_without_field_leave_mass_and_dielectric_open(lines):
     still = [line for line in lines if line.field == 0]
     free = ("reduced_mass", "dielectric", "screening_length")
     start = dataclasses.replace(TUNGSTEN, reduced_mass=0.18, dielectric=4.8)
-    fit = fit_material(start, still, free, basis=BASIS, steps=1)
+    fit = fit_material(start, still, free, basis=BASIS)
     assert fit.errors["reduced_mass"] == fit.errors["dielectric"] == np.inf
     assert fit.material.dielectric > 1
     assert np.abs(fit.residuals).max() < 0.01

@@ -72,7 +72,7 @@ def test_the_basis_without_attraction(float64):
     length = 0.0529177 * 1e4 / 0.2
     basis = Basis(radial=28, angular=16, decay=1.5 * length)
     # A traced field is reached in one step: there is no state to follow.
-    solve = jax.jit(lambda field: solve_exciton(free, field, states=("1s",), steps=1, basis=basis))
+    solve = jax.jit(lambda field: solve_exciton(free, field, states=("1s",), basis=basis))
     spectrum = solve(10.0)
     photon = np.linspace(20.0, 160.0, 15)
     found = absorption(spectrum, photon, broadening=2.0)

@@ -105,9 +105,7 @@ def dressed():
 def test_rydberg_series_of_nine_materials(float64):
     materials = stack([find(name) for name in RYDBERG])
     basis = Basis(radial=36, angular=3, rotation=0.0)
-    spectra = jax.vmap(lambda each: solve_exciton(each, states=STATES, steps=1, basis=basis))(
-        materials
-    )
+    spectra = jax.vmap(lambda each: solve_exciton(each, states=STATES, basis=basis))(materials)
     for place, (sharp, others, density, ratios) in enumerate(RYDBERG.values()):
         np.testing.assert_allclose(spectra.energies[place], sharp + others, atol=1e-3)  # its digits
         np.testing.assert_allclose(spectra.ground_density[place], density, rtol=1.5e-3)
@@ -176,7 +174,7 @@ def test_hellmann_feynman(float64):
     """dE/dF = <x>, also where the state is ionized."""
 
     def energy(field):
-        options = {"states": ("2p",), "basis": SMALL, "steps": 4}
+        options = {"states": ("2p",), "basis": SMALL}
         spectrum = solve_exciton(TUNGSTEN, field, **options)
         return spectrum.energies[0].real, spectrum.dipoles[0, 0]
 
@@ -187,7 +185,7 @@ def test_hellmann_feynman(float64):
 @pytest.mark.release
 def test_curvature_is_the_polarizability(float64):
     def energy(field):
-        options = {"states": ("1s",), "steps": 1, "basis": Basis(angular=3)}
+        options = {"states": ("1s",), "basis": Basis(angular=3)}
         return solve_exciton(TUNGSTEN, field, **options)["1s"].energy
 
     curvature = jax.grad(jax.grad(energy))(0.0)
@@ -197,7 +195,7 @@ def test_curvature_is_the_polarizability(float64):
 @pytest.mark.release
 def test_gradients_of_a_width_by_material(float64):
     def width(material):
-        options = {"states": ("2p",), "steps": 3, "basis": SMALL}
+        options = {"states": ("2p",), "basis": SMALL}
         return solve_exciton(material, 3.0, **options)["2p"].width
 
     gradient, step = jax.grad(width)(TUNGSTEN), 1e-4
@@ -220,7 +218,7 @@ def test_resonances_do_not_depend_on_the_rotation(float64, dressed, rotation):
 
 @pytest.mark.release
 def test_ionization_of_the_ground_state(float64):
-    spectrum = solve_exciton(TUNGSTEN, [20.0, 40.0], states=("1s",), steps=2)
+    spectrum = solve_exciton(TUNGSTEN, [20.0, 40.0], states=("1s",))
     np.testing.assert_allclose(spectrum["1s"].width, [0.8800, 20.916], atol=1e-3)
     shifts = spectrum["1s"].energy + 161.4493
     np.testing.assert_allclose(shifts, [-5.404, -18.622], atol=1e-3)
@@ -229,14 +227,14 @@ def test_ionization_of_the_ground_state(float64):
 
 @pytest.mark.release
 def test_traced_fields_give_what_given_ones_do(float64, dressed):
-    one = jax.vmap(lambda field: solve_exciton(TUNGSTEN, field, steps=4))(jnp.array([2.0]))
+    one = jax.vmap(lambda field: solve_exciton(TUNGSTEN, field))(jnp.array([2.0]))
     np.testing.assert_allclose(one.energies[0], dressed.energies[2], rtol=1e-9)
     assert one["2p"].energy.shape == (1,)
 
 
 @pytest.mark.release
 def test_the_opposite_field_is_the_mirror_image(float64):
-    options = {"states": ("2p", "2s"), "steps": 2, "basis": SMALL}
+    options = {"states": ("2p", "2s"), "basis": SMALL}
     both = solve_exciton(TUNGSTEN, [-1.5, 1.5], **options)
     np.testing.assert_allclose(both.energies[0], both.energies[1], rtol=1e-12)
     np.testing.assert_allclose(both.dipoles[0], -both.dipoles[1], rtol=1e-12)
@@ -250,7 +248,7 @@ def test_the_opposite_field_is_the_mirror_image(float64):
 @pytest.mark.release
 def test_wave_function_of_the_ground_state(float64):
     basis = Basis(radial=24, angular=2, rotation=0.0)
-    spectrum = solve_exciton(TUNGSTEN, states=("1s", "2p"), steps=1, basis=basis)
+    spectrum = solve_exciton(TUNGSTEN, states=("1s", "2p"), basis=basis)
     x = (np.arange(300) - 149.5) * 0.1
     grid = np.meshgrid(x, x, indexing="ij")
     for name in ("1s", "2p"):
@@ -266,7 +264,7 @@ def test_wave_function_of_the_ground_state(float64):
 @pytest.mark.release
 def test_p_states_take_a_shift(float64):
     shifted = dataclasses.replace(TUNGSTEN, p_shift=2.2)
-    options = {"states": ("1s", "2p", "2s"), "steps": 1, "basis": SMALL}
+    options = {"states": ("1s", "2p", "2s"), "basis": SMALL}
     one, other = (solve_exciton(each, **options) for each in (TUNGSTEN, shifted))
     np.testing.assert_allclose((other.energies - one.energies).real, [0, 2.2, 0], atol=1e-9)
 
@@ -278,12 +276,12 @@ def test_error_of_the_basis_is_estimated_and_warned_about(float64):
         basis = Basis(radial=14, angular=2, rotation=0.0, decay=decay)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            state = solve_exciton(TUNGSTEN, states=("1s",), steps=1, basis=basis)["1s"]
+            state = solve_exciton(TUNGSTEN, states=("1s",), basis=basis)["1s"]
         estimate, error = float(state.convergence), abs(float(state.energy) - exact)
         assert error / 3 < estimate < 30 * error  # on the safe side
     tiny = Basis(radial=14, angular=2, rotation=0.0, decay=0.3)
     with pytest.warns(UserWarning, match="1s is converged to .* meV only, .*`--radial`"):
-        solve_exciton(TUNGSTEN, states=("1s",), steps=1, basis=tiny)
+        solve_exciton(TUNGSTEN, states=("1s",), basis=tiny)
 
 
 @pytest.mark.slow
@@ -298,7 +296,7 @@ def test_lost_states_are_warned_about(float64, monkeypatch):
 
 @pytest.mark.release
 def test_float32_gives_energies_and_refuses_widths():
-    spectrum = solve_exciton(TUNGSTEN, steps=1, basis=Basis(18, 3, 0.0, decay=1.0))
+    spectrum = solve_exciton(TUNGSTEN, basis=Basis(18, 3, 0.0, decay=1.0))
     assert spectrum.energies.dtype == jnp.float32
     assert spectrum["1s"].energy == pytest.approx(-161.45, abs=0.05)
     with pytest.raises(ValueError, match="Widths need float64"):
@@ -307,11 +305,11 @@ def test_float32_gives_energies_and_refuses_widths():
 
 @pytest.mark.release
 def test_it_does_not_compile_twice(float64):
-    options = {"steps": 1, "basis": SMALL}
+    options = {"basis": SMALL}
     solve_exciton(TUNGSTEN, 1.0, **options)
     with jax.no_tracing():
         solve_exciton(TUNGSTEN, 2.0, **options)
-        solve_exciton(TUNGSTEN, 2.0, steps=1, basis=SMALL._replace(rotation=0.3))
+        solve_exciton(TUNGSTEN, 2.0, basis=SMALL._replace(rotation=0.3))
 
 
 @pytest.mark.slow
@@ -322,7 +320,6 @@ def test_it_does_not_compile_twice(float64):
         ({"states": ("1p",)}, "There is no state 1p: the first p is 2p"),
         ({"states": ("5f",), "basis": Basis(angular=3)}, "too small for 5f; raise .*--radial"),
         ({"states": ()}, "`states` must name at least one state"),
-        ({"steps": 0}, "`steps` must be at least 1, got 0"),
         ({"field": np.nan}, "`field` must be finite"),
     ],
 )
@@ -339,7 +336,7 @@ def test_unknown_states_are_refused(float64, dressed):
 
 @pytest.mark.release
 def test_bare_material_needs_no_gap(float64):
-    spectrum = solve_exciton(Material(0.2, 4.5, 4.5), steps=1, basis=SMALL)
+    spectrum = solve_exciton(Material(0.2, 4.5, 4.5), basis=SMALL)
     line = absorption(spectrum, jnp.array([-161.4]))
     assert line > absorption(spectrum, jnp.array([-150.0]))
 

@@ -28,7 +28,7 @@ ENERGIES = np.linspace(1700.0, 1930.0, 231)
 @pytest.fixture(scope="module")
 def solved():
     with jax.enable_x64(True):
-        return solve_exciton(TUNGSTEN, np.array([0.0, 2.0]), basis=BASIS, steps=3)
+        return solve_exciton(TUNGSTEN, np.array([0.0, 2.0]), basis=BASIS)
 
 
 @pytest.mark.release
@@ -36,7 +36,7 @@ def test_elliott(float64):
     """Hydrogen's lines and continuum, with Coulomb enhancement, are those of the formula."""
     bare = Material(1.0, 0.0, 1.0)
     basis = Basis(radial=40, angular=2, decay=3.0)
-    spectrum = solve_exciton(bare, states=("1s",), steps=1, basis=basis)
+    spectrum = solve_exciton(bare, states=("1s",), basis=basis)
     energy = np.linspace(-2.5, 1.0, 60)
     found = absorption(spectrum, energy * HARTREE, broadening=0.05 * HARTREE) * HARTREE * BOHR**2
     # The background is a parabola only; what is left is 0.3% of the step of free pairs.
@@ -47,7 +47,7 @@ def test_elliott(float64):
 @pytest.mark.release
 def test_free_pairs_make_a_step(float64):
     """Far above the gap the absorption tends to the step, from above."""
-    spectrum = solve_exciton(Material(1.0, 0.0, 1.0), states=("1s",), steps=1, basis=BASIS)
+    spectrum = solve_exciton(Material(1.0, 0.0, 1.0), states=("1s",), basis=BASIS)
     far = absorption(spectrum, np.array([2.0 * HARTREE]), broadening=0.5 * HARTREE)
     enhanced = free_step(Material(1.0, 0.0, 1.0)) * hydrogen.sommerfeld_factor(2.0)
     assert float(far[0]) == pytest.approx(float(enhanced), rel=0.03)
@@ -93,7 +93,7 @@ def test_it_differentiates(float64):
     def value(mass):
         material = dataclasses.replace(TUNGSTEN, reduced_mass=mass)
         basis = Basis(radial=18, angular=2, decay=1.0)
-        spectrum = solve_exciton(material, states=("1s",), steps=1, basis=basis)
+        spectrum = solve_exciton(material, states=("1s",), basis=basis)
         return absorption(spectrum, jnp.array([1730.0]))[0]
 
     difference = (value(0.2001) - value(0.1999)) / 2e-4
@@ -127,7 +127,7 @@ def test_float32_and_gradient():
 @pytest.fixture(scope="module")
 def in_fields():
     with jax.enable_x64(True):
-        return solve_exciton(find("WSe2/hBN"), np.array([0.0, 2.0, 4.0]), basis=BASIS, steps=4)
+        return solve_exciton(find("WSe2/hBN"), np.array([0.0, 2.0, 4.0]), basis=BASIS)
 
 
 @pytest.mark.slow
