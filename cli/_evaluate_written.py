@@ -7,16 +7,17 @@ from typing import Any
 
 from ..core.guards.texts import show
 from ..speech import api, audio
-from ..speech.corpora import manifest_file
+from ..speech.corpora import learned, manifest_file
 from ..speech.scoring.whisper_normalizer import normalize
 from ..speech.scoring.word_error import word_error_rate
+from ..speech.training import held_out
 
 
 def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
     """Prints the errors on the test rows of a list, or on all if it names no splits."""
     if corpus is None or corpus == "prompts":
         raise ValueError("name a list of recordings with their texts, as by `--data calls.tsv`.")
-    return _score(model, corpus, _read_rows(Path(corpus)), options)
+    return _score(model, corpus, _read_rows(Path(corpus), model), options)
 
 
 def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
@@ -68,10 +69,11 @@ def _score(
     return 0
 
 
-def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
+def _read_rows(path: Path, model: str) -> list[tuple[Any, dict[str, Any]]]:
     """Returns the test rows of a manifest with their columns; all rows, if it names no splits.
 
-    Lines without a text are left out with a note; any other unusable line raises `ValueError`.
+    Rows that `model` has learned are left out, and so are lines without a text, with a note. Any
+    other unusable line raises `ValueError`.
     """
     rows, untranscribed = [], []
     for number, columns in manifest_file.open_lines(path):
@@ -86,7 +88,18 @@ def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
         except ValueError as error:
             raise ValueError(f"{path}, line {number}: {error}") from None
     manifest_file.tell_untranscribed(path, untranscribed)
-    is_split = any(row.split for row, _ in rows)
-    if not (chosen := [pair for pair in rows if not is_split or pair[0].split == "test"]):
-        raise ValueError(f"{path} must have test recordings; name them in its column `split`.")
+    has_splits = any(row.split for row, _ in rows)
+    splits = [row.split if has_splits else "test" for row, _ in rows]
+    if record := held_out.read_record(model) or held_out.recover_record(model, str(path)):
+        numbered = [row._replace(name=str(index)) for index, (row, _) in enumerate(rows)]
+        speakers = {
+            str(i): str(columns.get("speaker") or "") for i, (_, columns) in enumerate(rows)
+        }
+        sources = learned.find_sources(numbered, speakers)
+        splits = learned.assign_splits(record, sources, has_splits=has_splits) or splits
+    if not (chosen := [pair for pair, split in zip(rows, splits, strict=True) if split == "test"]):
+        raise ValueError(
+            f"{path} must have test recordings that are new to the model; name them in its column "
+            "`split`."
+        )
     return chosen

@@ -63,8 +63,8 @@ class Arguments(ModelOptions):
     for run folders, except for hybrid models."""
     data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None
     """Evaluate on this data instead of the model's own dataset: a manifest of recordings,
-    `prompts`, or an image folder. Uses the test split, or all the data if there are no splits. No
-    report is written."""
+    `prompts`, or an image folder. Uses the test split, or all the data if there are no splits,
+    except the recordings and speakers that the model has learned. No report is written."""
     sclite: Path | None = None
     """Folder to write references (.stm) and time-marked hypotheses (.ctm) to, for NIST's sclite.
     Also prints the error rate of each subset, such as SWB and CH in Hub5'00."""
@@ -228,7 +228,6 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     With `--tune` the acoustic scale, the weight of the network against the language model, is first
     chosen on the dev split.
     """
-    from ..core.runs import data_digest
     from ..speech.config import stored_paths
     from ..speech.config.run import SpeechConfig
     from ..speech.decoding import word_search
@@ -243,8 +242,6 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     if arguments.data is not None:
         data = training_data.with_corpus(config.data, arguments.data)
         config = SpeechConfig(data=data)
-    else:
-        data_digest.tell(folder, training_data.digest(corpus))
     if arguments.tune:
         written = training_data.find_numerals(config, corpus.dev)
         search, errors = word_search.tune(
@@ -272,12 +269,9 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
     It is `--data`, or else the one in the model's `config`. Raises `ValueError` if it has no test
     recordings, or no dev recordings for `--tune`.
     """
-    from ..speech.training import training_data
+    from ..speech.training import held_out
 
-    if arguments.data is None:
-        corpus = training_data.load_corpus(config)
-    else:
-        corpus = training_data.load_other(config, arguments.data, folder)
+    corpus = held_out.load(config, arguments.data, folder)
     # A list without splits is loaded with all its recordings in the test split.
     is_whole = not len(corpus.train) + len(corpus.dev)
     if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):

@@ -60,6 +60,6 @@ PREPARED = Kind(
     ("*", "texts/*"),
     # tensorflow-datasets writes VERSION or CONFIG/VERSION, and a draft beside VERSION.
     rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json"
-    r"|\d+\.\d+\.\d+/side-moments\.npy",  # a recognizer adds it to prepared recordings
+    r"|\d+\.\d+\.\d+/(side-moments\.npy|fingerprints\.json)",  # added to prepared recordings
 )
 KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED

@@ -1,9 +1,9 @@
 """A model that is passed on does not tell where its maker keeps files; its run folder does.
 
 In the file of a recognizer, and in an export, the path of the corpus gives way to a digest of its
-list. By that the list is known again, so that its training rows are not taken for test rows. What
-the model needs, a frozen encoder or a lexicon, keeps a relative path or its last name. Within its
-run, a model gets its paths back from `config.json`.
+list. By that the list is known again, and is read by the rules that the model was trained with.
+What the model needs, a frozen encoder or a lexicon, keeps a relative path or its last name. Within
+its run, a model gets its paths back from `config.json`.
 """
 
 import contextlib
@@ -86,7 +86,7 @@ def hide_transducer(config: SpeechConfig) -> SpeechConfig:
 def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
     """Returns the `config.json` that the export of a hybrid may hold; `data` are hidden already."""
     return stored | {
-        "data": stored["data"] | {"corpus": data.corpus},
+        "data": stored["data"] | {"corpus": data.corpus, "learned": ""},
         "lexicon": _shorten(stored["lexicon"]),
         "start_from": stored.get("start_from") and HIDDEN,
         "run": None,

@@ -70,6 +70,8 @@ class DataConfig:
     whole_recordings: tyro.conf.Suppress[bool] = True
     """Whether concatenated files and MP3 files are read to the end. A run keeps the setting that it
     started with."""
+    learned: tyro.conf.Suppress[str] = field(default="", compare=False, repr=False)
+    """In a model's file, the record of its training recordings; see `corpora.learned`."""
     replicas: bool = False
     """Use fixed speed and tempo factors instead of random ones: each epoch includes every recording
     once unchanged, and once at each end of the speed and tempo ranges."""

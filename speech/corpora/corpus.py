@@ -28,7 +28,7 @@ from ...core.files.record_folder import RecordFolder
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ..config.run import DataConfig
 from ..text import Vocabulary
-from . import ldc, manifest_file, records
+from . import ldc, learned, manifest_file, records
 
 PROMPTS = pathlib.Path(__file__).parents[1] / "prompts"
 PROMPTS_SAMPLE_RATE = 8000  # Hz
@@ -92,8 +92,12 @@ class Utterances(Sequence[Utterance]):
         chosen = range(len(self))[index]
         if isinstance(chosen, int):
             return self.read(chosen)
-        texts = tuple(self.texts[i] for i in chosen)
-        return Utterances(_Chosen(self.read, chosen), self.seconds[index], texts, self.moments)
+        return self.select(chosen)
+
+    def select(self, indices: Sequence[int]) -> "Utterances":
+        """Returns the utterances at some indices, without loading them."""
+        seconds, texts = self.seconds[list(indices)], tuple(self.texts[i] for i in indices)
+        return Utterances(_Chosen(self.read, indices), seconds, texts, self.moments)
 
     def moments_of(self, some: Iterable[Utterance]) -> list[np.ndarray] | None:
         """Returns the `moments` of some of these utterances, if they have any."""
@@ -101,10 +105,10 @@ class Utterances(Sequence[Utterance]):
 
 
 class _Chosen(NamedTuple):
-    """Loads by the indices of a slice."""
+    """Loads by the indices of a selection."""
 
     read: Callable[[int], Utterance]
-    indices: range
+    indices: Sequence[int]
 
     def __call__(self, index: int) -> Utterance:
         return self.read(self.indices[index])
@@ -152,6 +156,34 @@ class Corpus:
     # How `open_data` read and split it. A saved model holds this, so that `gossamer evaluate` takes
     # none of its training recordings for test recordings.
     data_config: DataConfig | None = dataclasses.field(default=None, repr=False)
+    # The rows of a user's manifest, with any whose recordings were skipped; their speakers by name.
+    rows: Sequence[records.Row] = dataclasses.field(default=(), repr=False, compare=False)
+    speakers: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False, compare=False)
+
+    def find_sources(self) -> list[learned.Source]:
+        """Fingerprints the recording of each of `rows`."""
+        return learned.find_sources(self.rows, self.speakers, self.prepared)
+
+    def with_splits(self, splits: Sequence[str]) -> "Corpus":
+        """Returns the corpus with a new split for each of `rows`."""
+        if list(splits) == [row.split for row in self.rows]:
+            return self
+        rows = [row._replace(split=split) for row, split in zip(self.rows, splits, strict=True)]
+        utterances = self.as_test().test
+        if len(utterances) == len(rows):  # as none was skipped, no audio is loaded for the names
+            ordered = sorted(self.rows, key=lambda row: ("train", "dev", "test").index(row.split))
+            names = map(_stored_name, ordered)
+        else:
+            names = (utterance.name for utterance in utterances)
+        indices = {name: index for index, name in enumerate(names)}
+
+        def select(split: str) -> Utterances:
+            chosen = (_stored_name(row) for row in rows if row.split == split)
+            return utterances.select([indices[name] for name in chosen if name in indices])
+
+        return dataclasses.replace(
+            self, train=select("train"), dev=select("dev"), test=select("test"), rows=rows
+        )
 
     def as_test(self) -> "Corpus":
         """All utterances in the test split."""
@@ -254,6 +286,7 @@ def manifest(
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
     skipped: list[str] = []
     unsplit: list[str] = []
+    speakers: dict[str, str] = {}
     rows = manifest_file.read(
         path,
         language=language,
@@ -262,6 +295,7 @@ def manifest(
         skipped=skipped if on_error == "skip" else None,
         split_by=split_by,
         unsplit=unsplit,
+        speakers=speakers,
         rules=rules,
     )
     reading = records.Reading(
@@ -269,7 +303,8 @@ def manifest(
     )
     name = pathlib.Path(path).stem
     corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
-    return dataclasses.replace(corpus, has_splits=len(unsplit) < len(rows))
+    has_splits = len(unsplit) < len(rows)
+    return dataclasses.replace(corpus, has_splits=has_splits, rows=rows, speakers=speakers)
 
 
 def switchboard(
@@ -366,9 +401,13 @@ def _number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
     numbers: dict[tuple[pathlib.Path, int | None], int] = {}
     sides = {}
     for row in rows:
-        name = row.name.encode(errors="backslashreplace").decode()  # as its record has it
-        sides[name] = numbers.setdefault((row.path, row.channel), len(numbers))
+        sides[_stored_name(row)] = numbers.setdefault((row.path, row.channel), len(numbers))
     return sides
+
+
+def _stored_name(row: records.Row) -> str:
+    """The name of a row as its utterance has it."""
+    return row.name.encode(errors="backslashreplace").decode()
 
 
 def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:

@@ -9,7 +9,7 @@ from ...core.files.table_rules import CURRENT_RULES
 from ..config import private_paths
 from ..config.run import DataConfig
 from ..text import Vocabulary
-from . import corpus, data_sources, manifest_file
+from . import corpus, data_sources, learned, manifest_file
 from .corpus import Corpus
 
 
@@ -86,5 +86,9 @@ def open_data(
             split_by="speakers",
             on_error=on_error,
         )
-    config = dataclasses.replace(config, corpus=private_paths.hide_corpus(os.fspath(source)))
+    config = dataclasses.replace(
+        config,
+        corpus=private_paths.hide_corpus(os.fspath(source)),
+        learned=learned.describe(opened.find_sources()),
+    )
     return dataclasses.replace(opened, data_config=config)

@@ -20,7 +20,7 @@ from ..config.run import OptimizerConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora import alternatives
 from ..corpora.corpus import Corpus
-from ..training import older_lengths, recipe
+from ..training import held_out, older_lengths, recipe
 from ..training.fine_tuning import adapters, written_corpus
 from ..training.fine_tuning.adapters import Params
 from ..training.fine_tuning.window_batches import Examples, Hearing, WindowBatches
@@ -54,6 +54,7 @@ def fine_tune(
     config: Run, folder: Path, network: TunableRecognizer, written: Written, lists: Lists
 ) -> None:
     """Trains in an opened run folder from its last checkpoint on, and writes the results."""
+    held_out.keep_record(folder, held_out.describe_run(folder, written.corpus, config.start_from))
     spelled, lists = written_corpus.as_labels(written.corpus, lists, network.tokens)
 
     def examples(split: str) -> Examples:

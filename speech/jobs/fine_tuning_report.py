@@ -23,6 +23,7 @@ from ..pipeline.pipeline import Pipeline
 from ..reports import summary
 from ..scoring import word_error
 from ..scoring.whisper_normalizer import normalize
+from ..training import held_out
 from ..training.fine_tuning import written_corpus
 from ..training.training_data import is_same_list
 from ..transcript import Transcript
@@ -63,8 +64,13 @@ def read_held_out(
         data = dataclasses.replace(data, table_rules=CURRENT_RULES, whole_recordings=True)
     data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
     written = written_corpus.load(data, tokens, trains=False)
+    digests = _digest_splits(folder, written)
     if corpus is None:
-        _tell_of_changes(folder, written)
+        data_digest.tell(folder, {**data_digest.read(folder), **digests})
+    if (divided := held_out.divide(written.corpus, held_out.read_record(folder))) is not None:
+        written = written_corpus.with_rows(divided, divided.rows, written.languages)
+    elif is_own_corpus(folder, corpus):
+        held_out.check_same_splits(folder, written.corpus, digests)
     split = "test" if len(written.corpus.test) else "dev"
     named = (written.languages[row.name] for row in written.rows[split])
     return written, split, [language or tokens.language or "" for language in named]
@@ -79,15 +85,15 @@ def score(folder: Path, command: str, corpus: str | None = None) -> None:
     """
     config, (model, packed) = _read_config(folder), fine_tuning_folder.find_results(folder)
     written, split, languages = read_held_out(folder, corpus)
-    if not len(held_out := getattr(written.corpus, split)):
-        show(f"{corpus or config.data.corpus} has no dev or test rows, so nothing is scored.")
+    if not len(utterances := getattr(written.corpus, split)):
+        show(f"{corpus or config.data.corpus} has no held-out rows, so nothing is scored.")
         return
-    texts = tuple(map(normalize, held_out.texts, languages))
+    texts = tuple(map(normalize, utterances.texts, languages))
     # A run that trained on a 4-bit base is scored in 4 bits.
-    held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if packed else 32
+    utterances, bits = dataclasses.replace(utterances, texts=texts), 4 if packed else 32
     rounds_activations = getattr(config, "quantize", None)
-    before = _evaluate(config.start_from, held_out, languages, 32 if rounds_activations else bits)
-    after = _evaluate(folder, held_out, languages, bits)
+    before = _evaluate(config.start_from, utterances, languages, 32 if rounds_activations else bits)
+    after = _evaluate(folder, utterances, languages, bits)
     files = packed or [model / WEIGHTS]
     result = json.loads((folder / "result.json").read_bytes())
     run = run_report.describe(config, folder, written.corpus, after)._replace(
@@ -99,19 +105,17 @@ def score(folder: Path, command: str, corpus: str | None = None) -> None:
         command=command,
         errors_before=before.errors,
     )
-    prompts, remarks = run_report.compare(held_out, before, after, _LOSS)
+    prompts, remarks = run_report.compare(utterances, before, after, _LOSS)
     result |= dict(summary.list_facts(run, remarks.change))
     whole_file.write_text(folder / "result.json", json.dumps(result, indent=2) + "\n")
     run_report.show(folder, run, prompts, metrics.read_log(folder), remarks)
 
 
-def _tell_of_changes(folder: Path, written: written_corpus.Written) -> None:
-    """Says if the splits are no longer the run's, so that trained rows may be among the scored."""
-    if kept := data_digest.read(folder):
-        config = dataclasses.replace(_read_config(folder), run=folder)
-        digests = fine_tuning.digest_data(config, written, {})
-        of_splits = {name: digests[name] for name in digests if name.endswith("recordings")}
-        data_digest.tell(folder, {**kept, **of_splits})
+def _digest_splits(folder: Path, written: written_corpus.Written) -> data_digest.Digests:
+    """Digests the splits of a corpus as the run in `folder` did when it began."""
+    config = dataclasses.replace(_read_config(folder), run=folder)
+    digests = fine_tuning.digest_data(config, written, {})
+    return {name: digests[name] for name in digests if name.endswith("recordings")}
 
 
 def _read_config(folder: Path) -> Any:

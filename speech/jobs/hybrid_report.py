@@ -13,7 +13,7 @@ from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
 from ..reports.summary import Remarks
 from ..runtime import packed_hybrid
-from ..training import training_data
+from ..training import held_out, training_data
 from . import evaluation, hybrid_source, run_report
 
 _LOSS = "The loss is the cross-entropy of the HMM state of a frame, in nats."
@@ -27,6 +27,7 @@ def score(folder: Path, command: str) -> None:
     """Scores the run's test split, if any, prints it and writes `report.html` with `command`."""
     config = cattrs.structure(upgrade_config(run_folder.read_config(folder)), HybridRun)
     corpus = training_data.load_corpus(config.speech)
+    corpus = held_out.divide(corpus, held_out.read_record(folder)) or corpus
     if not len(corpus.test):
         return
     written = training_data.find_numerals(config.speech, corpus.test)

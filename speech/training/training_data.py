@@ -78,31 +78,6 @@ def _open_corpus(config: SpeechConfig) -> Corpus:
     )
 
 
-def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None) -> Corpus:
-    """Opens a corpus to score a recognizer on.
-
-    Args:
-        config: what the recognizer was trained with.
-        name: the corpus.
-        folder: the recognizer's run folder, if any.
-
-    Returns:
-        The corpus; all of it is the test split if the manifest has no splits, unless the
-        recognizer was trained on it.
-
-    Raises:
-        ValueError: if the manifest cannot be read.
-    """
-    data = dataclasses.replace(with_corpus(config.data, name), letters=None)
-    other = load_corpus(dataclasses.replace(config, data=data))
-    if other.has_splits or is_same_list(config.data.corpus, name):
-        return other
-    is_kept = folder is not None and (Path(folder) / data_digest.FILE).exists()
-    if is_kept and "recordings" not in data_digest.changes(folder or "", digest(other)):
-        return other  # the same list by another path
-    return other.as_test()
-
-
 def load_rows(config: SpeechConfig, written: dict[str, Columns] | None = None) -> list[Row]:
     """The manifest rows of a run's corpus: one for each utterance, and any that were skipped.
 

@@ -81,11 +81,16 @@ def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
 
 def read_format(path: str | os.PathLike) -> str | None:
     """The format in a packed file's header; None for any other file."""
+    return read_header(path).get("format")
+
+
+def read_header(path: str | os.PathLike) -> dict[str, str]:
+    """The header of a packed file, without its tensors; empty for any other file."""
     try:
         with safe_open(path, framework="numpy") as file:
-            return (file.metadata() or {}).get("format")
+            return file.metadata() or {}
     except (OSError, SafetensorError):
-        return None
+        return {}
 
 
 class Coded(NamedTuple):

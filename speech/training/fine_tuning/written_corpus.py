@@ -5,7 +5,7 @@ spelled as a character here, and the vocabulary holds the tokens that the corpus
 """
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -82,7 +82,9 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
         ValueError: if a line or recording is unusable, or the model lacks a language.
     """
     skipped: list[str] = []
-    rows, languages = _read_list(data, tokens, skipped)
+    unsplit: list[str] = []
+    speakers: dict[str, str] = {}
+    rows, languages = _read_list(data, tokens, skipped, unsplit, speakers)
     if trains and not any(row.split == "train" for row in rows):
         raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
     reading = records.Reading(
@@ -101,6 +103,18 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
         skipped=skipped,
         attribution=_ATTRIBUTIONS.get(data.corpus, ""),
     )
+    if data.corpus not in _ATTRIBUTIONS:  # a user's manifest
+        has_splits = bool({row.name for row in rows} - {*unsplit})
+        recordings = dataclasses.replace(
+            recordings, has_splits=has_splits, rows=rows, speakers=speakers
+        )
+    return with_rows(recordings, rows, languages)
+
+
+def with_rows(
+    recordings: Corpus, rows: Sequence[records.Row], languages: dict[str, str | None]
+) -> Written:
+    """Pairs the utterances of each split with their rows; `rows` include any skipped ones."""
     splits = {split: [row for row in rows if row.split == split] for split in records.SPLITS}
     for split, listed in splits.items():
         if len(kept := getattr(recordings, split)) < len(listed):  # recordings were skipped
@@ -138,12 +152,17 @@ def as_labels(
 
 
 def _read_list(
-    data: FineTuningData, tokens: TextTokenizer, skipped: list[str]
+    data: FineTuningData,
+    tokens: TextTokenizer,
+    skipped: list[str],
+    unsplit: list[str],
+    speakers: dict[str, str],
 ) -> tuple[list[records.Row], dict[str, str | None]]:
     """Reads the manifest of a run; returns its rows, and their languages by row name.
 
     Texts keep their case and punctuation, and lose only marks such as ``[noise]``. An unusable line
-    raises `ValueError` or, if `data.on_error` is "skip", adds its message to `skipped`.
+    raises `ValueError` or, if `data.on_error` is "skip", adds its message to `skipped`. For
+    `unsplit` and `speakers`, see `manifest_file.read`.
     """
     default_language = _find_language(data.language, tokens, "`data.language`")
     if data.corpus == "prompts":
@@ -156,6 +175,8 @@ def _read_list(
         split_seed=0,
         skipped=skipped if data.on_error == "skip" else None,
         split_by="speakers",
+        unsplit=unsplit,
+        speakers=speakers,
         written=columns,
         rules=data.table_rules,
     ):

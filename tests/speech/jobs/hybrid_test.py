@@ -54,8 +54,9 @@ def config(tmp_path_factory):
     lines = ["audio\ttext\tsplit"]
     texts = ["a", "b", "ab", "ba", "a", "b", "ab", "ba", "ab", "ba", "ab"]
     for number, text in enumerate(texts):
-        soundfile.write(folder / f"{number}.wav", speak(text), 8000)
         split = "train" if number < 8 else ("dev", "dev", "test")[number - 8]
+        gain = 0.99 if split == "test" else 1.0  # a copy of a training file would not be scored
+        soundfile.write(folder / f"{number}.wav", gain * speak(text), 8000)
         lines.append(f"{number}.wav\t{text}\t{split}")
     (folder / "manifest.tsv").write_text("\n".join(lines) + "\n")
     return HybridRun(

@@ -98,28 +98,6 @@ def test_a_run_keeps_what_it_decided_when_it_began(tmp_path):
 
 
 @pytest.mark.slow
-def test_only_lists_that_were_trained_on_are_split(config, tmp_path):
-    text = (tmp_path / "manifest.tsv").read_text()
-    lines = [line.rsplit("\t", 1)[0] for line in text.splitlines()]
-    (tmp_path / "unsplit.tsv").write_text("\n".join(lines) + "\n")
-    data = training_data.as_begun(replace(config.data, corpus="unsplit.tsv"), tmp_path / "run")
-    trained = replace(config, data=data)
-    own = training_data.load_corpus(trained)
-    assert [len(part) for part in (own.train, own.dev, own.test)] == [8, 1, 1]
-    whole = training_data.load_other(config, "unsplit.tsv").test
-    assert len(whole) == 10
-    assert sorted(whole[index].name for index in range(10)) == [f"{n}.wav" for n in range(10)]
-    assert len(whole[9].waveform) == whole.seconds[9] * 8000
-    assert len(training_data.load_other(trained, str(tmp_path / "unsplit.tsv")).test) == 1
-    (tmp_path / "copy.tsv").write_text((tmp_path / "unsplit.tsv").read_text())
-    (tmp_path / "run").mkdir()
-    digests = json.dumps(training_data.digest(own))
-    (tmp_path / "run" / "data.json").write_text(digests)
-    assert len(training_data.load_other(trained, "copy.tsv", tmp_path / "run").test) == 1
-    assert len(training_data.load_other(trained, "copy.tsv").test) == 10
-
-
-@pytest.mark.slow
 def test_alternatives_and_the_step_are_read_where_asked_for(config, tmp_path, monkeypatch):
     alternatives.write(tmp_path / "nbest.jsonl", {f"{number}.wav": ["ba"] for number in range(10)})
     noise = LabelNoiseConfig(nbest=0.5, alternatives="nbest.jsonl", scheduled_sampling=0.1)
