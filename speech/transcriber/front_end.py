@@ -1,11 +1,12 @@
 """Streaming features in NumPy, equal to those of `speech.features`.
 
-Log-mel energies, normalized by the moments of the recording or by those so far, with first and
-second differences, two frames joined into one.  See `speech.features` and `running_moments` for the
-formulas and their sources.
+Log-mel energies, normalized by the moments of the recording, of its side or of the frames so far,
+with first and second differences, two frames joined into one.  See `speech.features` and
+`running_moments` for the formulas and their sources.
 """
 
 import os
+from collections.abc import Iterable
 from typing import Any, NamedTuple, Protocol
 
 import numpy as np
@@ -52,6 +53,15 @@ class FrontEnd(NamedTuple):
         """Starts a stream."""
         return FeatureStream(self)
 
+    def measure(self, waveforms: Iterable[np.ndarray]) -> np.ndarray:
+        """Computes the mean and variance ``[2, filters]`` of log-mel energies over waveforms."""
+        sums = np.zeros((3, self.filters.shape[1]))  # of the powers 0, 1 and 2
+        for waveform in waveforms:
+            frames = FeatureStream(self).log_mel(waveform).astype(np.float64)
+            sums += [(frames**power).sum(axis=0) for power in range(3)]
+        mean, mean_square = sums[1:] / np.maximum(sums[0], 1)
+        return np.stack([mean, np.maximum(mean_square - mean**2, 0)])
+
     def save(self, path: str | os.PathLike) -> None:
         """Writes a file."""
         fields: dict[str, Any] = {name: np.asarray(x) for name, x in self._asdict().items()}
@@ -68,9 +78,9 @@ class FrontEnd(NamedTuple):
 class FeatureStream:
     """Computes the features of one recording in chunks of any length."""
 
-    def __init__(self, front_end: FrontEnd):
-        """Starts with empty buffers, and with running moments that hold only the prior."""
-        self._front_end = front_end
+    def __init__(self, front_end: FrontEnd, moments: np.ndarray | None = None):
+        """Starts with empty buffers; `moments` are those of its side, see `FrontEnd.measure`."""
+        self._front_end, self._moments = front_end, moments
         size = front_end.filters.shape[1]
         self._samples = np.zeros(0, np.float32)  # unprocessed, and the overlap of windows
         # Count, sum and sum of squares of the frames so far, measured from the prior mean.
@@ -96,8 +106,7 @@ class FeatureStream:
         front_end = self._front_end
         if not (front_end.is_running or is_last):
             raise ValueError("`samples` must be a whole recording for this recognizer.")
-        self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
-        frames = self._normalize(self._log_mel())
+        frames = self._normalize(self.log_mel(samples))
         reach = front_end.differences.shape[1] // 2
         if len(frames) and not len(self._known):  # the first frame stands for those before it
             frames = np.concatenate([np.repeat(frames[:1], reach, axis=0), frames])
@@ -118,11 +127,12 @@ class FeatureStream:
         self._waiting = waiting[whole:]
         return waiting[:whole].reshape(whole // front_end.stack, front_end.stack * size)
 
-    def _log_mel(self) -> np.ndarray:
-        """Log-mel energies ``[frames, filters]`` of all complete windows in the sample buffer.
+    def log_mel(self, samples: np.ndarray) -> np.ndarray:
+        """Consumes samples; returns the log-mel energies ``[frames, filters]`` of complete windows.
 
-        Samples that no later window needs are dropped from the buffer.
+        The samples that a later window needs are kept.
         """
+        self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
         front_end, window = self._front_end, len(self._front_end.analysis)
         num_frames = max(0, 1 + (len(self._samples) - window) // front_end.hop)
         if not num_frames:
@@ -140,14 +150,17 @@ class FeatureStream:
     def _normalize(self, frames: np.ndarray) -> np.ndarray:
         """Scales each filter of log-mel ``[frames, filters]`` to zero mean and unit variance.
 
-        The moments are taken over all of `frames`, a whole recording, unless normalization is
-        running: then each frame uses a prior and the frames up to itself, whose sums are kept for
-        the next call.
+        Unless those of a side are given, the moments are taken over all of `frames`, a whole
+        recording. With running normalization, each frame uses a prior and the frames up to itself,
+        whose sums are kept for the next call.
         """
         front_end = self._front_end
         if not len(frames):
             return frames
-        if not front_end.is_running:
+        if self._moments is not None:
+            mean, variance = self._moments
+            centered = frames - mean
+        elif not front_end.is_running:
             centered = frames - frames.mean(axis=0, dtype=np.float64)
             variance = np.mean(centered**2, axis=0)
         else:

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -14,7 +14,7 @@ from ..text import Vocabulary
 from ..transcript import Transcript, Word, join_pieces, join_words
 from . import folder, forced
 from .beam import BeamSearch
-from .front_end import Features, FrontEnd
+from .front_end import Features, FeatureStream, FrontEnd
 from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
 from .scorers import Fused, TextBias
@@ -146,6 +146,17 @@ class Transcriber:
         """Whether it supports streaming."""
         return self.front_end.is_running and not self.manifest["bidirectional"]
 
+    @property
+    def normalizes_by_side(self) -> bool:
+        """Whether it was trained on features that were normalized over a side of a conversation."""
+        return self.manifest.get("normalization") == "side"
+
+    def measure_side(self, waveforms: Iterable[np.ndarray]) -> np.ndarray | None:
+        """The `moments` for `encode`, over all speech of a channel; None if it needs none."""
+        if not self.normalizes_by_side:
+            return None
+        return cast(FrontEnd, self.front_end).measure(waveforms)
+
     def transcribe(
         self,
         waveform: np.ndarray,
@@ -165,17 +176,21 @@ class Transcriber:
         """
         max_seconds = self.longest_seconds if max_seconds is None else max_seconds
         cuts = pauses.cut(waveform, self.sample_rate, max_seconds=max_seconds)
+        moments = self.measure_side(waveform[start:end] for start, end in itertools.pairwise(cuts))
         parts = []
         for start, end in itertools.pairwise(cuts):
-            encoded = self.encode(waveform[start:end])
+            encoded = self.encode(waveform[start:end], moments)
             hypotheses = self.search(encoded, search)
             offset = start / self.sample_rate
             parts.append([self.transcript(hypothesis, offset) for hypothesis in hypotheses])
         return join_pieces(parts, search.nbest)
 
-    def encode(self, waveform: np.ndarray) -> np.ndarray:
-        """Encoder vectors of a whole recording, ``[frames, E]``."""
-        frames = self.front_end.stream().feed(waveform, is_last=True)
+    def encode(self, waveform: np.ndarray, moments: np.ndarray | None = None) -> np.ndarray:
+        """Encoder vectors ``[frames, E]`` of a whole utterance; `moments` are of `measure_side`."""
+        features = self.front_end.stream()
+        if moments is not None:
+            features = FeatureStream(cast(FrontEnd, self.front_end), moments)
+        frames = features.feed(waveform, is_last=True)
         if not len(frames):
             return np.zeros((0, self.manifest["joiner_size"]), np.float32)
         return EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
@@ -230,11 +245,12 @@ class Transcriber:
             None if the text does not fit the recording.
         """
         labels, seconds = self.vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
+        pieces = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
+        pieces, measured = itertools.tee(pieces) if self.normalizes_by_side else (pieces, ())
+        moments = self.measure_side(piece for _, piece in measured)
         parts, times = [], []
-        for first, piece in pauses.split(
-            blocks, self.sample_rate, max_seconds=self.longest_seconds
-        ):
-            parts.append(self.encode(piece))
+        for first, piece in pieces:
+            parts.append(self.encode(piece, moments))
             times += [first / self.sample_rate + seconds * n for n in range(len(parts[-1]))]
         encoded, predicted = np.concatenate(parts), forced.predict(self._predictor, labels)
         fits = len(labels) <= _MAX_CHARACTERS_PER_SECOND * seconds * len(encoded)
