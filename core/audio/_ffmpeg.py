@@ -6,36 +6,39 @@ so a playlist or a reference within a file opens neither another file nor a netw
 
 import contextlib
 import functools
-import itertools
 import pathlib
 from collections.abc import Iterable, Iterator
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
 import numpy as np
 
 from ..guards import extras, limits, paths, texts, user_warnings
-from . import _packets
+from . import _packets, _timeline
 from .blocks import MOST_FRAMES, AudioError, Part, check_rate
 from .file_bytes import Spliced
+from .streams import Labels
 
 with extras.needed("speech"):
     import av
     from av.codec.codec import UnknownCodecError
     from av.container import InputContainer
     from av.error import FFmpegError
-    from av.format import Flags
+    from av.stream import Disposition
 
 # The demuxers that may parse an upload, of the hundreds that FFmpeg has.
 _UPLOAD_FORMATS = (
     "aac,ac3,aiff,amr,ape,asf,au,avi,caf,dts,eac3,flac,flv,matroska,mov,mp3,mpeg,mpegts,ogg,w64,"
     "wav,wv"
 )
-# These have no timestamps. FFmpeg makes some up, which are wrong once the sample rate changes.
-_UNTIMED_FORMATS = ("aac", "ac3", "eac3", "loas")
-_FULL_SCALE = np.float32(32768)  # of 16-bit samples
-_MAX_LAG_SECONDS = 0.05  # Codec delays and rounded timestamps are shorter; more is a gap.
-_MIN_JUMP_SECONDS = 10  # of a clock that was set anew, as in ffmpeg's `-dts_delta_threshold`
 _MIN_LOGGED_GAP_SECONDS = 1  # a call that lost some packets has shorter ones
+# The labels of audio streams that a player offers in place of the main one.
+_ROLES = {
+    Disposition.dub: "dub",
+    Disposition.comment: "commentary",
+    Disposition.visual_impaired: "audio description",
+    Disposition.descriptions: "audio description",
+}
+_NO_LANGUAGE = ("", "und", "mul", "mis", "zxx")  # ISO 639-2's codes that name none
 
 
 class Media:
@@ -48,6 +51,7 @@ class Media:
         is_upload: whether it comes from a stranger, and must have a usual format.
 
     Attributes:
+        labels: of each audio stream.
         num_streams: of audio.
         default_stream: the audio stream that players choose, counted from 1.
         seconds: the duration that the file claims, if any.
@@ -59,9 +63,9 @@ class Media:
     def __init__(self, path: pathlib.Path, source: BinaryIO, span: range, *, is_upload: bool):
         self._path, self._source, self._span, self._is_upload = path, source, span, is_upload
         with self._open() as container:
-            streams = container.streams.audio
-            is_default = [x.disposition.default in x.disposition for x in streams]
-            self.num_streams = len(streams)
+            self.labels = [_read_labels(stream) for stream in container.streams.audio]
+            is_default = [labels.is_default for labels in self.labels]
+            self.num_streams = len(self.labels)
             self.default_stream = is_default.index(True) + 1 if any(is_default) else 1
             self.seconds = container.duration / av.time_base if container.duration else None
             # FFmpeg's start may leave out a video, which is not decoded, but its packet tells.
@@ -94,40 +98,29 @@ class Media:
         faults: list[str] = []
         with self._open() as container:
             stream = container.streams.audio[number - 1]
-            frames = _packets.decode(container, stream, self._splice(), faults)
-            if container.format.name not in _UNTIMED_FORMATS:
-                frames = self._add_gaps(container, frames)
-            for kind, run in itertools.groupby(frames, _describe):
-                if kind is None:
-                    yield from _make_silence(sum(cast(Iterable[float], run)), like, size)
-                else:
-                    check_rate(self._path, kind[-1])
-                    yield from _convert(cast(Iterable[av.AudioFrame], run), like, size)
+            clock = _timeline.Clock(container, self._origin)
+            frames = _packets.decode(container, stream, self._splice(), faults, clock.watch)
+            yield from _timeline.render(self._stamp(frames, clock), like, size)
         if faults:
             user_warnings.warn(f"{self._path}: is damaged or cut off: {faults[0]}.")
 
-    def _add_gaps(
-        self, container: InputContainer, frames: Iterable[av.AudioFrame]
-    ) -> Iterator[av.AudioFrame | float]:
-        """Yields the frames, and before each late one the seconds of silence that precede it."""
-        may_jump = container.format.flags & Flags.ts_discont.value
-        origin, position, has_logged = self._origin, 0.0, False  # the times are in seconds
-        for frame in frames:
-            lag = 0.0 if frame.time is None else frame.time - origin - position
-            if may_jump and abs(lag) > _MIN_JUMP_SECONDS:  # as where transport streams were joined
-                origin += lag
-            elif lag > _MAX_LAG_SECONDS:
-                self._check_hours(position + lag)
-                # Demuxers skip damaged bytes without an error, so only the gap shows them.
-                if position and lag > _MIN_LOGGED_GAP_SECONDS and not has_logged:
-                    has_logged = True
-                    user_warnings.log(
-                        f"{texts.one_line(self._path)}: has no sound for {lag:.1f} s after "
-                        f"{position:.1f} s. Unless the recording paused there, it is damaged."
-                    )
-                position += lag
-                yield lag
-            position += frame.samples / frame.sample_rate
+    def _stamp(
+        self, frames: Iterable[av.AudioFrame], clock: _timeline.Clock
+    ) -> Iterator[av.AudioFrame]:
+        """Gives the frames their times; refuses impossible ones, and logs the first long gap."""
+        has_logged = False
+        for number, frame in enumerate(frames):
+            check_rate(self._path, frame.sample_rate)
+            gap = clock.stamp(frame)
+            self._check_hours(frame.time)
+            # Demuxers skip damaged bytes without an error, so only the gap shows them. A late start
+            # is no damage, and fragmented MP4 has it after the first frame.
+            if number > 1 and gap > _MIN_LOGGED_GAP_SECONDS and not has_logged:
+                has_logged = True
+                user_warnings.log(
+                    f"{texts.one_line(self._path)}: has no sound for {gap:.1f} s after "
+                    f"{frame.time - gap:.1f} s. Unless the recording paused there, it is damaged."
+                )
             yield frame
 
     @contextlib.contextmanager
@@ -159,27 +152,11 @@ class Media:
         return AudioError(f"{self._path}: not readable as audio: {reason}.")
 
 
-def _describe(frame: av.AudioFrame | float) -> tuple[str, str, int] | None:
-    """Returns what a converter takes as constant, and a broadcast may change; None for a gap."""
-    if isinstance(frame, float | int):
-        return None
-    return frame.format.name, frame.layout.name, frame.sample_rate
-
-
-def _convert(
-    frames: Iterable[av.AudioFrame], like: av.AudioFrame, size: int
-) -> Iterator[np.ndarray]:
-    """Converts frames of one kind to float32 blocks ``[size, channels]``, as 16-bit samples."""
-    converter = av.AudioResampler("s16", like.layout, like.sample_rate, size, threads=1)
-    for frame in itertools.chain(frames, [None]):  # None asks for the rest
-        for block in converter.resample(frame):
-            yield block.to_ndarray().reshape(block.samples, -1) / _FULL_SCALE
-
-
-def _make_silence(seconds: float, like: av.AudioFrame, size: int) -> Iterator[np.ndarray]:
-    length = round(seconds * like.sample_rate)
-    for start in range(0, length, size):
-        yield np.zeros((min(size, length - start), like.layout.nb_channels), np.float32)
+def _read_labels(stream: av.AudioStream) -> Labels:
+    role = next((name for flag, name in _ROLES.items() if flag in stream.disposition), None)
+    language = (stream.language or "").lower()
+    is_default = Disposition.default in stream.disposition
+    return Labels(is_default, role, None if language in _NO_LANGUAGE else language)
 
 
 @functools.cache

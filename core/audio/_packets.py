@@ -5,7 +5,7 @@ file that is cut off is known by its timestamps.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
 from ..guards import extras
@@ -24,11 +24,16 @@ _TRIM = struct.Struct("<II")  # the samples that are dropped at the start and th
 
 
 def decode(
-    container: InputContainer, stream: av.AudioStream, file: BinaryIO, faults: list[str]
+    container: InputContainer,
+    stream: av.AudioStream,
+    file: BinaryIO,
+    faults: list[str],
+    watch: Callable[[av.Packet], None] = lambda packet: None,
 ) -> Iterator[av.AudioFrame]:
     """Yields the frames of a stream; passes over what is damaged, and notes it in `faults`.
 
-    `file` has the bytes of the container, and a position of its own.
+    `file` has the bytes of the container, and a position of its own. `watch` is shown the packets
+    of the other streams.
     """
     declared = 0.0  # in seconds
     if "mp4" in container.format.name:  # which declares the duration of each stream
@@ -48,6 +53,7 @@ def decode(
             end = max(end, (start + length) * float(packet.time_base))
             previous[packet.stream_index], last = start, packet
         if packet.stream is not stream:
+            watch(packet)
             continue
         if packet.is_corrupt:
             faults.append("a packet is incomplete")

@@ -31,7 +31,7 @@ from .blocks import (
     Sequential,
     read_blocks,
 )
-from .file_bytes import Spliced
+from .file_bytes import Spliced, skip_tags
 
 with extras.needed("speech"):
     import soundfile
@@ -99,6 +99,19 @@ def read_headers(path: pathlib.Path, *, is_upload: bool) -> list["Media"]:
         for span in joined_files.split(path, source):
             found.append(_read_header(path, source, span, is_upload=is_upload))
     return found
+
+
+def needs_ffmpeg(path: pathlib.Path) -> bool:
+    """Tells by the first bytes of a file whether it is of a format that only FFmpeg decodes."""
+    try:
+        with path.open("rb") as source:
+            head = skip_tags(source).read(joined_files.SIGNATURE_BYTES)
+            if joined_files.find_signature(head) or head.startswith(ogg_chains.MARK):
+                return False
+            source.seek(0)
+            return not (path.suffix.lower() == ".mp3" or mp3.is_at_start(source))
+    except OSError:  # which reading the sound will report
+        return False
 
 
 def may_end_early(path: pathlib.Path) -> bool:

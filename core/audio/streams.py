@@ -1,14 +1,61 @@
-"""The notice that a reader of one waveform has read one of several audio streams (tracks).
+"""Which of several audio streams (tracks) are read, and the notices about the others.
 
-Only the user knows to which track a manifest's text belongs. Transcription reads all, see `tracks`.
+Only the user knows to which track a manifest's text belongs, so a reader of one waveform takes the
+default track. Transcription takes all but the alternative versions, such as a film's dubs.
 """
 
+import dataclasses
 import functools
 import pathlib
+from collections.abc import Sequence
 
 from ..guards import texts, user_warnings
 
 _REMEMBERED_FILES = 1024  # bounds the memory; the rows of one file are usually neighbors
+
+
+@dataclasses.dataclass(frozen=True)
+class Labels:
+    """What a container says about one of its audio streams."""
+
+    is_default: bool  # whether players may choose it unasked
+    role: str | None  # such as "dub" or "commentary"; None for ordinary sound
+    language: str | None  # its code, if it is known
+
+
+def find_alternatives(tracks: Sequence[Labels]) -> dict[int, str]:
+    """Finds the tracks that a player offers in place of the main one.
+
+    Returns:
+        The label that shows it, by the track's number from 1.
+    """
+    if not tracks:
+        return {}
+    # Matroska marks all tracks as default, unless its writer says otherwise.
+    main = min(tracks, key=lambda track: (not track.is_default, track.role is not None))
+    alternatives = {}
+    for number, track in enumerate(tracks, start=1):
+        if track is main:
+            continue
+        if track.role is not None:
+            alternatives[number] = track.role
+        elif track.language and main.language and track.language != main.language:
+            alternatives[number] = f"language {track.language}"
+        elif main.role is not None:
+            alternatives[number] = f"not the default {main.role}"
+    return alternatives
+
+
+def log_alternatives(path: pathlib.Path, alternatives: dict[int, str]) -> None:
+    """Names the tracks of `find_alternatives`, which transcription leaves out."""
+    if not alternatives:
+        return
+    named = ", ".join(f"{number} ({label:.40})" for number, label in alternatives.items())
+    message = (
+        f"{path}: these audio streams (tracks) are other versions, and are left out: {named}. "
+        f"Choose one with `--audio-stream {min(alternatives)}`."
+    )
+    user_warnings.log(texts.one_line(message))
 
 
 @functools.lru_cache(maxsize=_REMEMBERED_FILES)  # a manifest may cut hundreds of rows from a file

@@ -1,6 +1,7 @@
-"""All audio streams (tracks) of a file, for transcription.
+"""The audio streams (tracks) of a file, for transcription.
 
-Recorders of calls and meetings often give each talker a track, so none may be left out.
+Recorders of calls and meetings often give each talker a track. So a track is left out only if the
+file labels it as another version of the main one, see `streams.find_alternatives`.
 """
 
 import functools
@@ -13,7 +14,7 @@ from typing import TypeVar
 import numpy as np
 
 from ..guards import limits, user_warnings
-from . import containers, mp3, ogg_chains, reading
+from . import containers, mp3, ogg_chains, reading, streams
 from .blocks import AudioError
 
 Track = TypeVar("Track")
@@ -26,7 +27,7 @@ _WAVE_MARK = slice(8, 12)  # follows "RIFF" and a length; AVI has the same begin
 def stream_all(
     path: pathlib.Path, sample_rate: int, audio_stream: int | None = None
 ) -> list[Iterator[np.ndarray]]:
-    """Opens all tracks of a file, or only the track `audio_stream`, counted from 1.
+    """Opens the tracks that `open_each` chooses, or only `audio_stream`, counted from 1.
 
     Returns:
         The blocks ``[samples, channels]`` of each track at `sample_rate`, which are read on demand.
@@ -41,9 +42,10 @@ def stream_all(
 def open_each(
     path: pathlib.Path, open_track: Callable[[int | None], Track], *, is_upload: bool = False
 ) -> list[Track]:
-    """Opens each track of a file; warns of those that cannot be read, if another one can.
+    """Opens each track of a file but its dubs and commentaries, which are logged.
 
-    Phones, for example, add a track of spatial audio for which FFmpeg has no decoder.
+    It warns of tracks that cannot be read, if another one can. Phones, for example, add a track of
+    spatial audio for which FFmpeg has no decoder.
 
     Args:
         path: the file.
@@ -58,14 +60,19 @@ def open_each(
         return [open_track(None)]
     if is_upload and num_tracks > limits.UPLOAD_CHANNELS:
         raise AudioError(f"{path}: has {num_tracks} tracks; send at most {limits.UPLOAD_CHANNELS}.")
+    headers = containers.read_headers(path, is_upload=is_upload)
+    alternatives = streams.find_alternatives(headers[0].labels if headers else [])
+    streams.log_alternatives(path, alternatives)
     opened, errors = [], {}
     for number in range(1, num_tracks + 1):
+        if number in alternatives:
+            continue
         try:
             opened.append(open_track(number))
         except AudioError as error:
             errors[number] = error
     if not opened:
-        raise errors[1]
+        raise errors[min(errors)]
     for number, error in errors.items():
         reason = str(error).removeprefix(f"{path}: ")
         user_warnings.warn(f"{path}: its audio stream {number} is left out: {reason}")

@@ -3,6 +3,7 @@
 import io
 import socket
 import sys
+import warnings
 
 import av
 import numpy as np
@@ -14,7 +15,7 @@ from gossamer.core.guards import extras
 from gossamer.speech import audio
 
 from ... import logs
-from .media import ffmpeg, needs_ffmpeg
+from .media import ffmpeg, needs_ffmpeg, write_joined_clips
 
 TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(8000) / 8000)
 
@@ -100,6 +101,66 @@ def test_times_are_those_of_the_video(tmp_path, name):
     picture = "-f lavfi -i color=s=16x16:r=25:d=4"
     path = ffmpeg(tmp_path, f"{picture} -itsoffset 2 -i tone.wav -c:a aac -ar 48000 {name}")
     assert find_sound(path) == pytest.approx([2, 3], abs=0.05)  # AAC's frames have 21 ms
+
+
+def find_beeps(path):
+    """The second at which each sound begins."""
+    loud = np.flatnonzero(abs(audio.read(path, 8000)) > 0.2)
+    return loud[np.diff(loud, prepend=-8000) > 800] / 8000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["joined.mp4", "joined.mkv"])
+def test_clips_that_were_joined_without_encoding_do_not_drift(tmp_path, name):
+    clip = np.pad(0.5 * np.sin(np.arange(8820) / 16), 17_640)  # a second, with a beep from 0.4 s
+    beeps = find_beeps(write_joined_clips(tmp_path / name, clip, 44_100, 30))
+    # Less than 0.05 s is not corrected, and a frame has 0.023 s. Each clip has 0.044 s too much.
+    np.testing.assert_allclose(beeps, 0.4 + np.arange(30), atol=0.075)
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+@pytest.mark.parametrize("name", ["-c:a aac a.ts", "-c:a mp2 a.mpg"])
+@pytest.mark.parametrize(("pause_at", "expected"), [(0, [12]), (0.5, [0, 12.5])])
+def test_a_long_pause_stays_while_the_picture_goes_on(tmp_path, name, pause_at, expected):
+    pause = f"-af aresample=48000,asetpts='PTS+gte(T,{pause_at})*12/TB'"
+    path = ffmpeg(tmp_path, f"-f lavfi -i color=s=16x16:r=25:d=14 -i tone.wav {pause} {name}")
+    assert find_beeps(path) == pytest.approx(expected, abs=0.05)
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+@pytest.mark.parametrize("offset", [0, 1000])
+@pytest.mark.parametrize("picture", ["", "-f lavfi -i color=s=16x16:r=25:d=2"])
+def test_joined_transport_streams_go_on_although_their_clock_jumps(tmp_path, picture, offset):
+    words = f"{picture} -i tone.wav -af apad=whole_dur=2 -c:a aac -ar 48000 -output_ts_offset"
+    parts = [ffmpeg(tmp_path, f"{words} {start} a.ts").read_bytes() for start in (1, 1 + offset)]
+    (tmp_path / "a.ts").write_bytes(b"".join(parts))
+    with warnings.catch_warnings(action="ignore"):  # FFmpeg may take the joint for damage
+        assert find_beeps(tmp_path / "a.ts") == pytest.approx([0, 2], abs=0.075)  # AAC's padding
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+@pytest.mark.parametrize("flags", ["empty_moov", "delay_moov"])
+@pytest.mark.parametrize("late", [0, 2])
+def test_a_fragmented_movie_keeps_its_sound_with_its_picture(tmp_path, flags, late):
+    inputs = f"-f lavfi -i color=s=16x16:r=10:d=4 -itsoffset {late} -i tone.wav"
+    codecs = "-c:v mpeg4 -bf 2 -ar 48000"
+    path = ffmpeg(tmp_path, f"{inputs} {codecs} -movflags frag_keyframe+{flags} a.mp4")
+    # Without an edit list, the delay of reordered pictures is part of the file's timeline.
+    with av.open(path) as container:
+        first_picture = next(container.decode(video=0)).time
+    with logs.logs_nothing():
+        assert find_beeps(path) == pytest.approx([first_picture + late], abs=0.05)
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+@pytest.mark.parametrize("seconds", [0.25, 3600])
+def test_a_gap_is_filled_to_the_sample(tmp_path, seconds):
+    words = f"-i tone.wav -af asetpts='PTS+gte(T,0.5)*{seconds}/TB' -c:a flac -frame_size 400 a.mkv"
+    assert sum(map(len, audio.stream(ffmpeg(tmp_path, words), 8000))) == (1 + seconds) * 8000
 
 
 @pytest.mark.slow
