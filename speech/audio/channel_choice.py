@@ -2,7 +2,7 @@
 
 Channels that hold the same speech become one: those of stereo and surround sound, and the
 microphones of a room. The sides of a call stay apart, as do microphones that each belong to one
-talker; what they overhear of each other is removed.
+talker; what they overhear of each other is removed. `track_choice` compares several tracks.
 """
 
 import itertools
@@ -61,6 +61,14 @@ def split_tracks(
     return channels
 
 
+def join(channels: Iterable[Iterator[np.ndarray]], size: int) -> Iterator[np.ndarray]:
+    """Joins channels to blocks ``[size, channels]``; silence follows one that ends early."""
+    repacked = (_repack(channel, size) for channel in channels)
+    for pieces in itertools.zip_longest(*repacked, fillvalue=np.zeros(0, np.float32)):
+        length = max(map(len, pieces))
+        yield np.stack([np.pad(piece, (0, length - len(piece))) for piece in pieces], axis=1)
+
+
 def take_one(
     tracks: Sequence[Iterator[np.ndarray]], name: object, channel: int | None
 ) -> Iterator[np.ndarray]:
@@ -81,19 +89,14 @@ def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.
     Otherwise they stay apart, without their echoes of each other; see `crosstalk.remove`. The first
     minute decides.
     """
-    head, head_samples = [], 0
-    for block in blocks:
-        head.append(block)
-        head_samples += len(block)
-        if block.shape[1] == 1 or head_samples >= _DECISION_SECONDS * sample_rate:
-            break
-    all_blocks = itertools.chain(head, blocks)
-    if not head_samples or head[0].shape[1] == 1:
+    num_channels, blocks = _count_channels(blocks)
+    if num_channels == 1:
+        return blocks
+    beginning, all_blocks = peek(blocks, sample_rate)
+    if not len(beginning):
         return all_blocks
-
-    beginning = np.concatenate([block[: _DECISION_SECONDS * sample_rate] for block in head])
     seconds = [comparison for _, comparison in microphones.compare_all([beginning], sample_rate)]
-    if _hear_the_same(beginning, seconds, sample_rate):
+    if _is_one_sound(beginning, seconds, sample_rate):
         return microphones.merge(all_blocks, sample_rate, microphones.find_best(seconds))
     return crosstalk.remove(all_blocks, sample_rate)
 
@@ -103,28 +106,45 @@ def is_overheard(samples: np.ndarray, index: int, sample_rate: int) -> bool:
 
     Of channels with the same speech, this is false for the best one, so the speech is not lost.
     """
-    energies = _sum_energies(samples)
+    energies = sum_energies(samples)
     scores = energies / _EARLIER_CHANNEL_BONUS ** np.arange(len(energies))
     for better in np.flatnonzero(scores > _CLEAR_LEAD * scores[index]):
         pair = samples[:, [better, index]]
-        seconds = [comparison for _, comparison in microphones.compare_all([pair], sample_rate)]
-        if _hear_the_same(pair, seconds, sample_rate):
+        if hear_the_same(pair, sample_rate):
             return True
-        _, residual = _sum_energies(np.concatenate(list(crosstalk.remove([pair], sample_rate))))
+        _, residual = sum_energies(np.concatenate(list(crosstalk.remove([pair], sample_rate))))
         if residual < _MAX_ECHO_RESIDUAL * energies[index]:
             return True
     return False
 
 
-def _hear_the_same(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
+def peek(blocks: Iterator[np.ndarray], sample_rate: int) -> tuple[np.ndarray, Iterator[np.ndarray]]:
+    """Returns the first minute ``[samples, channels]`` of a recording, and all of its blocks."""
+    head, head_samples = [], 0
+    for block in blocks:
+        head.append(block)
+        head_samples += len(block)
+        if head_samples >= _DECISION_SECONDS * sample_rate:
+            break
+    beginning = np.concatenate([block[: _DECISION_SECONDS * sample_rate] for block in head])
+    return beginning, itertools.chain(head, blocks)
+
+
+def hear_the_same(samples: np.ndarray, sample_rate: int) -> bool:
     """Returns whether all channels hold the same speech, as copies or as microphones of a room."""
+    seconds = [comparison for _, comparison in microphones.compare_all([samples], sample_rate)]
+    return _is_one_sound(samples, seconds, sample_rate)
+
+
+def _is_one_sound(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
+    """Does the work of `hear_the_same`, given the comparisons of the samples' seconds."""
     swing = _least_swing(seconds)
     return (swing < _CALL_SWING and _are_copies(samples, sample_rate)) or (
         swing < _OWN_MICROPHONE_SWING and _is_room(samples, seconds, sample_rate)
     )
 
 
-def _sum_energies(samples: np.ndarray) -> np.ndarray:
+def sum_energies(samples: np.ndarray) -> np.ndarray:
     """Returns each channel's energy of sample differences, which hum and offsets hardly reach."""
     return np.square(np.diff(samples, axis=0)).sum(0)
 
@@ -133,6 +153,12 @@ def _count_channels(blocks: Iterator[np.ndarray]) -> tuple[int, Iterator[np.ndar
     """Returns the number of channels, for which the first block is read, and all blocks."""
     first = next(blocks, np.zeros((0, 1), np.float32))
     return first.shape[1], itertools.chain([first], blocks)
+
+
+def _repack(blocks: Iterable[np.ndarray], size: int) -> Iterator[np.ndarray]:
+    """Regroups blocks ``[samples]`` to one size; only the last may be shorter."""
+    for excerpt in excerpts.regroup(blocks, size, margin=0):
+        yield from np.split(excerpt.samples, range(size, len(excerpt.samples), size))
 
 
 def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
@@ -177,7 +203,7 @@ def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: in
 def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
     """Tells whether the other channels of ``[samples, channels]`` mostly copy the loudest one."""
     seconds = [second.samples for second in excerpts.regroup([samples], sample_rate, 0)]
-    energies = np.array([_sum_energies(second) for second in seconds])  # [seconds, channels]
+    energies = np.array([sum_energies(second) for second in seconds])  # [seconds, channels]
     main = int(energies.sum(0).argmax())
     is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
     other_energies = np.delete(energies, main, axis=1)
@@ -187,6 +213,17 @@ def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
 
 def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
     """Tells of each channel whether it is the main one, but for level, sign and a small delay."""
+    is_copy = correlate(samples, main, sample_rate) > _MIN_CORRELATION
+    is_copy[main] = True  # even where it is silent
+    return is_copy
+
+
+def correlate(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
+    """Correlates each channel of ``[samples, channels]`` with the main one, at its best small lag.
+
+    Returns:
+        ``[channels]``, from 0 to 1; 0 where either is silent.
+    """
     whitened = np.diff(samples, axis=0, prepend=samples[:1])
     max_lag = round(_MAX_LAG_SECONDS * sample_rate)
     fft_size = 1 << (len(samples) + 2 * max_lag).bit_length()  # padded, so that no lag wraps around
@@ -194,6 +231,4 @@ def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray
     correlations = np.fft.irfft(spectra * spectra[:, [main]].conj(), axis=0)  # [lags, channels]
     peaks = np.abs(correlations[np.arange(-max_lag, max_lag + 1)]).max(0)
     energies = np.square(whitened).sum(0)
-    is_copy = peaks > _MIN_CORRELATION * np.sqrt(energies * energies[main])
-    is_copy[main] = True  # even where it is silent
-    return is_copy
+    return peaks / (np.sqrt(energies * energies[main]) + 1e-30)

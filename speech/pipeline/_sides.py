@@ -22,7 +22,6 @@ import numpy as np
 
 from ..audio import channel_choice
 from ..audio.voice_activity import STALL
-from . import _live
 from .engine import Result
 from .terminal import PIECE
 
@@ -69,10 +68,7 @@ def join_tracks(tracks: Sequence[Iterator[np.ndarray]]) -> Iterator[np.ndarray]:
         yield from tracks[0]
         return
     channels = channel_choice.split_tracks(tracks, "", None).values()
-    repacked = (_live.repack(channel, PIECE) for channel in channels)
-    for pieces in itertools.zip_longest(*repacked, fillvalue=np.zeros(0, np.float32)):
-        length = max(map(len, pieces))
-        yield np.stack([np.pad(piece, (0, length - len(piece))) for piece in pieces], axis=1)
+    yield from channel_choice.join(channels, PIECE)
 
 
 def _cut(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from ..audio import channel_choice, pauses, voice_activity
+from ..audio import channel_choice, pauses, track_choice, voice_activity
 from ..transcript import Transcript, Word, join_words
 from . import _doubts, _live, _provisional, _seams, _second_tries, _sides, terminal
 from .engine import Context, Engine, Piece, Result, join_results
@@ -134,15 +134,16 @@ class Pipeline:
         Args:
             sources: the recordings.
             channel: counted from 1 through all tracks; None takes each channel that is no copy of
-                another in its track.
+                another.
         """
-        merge = functools.partial(channel_choice.merge_copies, sample_rate=self.sample_rate)
-        process = merge if channel is None else iter
 
         def start(source: Source) -> Recording:
             try:
                 tracks = source.open_tracks()
-                channels = channel_choice.split_tracks(tracks, source.path, channel, process)
+                if channel is None:
+                    channels = track_choice.find_distinct(tracks, self.sample_rate)
+                else:
+                    channels = channel_choice.split_tracks(tracks, source.path, channel)
                 results = [self.read(samples, number) for number, samples in channels.items()]
             except (ValueError, OSError) as error:
                 results = [_raise_when_read(error)]

@@ -1,4 +1,4 @@
-"""Transcription reads all audio streams of a file; a reader of one waveform names the others."""
+"""Transcription reads a file's tracks but its dubs; a reader of one waveform names the others."""
 
 import io
 import shutil
@@ -106,6 +106,56 @@ def test_every_track_is_transcribed(tmp_path, name, options, second_channel):
 def test_the_command_writes_a_line_for_each_track(interview, options, capsys):
     assert main(["transcribe", "--model", "english", *options, str(interview)]) == 0
     assert capsys.readouterr().out.splitlines() == TEXTS
+
+
+@pytest.mark.parametrize("options", [[], ["--stream"]])
+def test_one_mix_in_two_codecs_is_written_once(tmp_path, options, capsys):
+    tracks_of_mix = "-map 0 -map 0 -ar 48000 -c:a:0 aac -c:a:1 ac3 -ac:a:1 2"
+    path = ffmpeg("-i", SPEAKERS[1], *tracks_of_mix.split(), tmp_path / "a.mkv")
+    assert main(["transcribe", "--model", "english", *options, str(path)]) == 0
+    assert capsys.readouterr().out.splitlines() == [TEXTS[1]]
+
+
+LANGUAGES = "-metadata:s:a:0 language={} -metadata:s:a:1 language={}"
+
+
+@pytest.mark.parametrize(
+    ("name", "labels", "kept", "notice"),
+    [
+        ("a.mkv", "-disposition:a:1 dub", 0, r"2 \(dub\)"),
+        ("a.mkv", "-disposition:a:0 comment+default -disposition:a:1 default", 1, r"1 \(comm"),
+        ("a.mkv", "-disposition:a:1 visual_impaired", 0, "audio description"),
+        ("a.mkv", "-disposition:a:0 0 -disposition:a:1 dub+default", 1, "the default dub"),
+        ("a.mp4", LANGUAGES.format("eng", "ger"), 0, "language ger"),
+        ("a.ogg", LANGUAGES.format("eng", "ger"), 0, "language ger"),
+    ],
+)
+def test_other_versions_are_left_out_and_named(tmp_path, name, labels, kept, notice):
+    path = write_interview(tmp_path / name, labels)
+    with logs.logs(f"left out: .*{notice}.*--audio-stream {2 - kept}"):
+        (blocks,) = tracks.stream_all(path, 8000)
+    (chosen,) = tracks.stream_all(path, 8000, audio_stream=kept + 1)
+    np.testing.assert_array_equal(np.concatenate([*blocks]), np.concatenate([*chosen]))
+    assert len(tracks.stream_all(path, 8000, audio_stream=2 - kept)) == 1
+
+
+@pytest.mark.parametrize("languages", [("eng", "eng"), ("und", "eng"), ("eng", "und")])
+def test_labels_that_show_no_other_version_keep_both_sides(tmp_path, languages):
+    path = write_interview(tmp_path / "a.mp4", LANGUAGES.format(*languages))
+    with logs.logs_nothing():
+        assert len(tracks.stream_all(path, 8000)) == 2
+
+
+def test_a_dub_is_neither_transcribed_nor_aligned_nor_decoded_by_the_server(tmp_path):
+    path = write_interview(tmp_path / "a.mkv", "-c:a flac -disposition:a:1 dub")
+    recognizer = speech.load("english")
+    assert recognizer.transcribe(path).text == TEXTS[0]
+    assert recognizer.align(path, TEXTS[0]).words[-1].end <= FIRST_SAMPLES / 8000
+    with Space(10**9).claim() as claim, path.open("rb") as upload:
+        claim.grow(path.stat().st_size)
+        sound = uploads.decode(upload, 8000, 10, Future(), claim)
+    with sound.samples:
+        assert [track.num_samples for track in sound.tracks] == [FIRST_SAMPLES]
 
 
 def test_a_track_without_a_decoder_is_reported_and_the_others_are_read(tmp_path):

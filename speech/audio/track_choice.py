@@ -1,0 +1,100 @@
+"""Which channels of a recording with several tracks are transcribed.
+
+After the channels of each track, those of different tracks are compared. As within a track, the
+first minute decides, and whatever a channel has of its own later on is kept.
+
+    copies    one sound in two codecs, or the microphones of a room, become one channel
+    stems     screen recorders store a mix beside its sources, which are muted
+    talkers   the sides of a call stay apart, without their echoes of each other
+"""
+
+import functools
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+
+import numpy as np
+
+from . import channel_choice, crosstalk, excerpts, microphones
+
+_MIN_STEM_SHARE = 0.7  # of a channel's energy that a mix has too, as for copies within a track
+_MIN_MIXED_POWER = 0.1  # of a stem's power; a mean of three sources has 1/9, and an echo less
+_MIN_MIXED_CORRELATION = 0.3  # of a stem with its mix; that of two speakers stays below it
+
+
+def find_distinct(
+    tracks: Sequence[Iterator[np.ndarray]], sample_rate: int
+) -> dict[int, Iterator[np.ndarray]]:
+    """Splits a recording into blocks ``[samples]``, with each sound in only one channel.
+
+    Args:
+        tracks: the blocks ``[samples, channels]`` of each.
+        sample_rate: in Hz.
+
+    Returns:
+        The blocks by channel number, from 1 through all tracks. Merged channels take the lowest.
+    """
+    merge = functools.partial(channel_choice.merge_copies, sample_rate=sample_rate)
+    channels = channel_choice.split_tracks(tracks, "", None, merge)
+    if len(tracks) > 1:
+        channels = _merge_copies(channels, sample_rate)
+    if len(tracks) == 1 or len(channels) == 1:
+        return channels
+    blocks = _mute_stems(channel_choice.join(channels.values(), sample_rate), sample_rate)
+    cleaned = channel_choice.split_tracks([crosstalk.remove(blocks, sample_rate)], "", None)
+    return dict(zip(channels, cleaned.values(), strict=True))
+
+
+def _merge_copies(
+    channels: dict[int, Iterator[np.ndarray]], sample_rate: int
+) -> dict[int, Iterator[np.ndarray]]:
+    """Makes one channel of each group that hears the same."""
+    joined = channel_choice.join(channels.values(), sample_rate)
+    beginning, blocks = channel_choice.peek(joined, sample_rate)
+    groups: list[list[int]] = []  # of indices
+    for index in range(len(channels)):
+        for group in groups:
+            if channel_choice.hear_the_same(beginning[:, [group[0], index]], sample_rate):
+                group.append(index)
+                break
+        else:
+            groups.append([index])
+
+    def merge(group: list[int], blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+        members = (block[:, group] for block in blocks)
+        if len(group) > 1:
+            members = microphones.merge(members, sample_rate, first=0)
+        return (block[:, 0] for block in members)
+
+    numbers, copies = list(channels), itertools.tee(blocks, len(groups))
+    return {numbers[x[0]]: merge(x, copy) for x, copy in zip(groups, copies, strict=True)}
+
+
+def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
+    """Silences each stem of blocks ``[samples, channels]`` wherever its mix has the same sound."""
+    beginning, blocks = channel_choice.peek(blocks, sample_rate)
+    mixes = _find_mixes(beginning, sample_rate)
+    for samples, core in excerpts.regroup(blocks, sample_rate, sample_rate // 2):
+        second = samples[core].copy()
+        for stem, mix in mixes.items():
+            _, correlation = channel_choice.correlate(samples[:, [mix, stem]], 0, sample_rate)
+            if correlation > _MIN_MIXED_CORRELATION:
+                second[:, stem] = 0
+        yield second
+
+
+def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
+    """Finds the stems among ``[samples, channels]``; returns the index of each one's mix."""
+    num_channels = samples.shape[1]
+    shared, totals = np.zeros((num_channels, num_channels)), np.zeros(num_channels)
+    for second, _ in excerpts.regroup([samples], sample_rate, 0):
+        energies = channel_choice.sum_energies(second)
+        totals += energies
+        for mix in range(num_channels):
+            is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
+            shared[mix] += energies * is_alike * (energies[mix] >= _MIN_MIXED_POWER * energies)
+    shares = shared / np.maximum(totals, 1e-20)  # [mix, stem]
+
+    # A mix has more than its stem. It is never muted itself, so that no sound is lost in a circle.
+    is_stem = (shares > _MIN_STEM_SHARE) & (shares > shares.T)
+    is_stem[is_stem.any(axis=0)] = False
+    return {int(stem): int(mix) for mix, stem in np.argwhere(is_stem)}
