@@ -55,7 +55,7 @@ def test_the_sources_of_a_mix_are_muted(prompt, mix_at):
 
 def test_a_side_that_echoes_the_other_is_no_mix(talkers):
     far, near = talkers
-    found = find_distinct([far], [near + 0.2 * far])
+    found = find_distinct([far], [near + 0.2 * late_copy(far)])
     assert np.std(found[1] - far) < 0.01 * far.std()
     assert found[2][:12_000].std() < 0.02 * far[:12_000].std()
     assert found[2][-12_000:].std() == pytest.approx(near[-12_000:].std(), rel=0.05)
