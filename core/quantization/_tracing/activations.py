@@ -13,7 +13,7 @@ from jax.core import Tracer
 from ..audit import site_of
 from ..granularity import CHANNEL
 from ..policy import Policy, matches_path
-from ..quantizer import Params, Quantizer
+from ..quantizer import ACTIVATION_LIMIT, Params, Quantizer
 from .layouts import Layout, elements
 from .products import Use
 from .stored import Stored
@@ -113,7 +113,7 @@ def calibrate(
             return notes
         (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
         place = _layer(layouts[use.name], use) if layers[use.name] else ...
-        needed = site.quantizer.init(jnp.where(finite, use.x, 0))
+        needed = site.quantizer.measure(jnp.where(finite, use.x, 0))
         wider = {key: x.at[place].set(_wider(x[place], needed[key])) for key, x in before.items()}
         return notes | {site.name: (wider, is_finite & finite.all())}
 
@@ -132,6 +132,10 @@ def calibrate(
     clips = {site: notes[site][0] for site in initial}
     for site in (sites[name].name for name, stack in layers.items() if stack):
         clips[site] = jax.tree.map(_fill_unseen, clips[site])
+    # Only now, since the zeros of one product, such as a first hidden state, must widen nothing.
+    for site in sites.values():
+        if site.quantizer is not None and site.name in clips:
+            clips[site.name] = site.quantizer.widen_empty(clips[site.name], ACTIVATION_LIMIT)
     return clips
 
 
