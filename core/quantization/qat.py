@@ -18,7 +18,7 @@ A policy that learns clipping thresholds ("clips") needs explicit state instead:
 
 import dataclasses
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, Protocol, TypeVar, overload
 
 import jax
@@ -44,7 +44,7 @@ LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # 
 
 
 @dataclasses.dataclass(frozen=True)
-class QuantizedNetwork(Sequence[Callable[..., Any]]):
+class QuantizedNetwork:
     """The result of `quantize` for a function. Call it like the original function.
 
     If the policy learns clipping thresholds, use the three fields instead, which take and return
@@ -76,26 +76,8 @@ class QuantizedNetwork(Sequence[Callable[..., Any]]):
 
     def __repr__(self) -> str:
         if not isinstance(quantized := getattr(self.apply, "__self__", None), QuantizedFunction):
-            return f"QuantizedNetwork{self[:]}"
+            return f"QuantizedNetwork{self.init, self.apply, self.deploy}"
         return f"quantize({quantized.function!r}, {quantized.plan.describe_bits()!r})"
-
-    # It acts like the NamedTuple of earlier releases. `jax.jit` does not accept a callable tuple.
-    _fields: ClassVar[tuple[str, ...]] = ("init", "apply", "deploy")
-
-    def __getitem__(self, index: Any) -> Any:
-        return (self.init, self.apply, self.deploy)[index]
-
-    def __iter__(self) -> Iterator[Callable[..., Any]]:
-        return iter(self[:])
-
-    def __len__(self) -> int:
-        return len(self._fields)
-
-    def _asdict(self) -> dict[str, Callable[..., Any]]:
-        return dict(zip(self._fields, self, strict=True))
-
-    def _replace(self, **changes: Callable[..., Any]) -> "QuantizedNetwork":
-        return dataclasses.replace(self, **changes)
 
 
 class _DataclassModule(Protocol):

@@ -38,12 +38,9 @@ def test_a_network_is_called_as_its_function_is():
     assert not np.allclose(found, autoencoder(params, X, True), atol=1e-2)
 
 
-def test_a_network_serves_as_a_named_tuple():
-    network = gossamer.quantize(dense)
-    init, apply, deploy = network
-    assert network._asdict() == {"init": init, "apply": apply, "deploy": deploy}
-    assert network._replace(init=dense)[:2] == (dense, network[1])
-    assert pickle.loads(pickle.dumps(gossamer.quantize(np.dot)))._fields == network._fields
+def test_a_network_can_be_pickled_but_not_quantized_again():
+    network = pickle.loads(pickle.dumps(gossamer.quantize(np.dot)))
+    assert repr(network).startswith(f"quantize({np.dot!r}")
     with pytest.raises(TypeError, match="quantized already"):
         gossamer.quantize(network)
 
