@@ -15,7 +15,7 @@ from ..core.quantization._tracing.reader import is_stored
 from ..core.quantization._tracing.stored import Stored, all_numbers
 from ..core.quantization._tracing.traced import is_weight
 from ..core.quantization._tracing.trainable import is_trainable
-from ..core.quantization.modules import linen_variables
+from ..core.quantization.modules import equinox_modules, linen_variables
 from ..core.quantization.modules.frameworks import (
     ModuleFunction,
     as_function,
@@ -85,7 +85,8 @@ def assert_same_model(
     with jax.default_matmul_precision("highest"):
         first_arrays = _take_arrays(quantized)
         actual = _observe(run, quantized, variables)  # the first call decides what is rounded
-        small = pack_model(quantized, variables)
+        # `run` may drop the updates of statistics, which packing refuses in training mode.
+        small = pack_model(_in_inference_mode(quantized), variables)
         rounded = _unpack_weights(small, is_of_linen=_is_of_linen(plain))
         merged = _find_merging_changes(quantized, variables)
         # The float model adds its adapters itself, so its base weights must be without them.
@@ -150,6 +151,13 @@ def _is_of_linen(model: Any) -> bool:
 
 def _is_module(model: Any) -> bool:
     return _is_of_linen(model) or isinstance(as_function(model), ModuleFunction)
+
+
+def _in_inference_mode(model: Any) -> Any:
+    """Returns a copy of an NNX module in inference mode; any other model as it is."""
+    function = as_function(model)
+    is_nnx = isinstance(function, ModuleFunction) and function.library is not equinox_modules
+    return function.library.for_inference(model) if is_nnx else model
 
 
 def _take_arrays(model: Any) -> dict[str, Any]:

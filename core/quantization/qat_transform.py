@@ -32,6 +32,7 @@ from ..replicas import branches, chain_order, in_place, outer_loop, stacks
 from ._tracing.lora import merge as merge_adapters
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
+from ._tracing.traced import Traced
 from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .dequantization import as_floats, warn_of_split_groups
 from .policy import Policy, low_bits
@@ -234,6 +235,10 @@ class Rounding:
             return leaf.astype(like.dtype)
 
         return jax.tree.map(restore, self._like, params)
+
+    def list_read_shapes(self) -> list[tuple[int, ...]]:
+        """Lists the shapes of the arrays besides the parameters on which the function depends."""
+        return Traced(self.function, self._like, self._inputs, {}).list_read_shapes()
 
     def log_unseen_arrays(self) -> None:
         """Logs if the function closes over arrays; they may be stale, or mere constants."""

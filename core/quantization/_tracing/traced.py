@@ -10,6 +10,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 from jax.core import Tracer
+from jax.interpreters import partial_eval
 
 from ...jax_tools.jaxprs import open_jaxpr
 from ..native.packed_codes import PackedCodes
@@ -187,6 +188,14 @@ class Traced:
         _, constants = open_jaxpr(self._program.jaxpr)
         arrays = [x for x in constants if isinstance(x, jax.Array) and id(x) not in self._input_ids]
         return [x.shape for x in arrays if jnp.issubdtype(x.dtype, jnp.floating)]
+
+    def list_read_shapes(self) -> list[tuple[int, ...]]:
+        """Lists the shapes of the inputs and constants on which the function's results depend."""
+        jaxpr, _ = open_jaxpr(self._program.jaxpr)
+        needed, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars), instantiate=True)
+        read = {id(x) for equation in needed.eqns for x in equation.invars}
+        others = [*jaxpr.constvars, *jaxpr.invars[len(self._program.names) :]]
+        return [getattr(x.aval, "shape", ()) for x in others if id(x) in read]
 
     def calibrate(self) -> Clips:
         """Returns the clips of weights and of activations."""

@@ -68,6 +68,16 @@ def for_inference(module: Any) -> Any:
     return copy_in_float(module, dict.fromkeys(flags, True))
 
 
+def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
+    """See `Library.list_training_norms`."""
+    layers, norms = _equinox().nn, []
+    for path, layer in _list_modules(module):
+        if isinstance(layer, layers.BatchNorm) and not layer.inference and state is not None:
+            indices = [x for _, x in _list_parts(layer) if isinstance(x, layers.StateIndex)]
+            norms.append(marks.Norm(path, jax.tree.leaves([*map(state.get, indices)]), None))
+    return norms
+
+
 def mark(
     module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool, path: str = ""
 ) -> Any:

@@ -50,6 +50,15 @@ def find_mark(module: Any, from_above: Mark | None) -> Mark | None:
     return vars(module).get(MARK) or (from_above and dataclasses.replace(from_above, is_added=True))
 
 
+@dataclasses.dataclass(frozen=True)
+class Norm:
+    """A batch normalization layer of a module."""
+
+    path: str
+    statistics: list[jax.Array]  # its running statistics
+    is_updated: bool | None  # by any call of the quantized module; None if no call was seen
+
+
 class Library(Protocol):
     """What is needed of a library whose modules hold their own arrays; all are by path."""
 
@@ -71,6 +80,10 @@ class Library(Protocol):
 
     def for_inference(self, module: Any) -> Any:
         """Returns a copy without dropout, whose normalizations use their running statistics."""
+        ...
+
+    def list_training_norms(self, module: Any, state: Any) -> list[Norm]:
+        """Lists the batch normalization layers that `for_inference` changes."""
         ...
 
     def mark(self, module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) -> Any:

@@ -137,6 +137,18 @@ def for_inference(module: Any) -> Any:
     return copy
 
 
+def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
+    """See `Library.list_training_norms`."""
+    del state
+    norms = []
+    for layer, path, own_mark, *_ in _walk(_Place(module)):
+        if isinstance(layer, nnx.BatchNorm) and layer.use_running_average is False:
+            statistics = [layer.mean.get_raw_value(), layer.var.get_raw_value()]
+            recorded = own_mark and own_mark.plan.updates_statistic.get(own_mark.below("mean").path)
+            norms.append(marks.Norm(path, statistics, recorded))
+    return norms
+
+
 def mark(module: Any, plan: Plan, clips: Mapping[str, Params], *, is_new: bool) -> Any:
     """See `Library.mark`."""
     places = [*_walk(_Place(module, mark=Mark(plan)))]
@@ -261,7 +273,24 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
             if isinstance(node, nnx.Variable) and (path := call.find_origin(node.get_raw_value())):
                 object.__setattr__(node, "_raw_value", variables[path].get_raw_value())
 
-    return marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
+    statistics = {path: x for path, x in variables.items() if isinstance(x, nnx.BatchStat)}
+    before = {path: x.get_raw_value() for path, x in statistics.items()}
+    outputs = marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
+    _record_updates(
+        module, {path: x.get_raw_value() is not before[path] for path, x in statistics.items()}
+    )
+    return outputs
+
+
+def _record_updates(module: Any, is_updated: Mapping[str, bool]) -> None:
+    """Notes which statistics a call has updated, since its caller may drop the new values."""
+    if (own := vars(module).get(MARK)) is None:
+        return
+    known = dict(own.plan.updates_statistic)
+    for key, is_new in is_updated.items():
+        path = marks.extend(own.path, key)
+        known[path] = is_new or known.get(path, False)
+    own.plan.updates_statistic = known
 
 
 @contextlib.contextmanager

@@ -1,6 +1,8 @@
 """Checks the batch normalization statistics that `pack_model` saves beside the weights.
 
-The statistics are known only by their names, so these checks log, and never raise.
+Packing switches the layers of an NNX or Equinox module to their running statistics, so it refuses
+statistics that are missing, or whose updates were lost. Elsewhere the caller chooses the mode, and
+the statistics are known only by their names, so those checks only log.
 """
 
 from collections.abc import Iterator
@@ -12,6 +14,55 @@ from ...guards import user_warnings
 from ...jax_tools.trees import named_leaves
 from .._tracing.recipes import abridge
 from .._tracing.traced import is_weight
+from ..modules import equinox_modules, marks
+from ..modules.frameworks import ModuleFunction
+from ..qat_transform import Rounding
+
+
+def check_has_state(function: ModuleFunction) -> None:
+    """Refuses a stateful Equinox module without its state."""
+    is_left_out = function.library is equinox_modules and function.state is None
+    if is_left_out and equinox_modules.has_state(function.module):
+        raise ValueError(
+            "the module keeps its statistics in an `equinox.nn.State`, which was not passed, so "
+            "the packed model would lack them. Use `pack_model(model, state)`."
+        )
+
+
+def check_were_kept(
+    function: ModuleFunction, params: dict[str, Any], rounding: Rounding | None
+) -> None:
+    """Refuses layers that were trained on batch statistics, but have initial running statistics.
+
+    Args:
+        function: the module, in the mode in which it was passed.
+        params: its trained arrays, by path.
+        rounding: the record of the `straight_through` optimizer that trained them, if any.
+    """
+
+    def has_used_batch_statistics(norm: marks.Norm) -> bool:
+        if norm.is_updated is not None:
+            return norm.is_updated
+        # The bias of an unused layer stays constant, even with weight decay.
+        bias = params.get(marks.extend(norm.path, "bias"))
+        if bias is None or bias.min() == bias.max():
+            return False
+        # A call can override the layer's mode, and then reads statistics shaped like the bias.
+        return rounding is None or bias.shape not in rounding.list_read_shapes()
+
+    lost = [
+        norm.path
+        for norm in function.library.list_training_norms(function.module, function.state)
+        if all(map(_is_initial, norm.statistics)) and has_used_batch_statistics(norm)
+    ]
+    if lost:
+        raise ValueError(
+            f"the running statistics of {abridge(lost)} were never updated, although training used "
+            "the statistics of each batch, so the packed model would give other outputs. For NNX, "
+            "call `nnx.update(model, state)` with the `nnx.BatchStat` variables of your training "
+            "step; for Equinox, pass its last `State`. If the step dropped them, first run the "
+            "model on some batches in training mode."
+        )
 
 
 def log_extra_axis(params: Any) -> None:
@@ -48,6 +99,11 @@ def log_if_initial(params: Any) -> None:
             f"{abridge(initial)}. If you trained the state from `nnx.split`, first call "
             "`nnx.update(model, state)`. For Linen, pass the trained `batch_stats` as `variables`."
         )
+
+
+def _is_initial(statistic: Any) -> bool:
+    """Tells whether a mean, a variance or a counter is all zeros or all ones, as it starts."""
+    return bool(jnp.all(statistic == 0) | jnp.all(statistic == 1))
 
 
 def _list_statistics(arrays: dict[str, Any]) -> Iterator[tuple[str, str]]:

@@ -6,7 +6,6 @@ from typing import Any, TypeVar, overload
 import jax
 import jax.numpy as jnp
 
-from ...guards import user_warnings
 from ...jax_tools.trees import join, named_leaves
 from ...replicas.copies import average_copies
 from .. import qat_transform
@@ -131,6 +130,10 @@ def pack_model(
         runs in inference mode. If `model` is itself a `PretrainedNetwork`, the result has the same
         class as `model`.
 
+    Raises:
+        ValueError: if an NNX or Equinox module was trained with batch normalization, but its
+            running statistics were never updated, or its ``State`` is not passed.
+
     Example:
         >>> import flax.linen as nn
         >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
@@ -150,6 +153,7 @@ def pack_model(
         )
     if (of_layers := _pack_layers(model, params, clips)) is not None:
         return of_layers
+    has_packed_params = is_network or has_weights(params)
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
 
@@ -166,6 +170,10 @@ def pack_model(
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
         params = average_copies(params)  # such as batch statistics
+    if isinstance(function, ModuleFunction) and (module is not None or not has_packed_params):
+        batch_statistics.check_has_state(function)
+        batch_statistics.check_were_kept(function, params, rounding)
+    if module is not None:
         batch_statistics.log_if_initial(params)
     batch_statistics.log_extra_axis(params)
     if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
@@ -320,11 +328,6 @@ def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any,
         raise ValueError(
             "`params` cannot be used with an NNX or Equinox module, which stores its weights "
             "itself. Update the module with the trained weights, and omit `params`."
-        )
-    elif function.library is equinox_modules and equinox_modules.has_state(function.module):
-        user_warnings.warn(
-            "The module keeps its statistics in an `equinox.nn.State` that was not passed, so they "
-            "will be missing from the saved file. Use `pack_model(model, state)`."
         )
     found = function.library.find_weights(function.module)
     trained = plan.attach_roundings(found)

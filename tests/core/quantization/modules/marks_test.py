@@ -265,7 +265,7 @@ def test_the_file_has_the_state_of_equinox(tmp_path):
     with pytest.raises(ValueError, match="method="):
         model.init(X[0], fresh)
     _, state = run(model, fresh)
-    with pytest.warns(UserWarning, match=r"pack_model\(model, state\)"):
+    with pytest.raises(ValueError, match=r"pack_model\(model, state\)"):
         gossamer.pack_model(model)
     gossamer.pack_model(model, state).save(path)
     with pytest.raises(ValueError, match="statistics too"):
