@@ -13,8 +13,12 @@ import numpy as np
 
 from ..core import quantization
 from ..core.quantization.files import packing
+from ..core.quantization.files.policy_description import name_policy
+from ..core.quantization.files.policy_names import CUSTOM
 from ..core.quantization.modules import marks
-from .config import hybrid_folder, private_paths
+from ..core.quantization.policy import Policy
+from ..core.quantization.sites import split_clips
+from .config import hybrid_folder, packed_language_model, packed_recognizer, private_paths
 from .config.run import DataConfig, SpeechConfig
 from .corpora.corpus import Corpus
 from .decoding import hybrid, language_model, recognizer, recognizer_folder
@@ -23,7 +27,6 @@ from .deployment import hybrid_export
 from .features.mel import Normalization
 from .networks.acoustic_model import AcousticModel
 from .networks.language_model import LanguageModel
-from .networks.policies import policy_name
 from .networks.transducer import Transducer
 from .runtime import shape_checks, trunk
 from .text import Vocabulary
@@ -33,13 +36,13 @@ _Model = Transducer | AcousticModel | LanguageModel
 
 @dataclasses.dataclass(frozen=True)
 class TrainableModel:
-    """A stored recognizer as a Flax module with float variables, and the inputs that it expects."""
+    """A stored speech model as a Flax module with float variables, and what its inputs are."""
 
     model: Any  # the module; for a quantized file, as `gossamer.quantize` returns it
     variables: Any
     vocabulary: Vocabulary | None  # for `open_data`; a hybrid has none
-    sample_rate: int  # Hz, for `open_data` and the features
-    normalization: str  # for the features and `save`
+    sample_rate: int | None  # Hz, for `open_data` and the features; a language model has none
+    normalization: str | None  # for the features and `save`; a language model has none
 
 
 def save(
@@ -61,7 +64,7 @@ def save(
         path: the file, in a folder that exists. An `AcousticModel` is saved as a folder.
         model: a `Transducer`, an `AcousticModel`, or a `LanguageModel` for the options
             `language_model` and `source_model` of `load`. It is float, or quantized by a named
-            policy, as in ``gossamer.quantize(model, "int4_bac")``.
+            policy or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
         variables: the model's variables, of one replica; see `gossamer.average`.
         corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
             language, and the rule by which it was split.
@@ -92,7 +95,7 @@ def save(
         raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
     vocabulary = corpus.vocabulary
     _check_outputs(model, vocabulary, decoder)
-    policy = policy_name(model.policy)
+    policy = model.policy
     _check_shapes(model, variables)
     if policy is None:
         _check_fits_half_precision(variables)
@@ -110,9 +113,10 @@ def save(
         trained = hybrid.Hybrid(model.config, data, *states, variables, policy)
         hybrid_export.save(path, trained, decoder)
         return
-    config = SpeechConfig(data=data, model=model.config, quantize=policy)
+    name: Any = name_policy(model)
+    config = SpeechConfig(data=data, model=model.config, quantize=None if name == CUSTOM else name)
     shared = private_paths.hide_transducer(config)
-    recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables))
+    recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables, policy))
 
 
 def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
@@ -138,44 +142,60 @@ def _describe_data(corpus: Corpus) -> DataConfig:
     return corpus.data_config or unknown
 
 
-def load_trainable(model: str | os.PathLike[str]) -> TrainableModel:
-    """Loads a transducer or a DBLSTM to train it further in your own loop.
+def load_trainable(
+    model: str | os.PathLike[str], *, policy: Policy | None = None
+) -> TrainableModel:
+    """Loads a transducer, a DBLSTM or a language model, to train it further in your own loop.
 
-    A quantized file gives a quantized module, whose float weights start at the stored values. SAWB
-    derives its clipping thresholds from these again, so the outputs change by a few percent.
+    A quantized file gives a quantized module with the file's outputs. Its float weights start at
+    the stored values, and keep their stored scales in training. To derive the scales and all other
+    clipping thresholds anew, call the module's ``from_float(variables, *inputs)``.
 
     Args:
         model: a bundled recognizer ("prompts", "english-transducer", "hybrid"), a run folder of
-            `gossamer train transducer` or `gossamer train hybrid`, or the output of `save`.
+            `gossamer train transducer`, `hybrid` or `language-model`, or the output of `save`.
+        policy: the policy that the model was saved with. Only a quantizer of your own needs it, for
+            activations or to derive its scales anew, since a file holds no code.
 
     Returns:
         The `model` and its `variables`, with the `vocabulary`, `sample_rate` and `normalization`
         of its training. Pass a transducer's ``config.trunk`` to `batches` as `frozen_encoder`.
 
     Raises:
-        ValueError: if there is no such recognizer.
+        ValueError: if there is no such model, or `policy` is not its policy.
 
     Example:
         >>> trained = gossamer.speech.load_trainable("prompts")
         >>> corpus = gossamer.speech.open_data("prompts", vocabulary=trained.vocabulary)
         >>> state = optax.adamw(1e-4).init(trained.variables)
     """
-    if (folder := hybrid_folder.find(os.fspath(model))) is None:
-        stored = recognizer_folder.find_recognizer(os.fspath(model))
-        vocabulary, data, policy = stored.vocabulary, stored.config.data, stored.config.quantize
-    else:
-        stored = hybrid.read_run(folder)
-        vocabulary, data, policy = None, stored.data, stored.quantize
+    stored, vocabulary, data = _read(os.fspath(model), policy)
+    module, variables = stored.model, stored.params
+    if policy is not None and policy != module.policy:
+        raise ValueError(f"{model} was saved with another policy than `policy`; leave it out.")
+    if module.policy is not None:
+        variables = jax.jit(module.from_float)(split_clips(variables))
+    if data is None:
+        return TrainableModel(module, variables, vocabulary, None, None)
+    return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
+
+
+def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
+    """Returns a packed model of any kind, with its labels and data options if it has them."""
+    if (folder := hybrid_folder.find(model)) is not None:
+        stored = hybrid.read_run(folder, policy)
         if stored.config.encoder != "lstm":
             raise ValueError(
                 f"{model} has Whisper's encoder, and is no DBLSTM; train it further with "
                 f"`gossamer train hybrid --model {model}`."
             )
-    module, variables = stored.model.copy(policy=None), stored.params
-    if policy is not None:
-        module = quantization.quantize(module, policy)
-        variables = jax.jit(module.from_float)(variables)
-    return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
+        return stored, None, stored.data
+    if packing.read_format(packed_language_model.find(model)) in packed_language_model.FORMATS:
+        stored = language_model.load(model, policy)
+        return stored, stored.vocabulary, None
+    is_file = packing.read_format(model) in packed_recognizer.FORMATS
+    stored = recognizer.load(model, policy) if is_file else recognizer_folder.find_recognizer(model)
+    return stored, stored.vocabulary, stored.config.data
 
 
 def _check_shapes(model: _Model, variables: Any) -> None:

@@ -21,7 +21,6 @@ from gossamer import speech, vision
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
-from gossamer.speech.networks.bound_aware import LayerwisePolicy
 from gossamer.vision.models.catalog import CATALOG
 
 from . import reference_layers
@@ -177,7 +176,7 @@ def replace_speech_layers(policy, variables):
         paddings = inputs[1] if inputs[1:] else jnp.zeros(x.shape[:2])
         quantize_hidden = functools.partial(quantize, "hidden")
         hidden = reference_layers.lstm(layer.variables["params"], x, paddings, quantize_hidden)
-        shares_codes = policy is not LEARNED and not isinstance(policy, LayerwisePolicy)
+        shares_codes = policy is not LEARNED and policy.shares_codes
         has_codes[0] = shares_codes and layer.returns_codes
         return jnp.concatenate(quantize_hidden(hidden) if has_codes[0] else hidden, axis=-1), None
 

@@ -17,6 +17,7 @@ import onnx
 from onnxruntime import quantization
 
 from ...core.jax_tools import trees
+from ...core.quantization.files import policy_description
 from ...core.quantization.files.packed_file import Coded
 from ...core.quantization.files.packing import leaves_by_name
 from ...core.quantization.policy import is_quantized
@@ -24,10 +25,10 @@ from ...core.quantization.sites import deploy_variables
 from ...speech.deployment import networks as onnx_graphs
 from ...speech.networks.calibration import draw_variables
 from ...speech.networks.language_model import LanguageModel
-from ...speech.networks.policies import named_policy
+from ...speech.networks.policies import with_policy
 from ...speech.networks.transducer import Transducer
 from ...speech.runtime import packed_transducer
-from ...speech.runtime.array_layers import ArrayNetwork, Layers
+from ...speech.runtime.array_layers import ArrayNetwork, Layers, read_layers
 from ...speech.transcriber.networks import Network, Runnable
 from . import peers
 
@@ -56,16 +57,21 @@ class Model(NamedTuple):
         items = self.variables.items()
         return trees.nest({path: x.numbers if isinstance(x, Coded) else x for path, x in items})
 
+    def layers(self) -> Layers:
+        """Returns the layers in NumPy, as they would be read from a file."""
+        header = policy_description.make_header(with_policy(self.module, POLICY), self.dequantize())
+        return read_layers("drawn", "model", header, POLICY, self.variables)
+
 
 def draw_model(module: Transducer | LanguageModel) -> Model:
     """Draws the variables that a model file under `POLICY` would hold."""
     inputs = [jax.ShapeDtypeStruct((1, 2), np.int32)]
     if isinstance(module, Transducer):
         inputs[:0] = [jax.ShapeDtypeStruct(x, np.float32) for x in ((1, 8, FEATURES), (1, 8))]
-    policy = named_policy(POLICY)
+    quantized = with_policy(module, POLICY)
 
     def deploy(key: jax.Array) -> Any:
-        return deploy_variables(policy, draw_variables(module.copy(policy=policy), key, *inputs))
+        return deploy_variables(quantized.policy, draw_variables(quantized, key, *inputs))
 
     generator, variables = np.random.default_rng(0), {}
     for path, leaf in leaves_by_name(jax.eval_shape(deploy, jax.random.key(0))).items():
@@ -85,7 +91,7 @@ def draw_model(module: Transducer | LanguageModel) -> Model:
 def in_gossamer(models: dict[str, Model]) -> Networks:
     """Builds the networks as `gossamer transcribe` runs them: 4-bit weights and activations."""
     return {
-        name: build(Layers(models[owner].variables, POLICY), models[owner].module.config)
+        name: build(models[owner].layers(), models[owner].module.config)
         for name, (owner, build, _) in _PARTS.items()
     }
 

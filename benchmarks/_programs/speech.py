@@ -41,7 +41,7 @@ def _texts(key: jax.Array) -> dict[str, jax.Array]:
 
 def _transducer(n: int, policy: PolicyName | None = None, **options: Any) -> Program:
     config = SpeechConfig(model=_SIZES, optimizer=OptimizerConfig(**options))
-    model = Transducer(_SIZES, LABELS, policies.named_policy(policy))
+    model = policies.with_policy(Transducer(_SIZES, LABELS), policy)
     return step(
         recipe.loss_function(config, model),
         lambda key: (initial_parameters(model, seed=0), _sound(key) | _texts(key)),

@@ -24,12 +24,11 @@ import optax
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.guards.resources import count_cores
-from gossamer.core.quantization.sites import quantize_variables
 from gossamer.core.training import host_memory
 from gossamer.speech.config.hybrid import PRESETS, AcousticModelConfig
 from gossamer.speech.networks.acoustic_model import AcousticModel
 from gossamer.speech.networks.calibration import calibrate
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import with_policy
 
 FEATURES, RATE = 240, 1e-3
 
@@ -88,7 +87,7 @@ def build_ours(
     config: AcousticModelConfig, pdfs: int, policy: Any, params: Any, inputs, targets
 ) -> tuple[Callable, float, float]:
     """A step that goes on from its last one, the seconds to compile it, and the first loss."""
-    model = AcousticModel(config, pdfs, named_policy(policy))
+    model = with_policy(AcousticModel(config, pdfs), policy)
     variables = params
     paddings = jnp.zeros(targets.shape)
     if policy is not None:
@@ -104,9 +103,7 @@ def build_ours(
     apply: Callable[..., Any] = model.apply
 
     def loss(variables, inputs, targets):
-        logits = apply(
-            quantize_variables(model.policy, variables), inputs, paddings, deterministic=False
-        )
+        logits = apply(variables, inputs, paddings, deterministic=False)
         return jnp.mean(optax.softmax_cross_entropy_with_integer_labels(logits, targets))
 
     @functools.partial(jax.jit, donate_argnums=(0, 1))

@@ -27,7 +27,7 @@ from gossamer.speech.decoding import hybrid, word_search
 from gossamer.speech.features.front_end import WHISPER, recognizer_inputs
 from gossamer.speech.jobs import evaluation
 from gossamer.speech.networks.calibration import calibrate
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import TRANSFORMER_POLICIES
 from gossamer.speech.runtime import packed_hybrid
 
 SECONDS = 10  # of each recording that calibrates, without padding
@@ -74,13 +74,12 @@ def variants(data: corpus.Corpus) -> Iterator[tuple[str, hybrid.Hybrid]]:
         return recognizer_inputs(source.data, batch["row"], 0 * batch["row"], WHISPER)
 
     for name, parts in ROWS:
-        whole = named_policy(name, "transformer")
-        assert whole is not None
+        whole = TRANSFORMER_POLICIES[name]
         policy = dataclasses.replace(whole, **{part: () for part in BOTH if part not in parts})
         batches = ({"row": row} for row in rows)
         clips = calibrate(source.model.copy(policy=policy), params, batches, read)
         variables = deploy_variables(policy, {"params": params, "clips": clips})
-        yield f"{name}, {' and '.join(parts)}", source._replace(params=variables, quantize=name)
+        yield f"{name}, {' and '.join(parts)}", source._replace(params=variables, quantize=policy)
 
 
 def zeros(model: hybrid.Hybrid) -> float:

@@ -147,10 +147,11 @@ def quantize(
     Args:
         function: a Flax Linen, Flax NNX or Equinox module, or a function ``(params, *inputs)``.
         policy: the rules that assign quantizers to parameters, by path, and to their input
-            activations. Defaults to `low_bits` with the next three arguments, which cannot be
-            combined with `policy`. `speech.Transducer`, `speech.AcousticModel` and
-            `speech.LanguageModel` also accept the name of one of the papers' policies, such as
-            "int4_bac"; their `named_policies` lists all names.
+            activations. Defaults to `low_bits` with the next three arguments. The papers' speech
+            models and the networks of `vision.create` also accept a name from their
+            `named_policies`, such as "int4_bac", or a copy of such a policy that
+            ``dataclasses.replace`` has edited. The next three arguments edit these policies too,
+            and cannot be combined with any other.
         weight_bits: the bit width of weights: 2, 3, 4 (the default) or 8.
         activation_bits: the bit width of activations: 2, 3, 4, 8 (the default), or 32 to leave them
             in float. Layers with 8-bit weights use at least 8-bit activations.
@@ -189,22 +190,20 @@ def quantize(
     """
     options = {"weight_bits": weight_bits, "activation_bits": activation_bits, "keep": keep}
     given: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
-    is_name = isinstance(policy, str) and bool(named_policies.list_policies(function))
+    if (module := named_policies.quantize(function, policy, **given)) is not None:
+        return module
     if policy is None:
         policy = low_bits(**given)
-    elif not isinstance(policy, Policy) and not is_name:
+    elif not isinstance(policy, Policy):
         raise TypeError(
             f"`policy` must be a `Policy`, got {policy!r}. To set the bit width, use the keyword "
-            "argument `weight_bits=`. Only gossamer's speech models have named policies."
+            "argument `weight_bits=`. Only gossamer's speech and image models have named policies."
         )
     elif given:
         raise ValueError(
             f"cannot pass both `policy` and `{next(iter(given))}`, which only configures the "
-            "default policy. Remove one of the two arguments."
+            "default policy and the named ones. Remove one of the two arguments."
         )
-    if (module := named_policies.quantize(function, policy)) is not None:
-        return module
-    assert isinstance(policy, Policy)
     edition = find_edition(release)
     plan = Plan(policy, sites, edition=edition)
     plan.choose_lora(lora)

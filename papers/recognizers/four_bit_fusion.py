@@ -17,14 +17,14 @@ import numpy as np
 
 from ...core.quantization import sawb_plus
 from ...core.quantization.files.model_size import compression_report
-from ...core.quantization.sites import quantize_variables
+from ...core.quantization.sites import deploy_variables
 from ...speech.config import language_model, transducer
 from ...speech.config.run import PolicyName
 from ...speech.decoding import density_ratio
 from ...speech.decoding.fusion import FusedModels
 from ...speech.networks.calibration import draw_variables
 from ...speech.networks.language_model import LanguageModel
-from ...speech.networks.policies import named_policy
+from ...speech.networks.policies import named_policy, with_policy
 from ...speech.networks.transducer import Transducer
 from .. import claims, figures
 from ..claims import Claim, Control, over_seeds
@@ -139,16 +139,16 @@ def _language_model(
 
 def _ratio_of_sizes() -> float:
     """Returns bytes in float over bytes in four bits, for the presets of the three networks."""
-    policy = named_policy("int4_paper")
     labels = jax.ShapeDtypeStruct((1, 2), np.int32)
     frames = [jax.ShapeDtypeStruct(shape, np.float32) for shape in ((1, 8, 240), (1, 8))]
 
     def quantize_all(key: jax.Array) -> list[Any]:
-        network = Transducer(transducer.PRESETS["paper"], _PAPERS_LABELS, policy)
+        network = with_policy(Transducer(transducer.PRESETS["paper"], _PAPERS_LABELS), "int4_paper")
         drawn = [draw_variables(network, key, *frames, labels)]
         for config in language_model.PRESETS.values():
-            drawn.append(draw_variables(LanguageModel(config, _PAPERS_LABELS, policy), key, labels))
-        return [quantize_variables(policy, variables)["params"] for variables in drawn]
+            text_model = with_policy(LanguageModel(config, _PAPERS_LABELS), "int4_paper")
+            drawn.append(draw_variables(text_model, key, labels))
+        return [deploy_variables(network.policy, variables)["params"] for variables in drawn]
 
     # Shapes and types suffice, so no weights are drawn.
     return compression_report(jax.eval_shape(quantize_all, jax.random.key(0))).ratio

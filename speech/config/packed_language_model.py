@@ -10,7 +10,6 @@ import cattrs
 
 from ..text import Pieces, Vocabulary
 from .language_model import LanguageModelConfig
-from .run import PolicyName
 
 PACKED = "language_model.safetensors"  # file name in a run folder
 FORMAT = "gossamer-language-model-2"
@@ -24,7 +23,7 @@ class Header(NamedTuple):
 
     config: LanguageModelConfig
     vocabulary: Vocabulary
-    quantize: PolicyName | None
+    quantize: str | None  # the name of the policy
 
 
 def find(path: str | os.PathLike) -> Path:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import cattrs
 
+from ...core.quantization.files.policy_names import CUSTOM
 from ..text import Vocabulary
 from .bundled import PACKED as PACKED
 from .bundled import shipped as shipped
@@ -39,9 +40,12 @@ def run_file(folder: str | Path) -> Path:
 
 
 def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
-    """Parses the configuration and vocabulary from a file header."""
+    """Parses the configuration and vocabulary; the former does not name an edited policy."""
+    stored = upgrade_config(json.loads(header["config"]))
+    if stored.get("quantize") == CUSTOM:
+        stored = stored | {"quantize": None}
     return (
-        cattrs.structure(upgrade_config(json.loads(header["config"])), SpeechConfig),
+        cattrs.structure(stored, SpeechConfig),
         Vocabulary(tuple(json.loads(header["vocabulary"]))),
     )
 

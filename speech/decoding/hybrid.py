@@ -17,7 +17,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.quantization.files import packing
+from ...core.quantization.files import packing, policy_description
+from ...core.quantization.policy import Policy
 from ..audio import waveform_batches
 from ..config import private_paths
 from ..config.hybrid import AcousticModelConfig
@@ -48,7 +49,7 @@ class Hybrid(NamedTuple):
     tying: Tying
     log_priors: np.ndarray  # [pdfs] float32
     params: Any  # variables of the acoustic model: float32, or codes and clips if quantized
-    quantize: PolicyName | None = None
+    quantize: PolicyName | Policy | None = None
 
     @property
     def model(self) -> Network:
@@ -161,26 +162,33 @@ def save(path: str | os.PathLike, hybrid: Hybrid) -> None:
         "format": FORMAT if hybrid.config.encoder == "lstm" else WHISPER_FORMAT,
         "config": json.dumps(cattrs.unstructure(hybrid.config)),
         "data": json.dumps(cattrs.unstructure(hybrid.data)),
-        "quantize": json.dumps(hybrid.quantize),
+        "quantize": json.dumps(policy_description.name_policy(hybrid.model)),
         "tying": json.dumps(hybrid.tying.to_json()),
         "log_priors": json.dumps([round(float(prior), 6) for prior in hybrid.log_priors]),
+        **policy_description.make_header(hybrid.model, hybrid.params),
     }
     packing.write(path, hybrid.params, header)
 
 
-def load(path: str | os.PathLike) -> Hybrid:
-    """Loads a packed hybrid; raises `ValueError` if the file is not one of this version."""
+def load(path: str | os.PathLike, policy: Policy | None = None) -> Hybrid:
+    """Loads a packed hybrid; raises `ValueError` if the file is not one of this version.
+
+    `policy` supplies a user's quantizers, see `policy_description.read_policy`.
+    """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
         fields = read_header(header)
         fields["data"] = private_paths.restore_data(fields["data"], path)
         check_variables(packing.leaves_by_name(params), fields)
-        return Hybrid(params=params, **fields)
+        named = acoustic.network(fields["config"], fields["tying"].num_pdfs).named_policies
+        name = fields.pop("quantize")
+        quantize = policy_description.read_policy(header, name, params, named, policy)
+        return Hybrid(params=params, quantize=quantize, **fields)
 
     return packing.read(path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY, build)
 
 
-def read_run(folder: str | Path) -> Hybrid:
+def read_run(folder: str | Path, policy: Policy | None = None) -> Hybrid:
     """Loads the packed hybrid of a finished run; raises `ValueError` if there is none."""
     path = Path(folder) / PACKED
     if not path.exists():
@@ -188,7 +196,7 @@ def read_run(folder: str | Path) -> Hybrid:
             f"{folder}: no {PACKED} there; `gossamer train hybrid --run {folder}` writes it at its "
             "end."
         )
-    return load(path)
+    return load(path, policy)
 
 
 def _run(hybrid: Hybrid, waveforms: Sequence[np.ndarray]) -> tuple[np.ndarray, np.ndarray]:

@@ -6,12 +6,13 @@ from typing import Any, NamedTuple
 
 import cattrs
 
-from ...core.quantization.files import packing
+from ...core.quantization.files import packing, policy_description
+from ...core.quantization.policy import Policy
 from ..config.language_model import LanguageModelConfig
 from ..config.packed_language_model import FORMAT, FORMATS, PIECES_FORMAT, REMEDY, find, read_header
 from ..config.run import PolicyName
 from ..networks.language_model import LanguageModel
-from ..networks.policies import named_policy
+from ..networks.policies import LSTM_POLICIES, with_policy
 from ..runtime import shape_checks
 from ..text import Pieces, Vocabulary
 
@@ -22,13 +23,12 @@ class TrainedLanguageModel(NamedTuple):
     config: LanguageModelConfig
     vocabulary: Vocabulary
     params: Any  # the variables of `model`: float32, or codes and clips if quantized
-    quantize: PolicyName | None = None  # name of the quantization policy
+    quantize: PolicyName | Policy | None = None  # the quantization policy
 
     @property
     def model(self) -> LanguageModel:
         """The network that ``params`` belong to."""
-        policy = named_policy(self.quantize)
-        return LanguageModel(self.config, len(self.vocabulary), policy)
+        return with_policy(LanguageModel(self.config, len(self.vocabulary)), self.quantize)
 
 
 def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
@@ -36,20 +36,25 @@ def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
     header = {
         "format": PIECES_FORMAT if isinstance(trained.vocabulary, Pieces) else FORMAT,
         "config": json.dumps(cattrs.unstructure(trained.config)),
-        "quantize": json.dumps(trained.quantize),
+        "quantize": json.dumps(policy_description.name_policy(trained.model)),
         "vocabulary": json.dumps(trained.vocabulary.characters, ensure_ascii=False),
+        **policy_description.make_header(trained.model, trained.params),
     }
     packing.write(path, trained.params, header)
 
 
-def load(path: str | os.PathLike) -> TrainedLanguageModel:
-    """Loads a language model from its file or run folder; raises `ValueError` if there is none."""
+def load(path: str | os.PathLike, policy: Policy | None = None) -> TrainedLanguageModel:
+    """Loads a language model from its file or run folder; raises `ValueError` if there is none.
+
+    `policy` supplies a user's quantizers, see `policy_description.read_policy`.
+    """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
-        config, vocabulary, quantize = read_header(header)
+        config, vocabulary, name = read_header(header)
         shape_checks.check(
             packing.leaves_by_name(params), shape_checks.of_language_model(config, len(vocabulary))
         )
+        quantize = policy_description.read_policy(header, name, params, LSTM_POLICIES, policy)
         return TrainedLanguageModel(config, vocabulary, params, quantize)
 
     return packing.read(find(path), FORMATS, "language model", REMEDY, build)

@@ -16,7 +16,8 @@ import cattrs
 import jax
 import numpy as np
 
-from ...core.quantization.files import packing
+from ...core.quantization.files import packing, policy_description
+from ...core.quantization.policy import Policy
 from ..audio import pauses, waveform_batches
 from ..config import private_paths, stored_paths
 from ..config.packed_recognizer import (
@@ -31,7 +32,7 @@ from ..config.packed_recognizer import shipped as shipped
 from ..config.run import DataConfig, SpeechConfig, warn_without_sides
 from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
-from ..networks.policies import named_policy
+from ..networks.policies import LSTM_POLICIES, with_policy
 from ..networks.transducer import Transducer
 from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
@@ -49,15 +50,13 @@ class Recognizer(NamedTuple):
     config: SpeechConfig
     vocabulary: Vocabulary
     params: Any  # the transducer's variables: float32, or codes and clips if quantized
+    policy: Policy | None = None  # in place of `config.quantize`, which cannot name an edited one
 
     @property
     def model(self) -> Transducer:
         """The transducer that ``params`` belong to."""
-        return Transducer(
-            self.config.model,
-            vocabulary_size=len(self.vocabulary),
-            policy=named_policy(self.config.quantize),
-        )
+        in_float = Transducer(self.config.model, len(self.vocabulary))
+        return with_policy(in_float, self.policy or self.config.quantize)
 
 
 def transcribe(
@@ -200,25 +199,33 @@ def decode(
 
 def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
     """Packs a recognizer into one file, atomically; the folder must exist."""
+    config = cattrs.unstructure(recognizer.config)
+    config["quantize"] = policy_description.name_policy(recognizer.model)
     header = {
         "format": FORMAT,
-        "config": json.dumps(cattrs.unstructure(recognizer.config)),
+        "config": json.dumps(config),
         "vocabulary": json.dumps(recognizer.vocabulary.characters, ensure_ascii=False),
+        **policy_description.make_header(recognizer.model, recognizer.params),
     }
     if (name := recognizer.config.model.trunk) is not None:
         header |= {"format": TRUNK_FORMAT, "trunk": trunk.find(name).digest}
     packing.write(path, recognizer.params, header)
 
 
-def load(path: str | os.PathLike) -> Recognizer:
-    """Unpacks a recognizer.
+def load(path: str | os.PathLike, policy: Policy | None = None) -> Recognizer:
+    """Unpacks a recognizer; `policy` supplies a user's quantizers, see `read_policy`.
 
     Raises:
         ValueError: if the file is not a packed recognizer of this version, or lacks its `trunk`.
     """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
-        return Recognizer(*read_header(header), params), header
+        config, vocabulary = read_header(header)
+        found = policy_description.read_policy(
+            header, config.quantize, params, LSTM_POLICIES, policy
+        )
+        edited = found if isinstance(found, Policy) else None
+        return Recognizer(config, vocabulary, params, edited), header
 
     recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
     config = private_paths.restore_transducer(recognizer.config, path)

@@ -97,6 +97,11 @@ def quantize(
         scaled = graph.add("Clip", scaled, *bounds)
     if arithmetic != "integer":
         return Codes(graph.add("Round", scaled), site.scale, 0)
+    if site.zero_point + site.high > np.iinfo(np.uint8).max:
+        raise ValueError(
+            "`arithmetic` integer needs codes that fit in a byte with their zero point, which "
+            "those of an asymmetric 8-bit quantizer do not; use float."
+        )
     # By a scale of one: a division by the scale would break ties otherwise.
     one, zero_point = graph.constant(np.float32(1)), graph.constant(np.uint8(site.zero_point))
     name = graph.add("QuantizeLinear", scaled, one, zero_point)
@@ -123,8 +128,8 @@ def numbers(graph: Graph, x: Value) -> str:
 
 def table(graph: Graph, arithmetic: Arithmetic, weight: Any) -> Value:
     """An embedding table ``[number, size]``: float values, or codes with one scale."""
-    if not isinstance(weight, Quantized):
-        return graph.constant(np.asarray(weight, np.float32))
+    if not isinstance(weight, Quantized) or weight.scale.size > 1:
+        return graph.constant(np.asarray(dequantize(weight), np.float32))
     codes = np.asarray(weight.codes).astype(np.int16)
     scale = np.asarray(weight.scale, np.float32).reshape(())
     if arithmetic != "integer":

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from ... import __version__
 from ...core.files import whole_folder
 from ...core.guards import extras
+from ...core.quantization.files.policy_description import name_policy
 from ..config.packed_recognizer import check_whole
 from ..decoding.language_model import TrainedLanguageModel
 from ..decoding.recognizer import Recognizer
@@ -144,7 +145,7 @@ def describe(recognizer: Recognizer, arithmetic: Arithmetic, fusion: Fusion) -> 
         "format": exported.FORMAT,
         "gossamer": __version__,
         "arithmetic": arithmetic,
-        "quantize": recognizer.config.quantize,
+        "quantize": name_policy(recognizer.model),
         **description.describe(recognizer.config, recognizer.vocabulary),
         "weights": {name: weights[name] for name in fusion.models()},
         "length_reward": fusion.length_reward,

@@ -12,6 +12,8 @@ import numpy as np
 
 from ...core.files import whole_folder
 from ...core.quantization.files import packed_file
+from ...core.quantization.files.policy_description import name_policy
+from ...core.quantization.files.policy_names import CUSTOM
 from ...core.runs import run_folder
 from ..config import private_paths, stored_paths
 from ..config.hybrid import HybridRun
@@ -23,7 +25,7 @@ from ..decoding.word_decoder import WordDecoder
 from ..graphs import decoding_graph, lexicon
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.lexicon import Lexicon
-from ..networks.policies import named_policy
+from ..networks.policies import with_policy
 from ..networks.rounding import round_network
 from ..networks.whisper import WhisperModel
 from ..runtime import packed_hybrid
@@ -87,12 +89,13 @@ def save(path: str | os.PathLike[str], trained: hybrid.Hybrid, decoder: WordDeco
         ValueError: if `path` exists and holds anything else.
     """
     _check_target(Path(path), overwrite=True)
+    name: Any = name_policy(trained.model)
     run = HybridRun(
         trained.data,
         trained.config,
         lexicon=decoder.alignment.lexicon_name,
         pdfs=trained.tying.num_pdfs,
-        quantize=trained.quantize,
+        quantize=None if name == CUSTOM else name,  # The model's file describes an edited policy.
     )
     config = private_paths.hide_hybrid_run(run_folder.as_json(run), trained.data)
     with whole_folder.draft(path) as part:
@@ -146,7 +149,7 @@ def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
         )
     data = stored_paths.find_corpus(model.data, folder)
     corpus = training_data.load_corpus(SpeechConfig(data=data))
-    rules = named_policy(policy, "transformer")
+    rules = with_policy(network, policy).policy
     assert rules is not None
     variables = round_network(network, model.params["params"], rules, *_draw_rows(corpus.train))
     return model._replace(params=variables, quantize=policy)

@@ -10,7 +10,7 @@ import numpy as np
 
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, dequantize, select
-from ..networks.bound_aware import LayerwisePolicy
+from ..networks.bound_aware import shares_codes
 from . import arithmetic
 from .arithmetic import Arithmetic, Codes, Site, Value
 from .graph import Graph
@@ -41,7 +41,7 @@ class Network:
         self.graph = graph
         self._kind: Arithmetic = kind
         self._policy = policy
-        self._hands_on_codes = not isinstance(policy, LayerwisePolicy)
+        self._hands_on_codes = shares_codes(policy)
         self._params = variables["params"]
         self._clips = variables.get("clips", {})
 

@@ -21,6 +21,7 @@ from ...core.files import whole_file
 from ...core.guards.texts import show
 from ...core.quantization import audit
 from ...core.quantization.files import model_size
+from ...core.quantization.files.policy_description import name_policy
 from ...core.quantization.sites import WEIGHTS, deploy_variables
 from ...core.runs import metrics, run_folder
 from ..config import stored_paths
@@ -29,7 +30,6 @@ from ..config.stored_config import upgrade_config
 from ..decoding.recognizer import Recognizer
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate
-from ..networks.policies import named_policy
 from ..reports import quantization_figures
 from ..training import loader, training_data
 from . import evaluation, transducer
@@ -103,8 +103,9 @@ def write_report(
 def calibrated(name: str, quantize: PolicyName) -> Recognizer:
     """The float recognizer `name`, quantized by a policy calibrated on its training data."""
     config, variables = load(name, quantize)
-    vocabulary = training_data.load_corpus(config).vocabulary
-    return Recognizer(config, vocabulary, deploy_variables(named_policy(quantize), variables))
+    data = training_data.load_corpus(config)
+    policy = transducer.build_model(config, data).policy
+    return Recognizer(config, data.vocabulary, deploy_variables(policy, variables))
 
 
 def load(name: str, quantize: PolicyName | None) -> tuple[SpeechConfig, dict[str, Any]]:
@@ -130,9 +131,9 @@ def load(name: str, quantize: PolicyName | None) -> tuple[SpeechConfig, dict[str
             raise ValueError(f"{name}: this run was trained in float; add --quantize POLICY.")
         return stored_paths.find_all(config, name), transducer.best_parameters(name)
     source = transducer.find_recognizer(name)
-    if source.config.quantize is not None:
+    if source.model.policy is not None:
         raise ValueError(
-            f"{name}: is already quantized by the policy {source.config.quantize}; "
+            f"{name}: is already quantized by the policy {name_policy(source.model)}; "
             "leave out --quantize, or name the float model."
         )
     config = dataclasses.replace(stored_paths.find_all(source.config, name), quantize=quantize)

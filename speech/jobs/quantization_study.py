@@ -16,7 +16,7 @@ from ...core.quantization.audit import Audit, audit
 from ...core.quantization.bit_allocation import OnStep, Sensitivity, sensitivity
 from ...core.quantization.files.model_size import Compression, compression_report
 from ...core.quantization.policy import Policy, weight_paths
-from ...core.quantization.sites import deploy_variables, quantize_variables
+from ...core.quantization.sites import deploy_variables
 from ..config.run import DataConfig
 from ..features.front_end import batch_inputs
 from ..networks.transducer import Transducer
@@ -62,8 +62,7 @@ def study(
     if not batches:
         raise ValueError("`batches` must hold at least one batch.")
     params, plain = variables["params"], Transducer(model.config, model.vocabulary_size)
-    # Jitted as in training: op-by-op execution changes the last bits of the scales.
-    codes = jax.jit(quantize_variables, static_argnums=0)(policy, variables)
+    codes = deploy_variables(policy, variables)
     num_labels = sum(int((1 - batch["label_paddings"]).sum()) for batch in batches)
 
     def measure(network: Transducer, variables: Any) -> float:
@@ -76,7 +75,7 @@ def study(
 
     return Study(
         audit=_audit(model, policy, codes, params, batches[0], data),
-        sizes=compression_report(deploy_variables(policy, variables)),
+        sizes=compression_report(codes),
         loss=loss(params),
         quantized_loss=measure(model, codes),
         sensitivities=sensitivity(loss, params, weight_paths(policy, params), on_step=on_step),

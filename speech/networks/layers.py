@@ -10,9 +10,10 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core.quantization.modules.named_policies import needs_tracing
 from ...core.quantization.policy import Policy
-from ...core.quantization.sites import quantize_site, site_name
-from ...core.quantization.tensor import Quantized, Tensor, matmul, take
+from ...core.quantization.sites import check_weight, quantize_site, site_name
+from ...core.quantization.tensor import Quantized, Tensor, dequantize, matmul, take
 
 
 class Dense(nn.Module):
@@ -32,13 +33,14 @@ class Dense(nn.Module):
         x = quantize_site(self, self.policy, "input", x)
         shape = (x.shape[-1], self.features)
         kernel = self.param("kernel", nn.initializers.lecun_normal(), shape)
+        check_weight(self, self.policy, "kernel", kernel)
         bias = self.param("bias", nn.initializers.zeros, (self.features,))
         product = matmul(x, kernel, name=site_name(self, "kernel"))
         return product + bias.reshape((1,) * (product.ndim - 1) + (-1,))
 
 
 class Embedding(nn.Module):
-    """A vector for each symbol, like ``flax.linen.Embed``; codes where the vectors are quantized.
+    """A vector for each symbol, like ``flax.linen.Embed``; codes if all share one scale.
 
     Attributes:
         number: of symbols.
@@ -53,6 +55,9 @@ class Embedding(nn.Module):
         """``[...] -> [..., features]``."""
         initializer = nn.initializers.variance_scaling(1.0, "fan_in", "normal", out_axis=0)
         embedding = self.param("embedding", initializer, (self.number, self.features))
+        if isinstance(embedding, Quantized) and embedding.scale.size > 1:
+            # An integer matmul needs one scale for all its terms.
+            embedding = dequantize(embedding)
         return take(embedding, indices, name=site_name(self, "embedding"))
 
 
@@ -93,14 +98,11 @@ class LookAhead(nn.Module):
 
 
 def check_policy(policy: Policy | None) -> None:
-    """Raises `ValueError` for a policy that only `quantize` can apply, like `low_bits(4, 4)`."""
-    quantizers = [quantizer for _, quantizer in policy.activations] if policy else []
-    # These quantizers need the padded and transposed operands that `quantize` prepares.
-    if any(quantizer is not None and quantizer.chooses_weights for quantizer in quantizers):
+    """Raises `ValueError` for a policy that only tracing can apply, like `low_bits(4, 4)`."""
+    if policy is not None and needs_tracing(policy):
         raise ValueError(
-            "a speech model's `policy` cannot quantize activations in groups, as `low_bits(4, 4)` "
-            "does. Create the model without `policy`, and wrap it: "
-            "`gossamer.quantize(model, policy)`."
+            "a speech model's `policy` cannot have the quantizers of `low_bits`. Create the model "
+            "without `policy`, and wrap it: `gossamer.quantize(model, policy)`."
         )
 
 

@@ -4,7 +4,7 @@ The input projection ``x W_x + b`` is one matmul for all frames and directions, 
 recurrence (`core.layers.recurrence`); CPU training uses a native kernel (`native_recurrence`).
 
 Inputs, weights and hidden states may be codes. The hidden state is quantized once, when it is
-produced: the recursion and the next layer see the same codes, except under a `LayerwisePolicy`.
+produced: the recursion and the next layer see the same codes, if the policy `shares_codes`.
 
 References:
     Wan et al., Regularization of neural networks using DropConnect, 2013 (here on the recurrent
@@ -23,9 +23,15 @@ from ...core.layers import native_recurrence
 from ...core.layers.recurrence import LSTMState, flip_second, lstm_scan, quantize_frames
 from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
-from ...core.quantization.sites import calibrate_site, quantize_site, site_name, site_quantizer
+from ...core.quantization.sites import (
+    calibrate_site,
+    check_weight,
+    quantize_site,
+    site_name,
+    site_quantizer,
+)
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
-from .bound_aware import LayerwisePolicy
+from .bound_aware import shares_codes
 from .layers import dropout, zero_padding
 
 
@@ -95,7 +101,7 @@ class LSTM(nn.Module):
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
         frames = hidden.reshape(-1, self.directions, 1, self.size)  # as a site sees one row
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
-        if quantizer is None or not self.returns_codes or isinstance(self.policy, LayerwisePolicy):
+        if quantizer is None or not self.returns_codes or not shares_codes(self.policy):
             return zero_padding(_merge(hidden), paddings), last
         quantized = quantize_frames(quantizer, clips, frames)
         codes = zero_padding(_merge(quantized.codes.reshape(hidden.shape)), paddings)
@@ -121,7 +127,9 @@ class LSTM(nn.Module):
         """Input weights, recurrent weights and bias, each with a leading axis of directions."""
 
         def parameter(name: str, initializer: Callable, shape: tuple[int, ...]):
-            return self.param(name, initializer, (self.directions, *shape))
+            value = self.param(name, initializer, (self.directions, *shape))
+            check_weight(self, self.policy, name, value)
+            return value
 
         per_direction = nn.initializers.variance_scaling(
             1.0, "fan_in", "uniform", in_axis=-2, out_axis=-1, batch_axis=(0,)

@@ -12,7 +12,8 @@ References:
 """
 
 import functools
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import flax.linen as nn
 import jax
@@ -30,6 +31,7 @@ from ..hub.whisper_encoder import DENSE as DENSE
 from ..hub.whisper_encoder import NORMS as NORMS
 from ..hub.whisper_encoder import encoder_layers
 from .layers import Dense, zero_padding
+from .policies import TRANSFORMER_POLICIES
 
 
 class WhisperModel(nn.Module):
@@ -38,12 +40,15 @@ class WhisperModel(nn.Module):
     Attributes:
         config: which encoder, and its dropout.
         num_pdfs: number of tied states.
-        policy: activation quantizers, see `layers`; weights are used as given.
+        policy: set by `quantize`, which quantizes the weights too; leave it out.
     """
 
     config: AcousticModelConfig
     num_pdfs: int
     policy: Policy | None = None
+
+    named_policies: ClassVar[Mapping[str, Policy]] = TRANSFORMER_POLICIES
+    """The policies that `quantize` accepts by name, which the layers apply themselves."""
 
     @nn.compact
     def __call__(

@@ -3,32 +3,21 @@
 They start at once, since nothing is compiled.
 """
 
-import re
+import json
+import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, get_args
+from typing import Any, NamedTuple
 
 import numpy as np
 
+from ...core.quantization.files import packed_file
 from ...core.quantization.files.packed_file import Coded
-from ..config.run import LayerwisePolicyName, PolicyName
+from ...core.quantization.files.policy_names import QUANTIZERS
+from . import older_policies
 from .array_products import Codes, Site, State, Value, Weight
 
-# Bits of activations, see `speech.networks.policies`.
-BITS: dict[PolicyName, int] = {
-    "int4_paper": 4,
-    "int4_max": 4,
-    "int4_weights": 8,
-    "int8": 8,
-    "int3": 3,
-    "int2": 2,
-    **dict.fromkeys(get_args(LayerwisePolicyName), 4),
-}
-# The sites at which a policy fixes the clip at 1, the bound of tanh. Such clips are not stored.
-_AFTER_FIRST_LAYER = r"(?!encoder_1/)(.*/hidden|(encoder_\d+|layer_\d+|bottleneck)/input)"
-_BOUNDED_SITES: dict[str | None, str] = {
-    **dict.fromkeys(("int4_paper", "int3", "int2"), "output/input"),
-    **dict.fromkeys(("int4_bac", "int4_bac_float_first"), _AFTER_FIRST_LAYER),
-}
+# The kinds of activation quantizers whose scales do not depend on the activations.
+_STATIC_KINDS = "fixed", "clipped", "asymmetric", "lsq"
 LEAST_SCALE = 2.0**-60  # see `core.quantization.quantizer.positive`
 
 
@@ -44,21 +33,70 @@ class ArrayNetwork(NamedTuple):
         return self.run(**inputs)
 
 
+def read_layers(
+    path: str | os.PathLike,
+    kind: str,
+    header: Mapping[str, str],
+    policy_name: str | None,
+    variables: Mapping[str, np.ndarray | Coded],
+) -> "Layers":
+    """Returns the layers of a packed model, with the quantizers that its header describes.
+
+    Args:
+        path: the file, for error messages.
+        kind: what it holds, for error messages.
+        header: its header.
+        policy_name: the name of its policy, which is all that older files have.
+        variables: its variables, see `packed_file.decode`.
+
+    Raises:
+        ValueError: if an activation has a quantizer that runs only in JAX.
+    """
+    with packed_file.refuse_damage(path, kind):
+        if QUANTIZERS in header:
+            description = json.loads(header[QUANTIZERS])
+        else:
+            description = older_policies.describe(policy_name, variables)
+        activations = description["activations"]
+        in_jax = [site for site, fields in activations.items() if not _is_static(site, fields)]
+        layers = Layers(variables, activations, shares_codes=description["shares_codes"])
+    if in_jax:
+        fields = activations[in_jax[0]]
+        raise ValueError(
+            f"{os.fspath(path)}: the activation {in_jax[0]!r:.80} has the quantizer "
+            f"{fields.get('class', fields['kind'])!r:.80}, which the NumPy runtime cannot run: it "
+            "needs one stored scale for each activation. Python can run this model: pass the "
+            "quantized module to `gossamer.speech.load` or `gossamer.load_pretrained`."
+        )
+    return layers
+
+
+def _is_static(site: str, fields: Mapping[str, Any]) -> bool:
+    """Tells whether a quantizer has one stored scale, or one for each direction of an LSTM."""
+    blocks = ("tensor", "matrix") if site.endswith("/hidden") else ("tensor",)
+    return fields["kind"] in _STATIC_KINDS and fields["blocks"]["kind"] in blocks
+
+
 class Layers:
     """Layers by their names.
 
     Args:
         variables: of a network, see `core.quantization.files.packed_file.decode`.
-        quantize: the policy that they were quantized with.
+        activations: the quantizer of each site that has one, as in a `policy_description`.
+        shares_codes: whether an LSTM passes its quantized hidden states on to the next.
     """
 
-    def __init__(self, variables: Mapping[str, np.ndarray | Coded], quantize: PolicyName | None):
+    def __init__(
+        self,
+        variables: Mapping[str, np.ndarray | Coded],
+        activations: Mapping[str, Mapping[str, Any]],
+        *,
+        shares_codes: bool,
+    ):
         """Keeps the stored variables; weights and quantizers are built and cached on first use."""
         self._variables = variables
-        # The bits of activations; None for a float model.
-        self._bits = None if quantize is None else BITS[quantize]
-        self._bounded_sites = _BOUNDED_SITES.get(quantize)
-        self._hands_on_codes = quantize not in get_args(LayerwisePolicyName)
+        self._activations = activations
+        self._hands_on_codes = shares_codes
         # By name and index within a stack of matrices, such as an LSTM's directions.
         self._weights: dict[tuple[str, int | None], Weight] = {}
         self._sites: dict[str, Site | None] = {}
@@ -86,33 +124,27 @@ class Layers:
         return self._sites[name]
 
     def _read_site(self, name: str) -> Site | None:
-        """Builds the activation quantizer `name` from its stored clipping range; None without one.
-
-        `clip_low` and `clip_high` give an asymmetric quantizer that uses all codes; `clip` gives a
-        symmetric one, from -clip to clip.
-        """
-        if self._bits is None:
+        """Builds the activation quantizer `name` as `core.quantization.quantizers` defines it."""
+        if (fields := self._activations.get(name)) is None:
             return None
-        clips = {
-            end: np.asarray(self._variables[f"clips/{name}/{end}"])[..., None]
-            for end in ("clip", "clip_low", "clip_high")
-            if f"clips/{name}/{end}" in self._variables
-        }
-        if "clip_low" in clips:
-            num_steps = 2**self._bits - 1
+
+        def stored(clip: str) -> np.ndarray:
+            return np.asarray(self._variables[f"clips/{name}/{clip}"])[..., None]
+
+        if fields["kind"] == "asymmetric":
+            num_steps = 2 ** fields["bits"] - 1
             # The range includes 0 and starts at a whole code, so that 0 is represented exactly.
-            low, high = np.minimum(clips["clip_low"], 0), np.maximum(clips["clip_high"], 0)
+            low, high = np.minimum(stored("clip_low"), 0), np.maximum(stored("clip_high"), 0)
             scale = np.maximum((high - low) * (1 / num_steps), LEAST_SCALE)
             lowest_code = np.rint(low * (1 / scale))
             return Site(scale, lowest_code, lowest_code + num_steps)
-        if self._bounded_sites and re.fullmatch(self._bounded_sites, name):
-            clips.setdefault("clip", np.ones(1, np.float32))
-        if "clip" not in clips:
-            return None
-        highest_code = 2 ** (self._bits - 1) - 1
-        return Site(
-            np.maximum(clips["clip"] * (1 / highest_code), LEAST_SCALE), -highest_code, highest_code
-        )
+        highest_code = 2 ** (fields["bits"] - 1) - 1
+        if fields["kind"] == "lsq":
+            scale = np.maximum(stored("step_size"), LEAST_SCALE)
+            return Site(scale, -highest_code - 1, highest_code)
+        is_fixed = fields["kind"] == "fixed"
+        clip = np.full(1, fields["clip"], np.float32) if is_fixed else stored("clip")
+        return Site(np.maximum(clip * (1 / highest_code), LEAST_SCALE), -highest_code, highest_code)
 
     def dense(self, name: str, x: Value) -> np.ndarray:
         """``x W + b``, ``[rows, in] -> [rows, out]``."""
@@ -165,7 +197,12 @@ class Layers:
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
         kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
-        every = kernel.multiply(self.parameter("embedding/embedding")) + bias[0]
+        stored = self._variables["params/embedding/embedding"]
+        table: Value = self.parameter("embedding/embedding")
+        # Codes of one scale enter the layer as they are.
+        if not (isinstance(stored, Coded) and stored.scale.size == 1):
+            table = self._round(f"{name}/input", table)
+        every = kernel.multiply(table) + bias[0]
         return lambda tokens, state: self._step(name, every[tokens], state)
 
     def step(self, name: str, x: Value, state: State) -> State:
@@ -189,8 +226,7 @@ class Layers:
 
     def _round(self, name: str, x: Value) -> Value:
         """Quantizes float values at a site, if there is one."""
-        site = self.site(name)
-        if site is None or isinstance(x, Codes):
+        if isinstance(x, Codes) or (site := self.site(name)) is None:
             return x
         return Codes(site.codes(x), site.scale.ravel())
 

@@ -20,7 +20,7 @@ from ..graphs.hmm.state_graph import Pronunciations
 from ..graphs.hmm.tying import Tying
 from ..transcriber.front_end import FeatureStream
 from . import array_whisper, description, shape_checks
-from .array_layers import Layers, log_softmax
+from .array_layers import Layers, log_softmax, read_layers
 
 FORMAT = "gossamer-hybrid-1"
 WHISPER_FORMAT = "gossamer-hybrid-2"  # with an encoder of Whisper
@@ -126,7 +126,8 @@ def read(path: str | os.PathLike) -> PackedHybrid:
         fields["data"] = private_paths.restore_data(fields["data"], path)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
         check_variables(numbers, fields)
-        return PackedHybrid(layers=Layers(numbers, fields.pop("quantize")), **fields)
+    layers = read_layers(path, "hybrid recognizer", header, fields.pop("quantize"), numbers)
+    return PackedHybrid(layers=layers, **fields)
 
 
 def read_header(header: Mapping[str, str]) -> dict[str, Any]:

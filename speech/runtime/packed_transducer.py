@@ -18,7 +18,7 @@ from ..graphs import spelling
 from ..text import Vocabulary
 from ..transcriber.transcriber import Transcriber
 from . import description, shape_checks, trunk
-from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax
+from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax, read_layers
 from .array_products import State
 
 
@@ -48,7 +48,8 @@ def read(
     with packed_file.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size
         shape_checks.check(numbers, shape_checks.of_transducer(config.model, len(vocabulary), size))
-        layers = Layers(numbers, config.quantize)
+    layers = read_layers(path, "recognizer", header, config.quantize, numbers)
+    with packed_file.refuse_damage(path, "recognizer"):
         networks = {
             "encoder": encoder(layers, config.model),
             "predictor": predictor(layers, config.model),
@@ -81,7 +82,9 @@ def read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arra
         config, model_vocabulary, quantize = packed_language_model.read_header(header)
         variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
         shape_checks.check(variables, shape_checks.of_language_model(config, len(model_vocabulary)))
-        network = language_model(Layers(variables, quantize), config)
+    layers = read_layers(file, kind, header, quantize, variables)
+    with packed_file.refuse_damage(file, kind):
+        network = language_model(layers, config)
     if model_vocabulary != vocabulary:
         raise ValueError(
             f"{os.fspath(path)}: a language model of other labels than the recognizer's; train it "

@@ -77,7 +77,6 @@ def test_a_saved_model_returns_with_its_outputs(policy, corpus, inputs, floats, 
 
     assert (stored.model, stored.vocabulary) == (model, corpus.vocabulary)
     assert (stored.sample_rate, stored.normalization) == (8000, "running")
-    assert jax.tree.structure(stored.variables) == jax.tree.structure(variables)
     packed = recognizer.load(tmp_path / "mine")
     expected = jax.jit(model.apply)(variables, *inputs)[0]
     found = jax.jit(packed.model.apply)(packed.params, *inputs)[0]
@@ -85,6 +84,8 @@ def test_a_saved_model_returns_with_its_outputs(policy, corpus, inputs, floats, 
     np.testing.assert_allclose(found, expected, atol=1e-6 if policy else 2e-3)
     weights = dict(stored.variables["params"])
     clips = weights.pop("clips", None)
+    if policy:
+        clips = {layer: x for layer, x in clips.items() if layer != "weights"}  # stored scales
     jax.tree.map(np.testing.assert_allclose, weights, dequantize_tree(packed.params["params"]))
     jax.tree.map(np.testing.assert_array_equal, clips, variables["params"].get("clips"))
     assert speech.load(tmp_path / "mine").sample_rate == 8000
@@ -128,8 +129,8 @@ def test_the_bundled_four_bit_transducer_trains_on():
         stored.variables, stored.model
     )
     expected = jax.jit(loss, static_argnums=1)(packed.params, packed.model)
-    # SAWB derives each clipping threshold again, from the stored values.
-    assert float(value) == pytest.approx(float(expected), rel=0.05)
+    # The loss sums the lattice in another order when it is differentiated.
+    assert float(value) == pytest.approx(float(expected), rel=1e-5)
     assert np.abs(gradients["params"]["encoder_1"]["kernel"]).max() > 0
 
 

@@ -1,8 +1,9 @@
 """Packed model files: quantized parameters as named tensors.
 
-Float tensors are stored under their tree path, in float16, or in float32 if the tree has codes,
-whose results must be bit-exact. A quantized tensor becomes ``path.codes``, packed into bytes along
-the input axis (`kernels.integers`), and ``path.scale``, float32. Its metadata go into a JSON table,
+Float tensors are stored under their tree path, in float16, or in float32 if the tree has codes or
+clips, whose results must be bit-exact. A quantized tensor becomes ``path.codes``, packed into bytes
+along the input axis (`kernels.integers`), and ``path.scale``, float32. Its metadata go into a JSON
+table,
 
     {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
 """
@@ -62,7 +63,8 @@ def pack_tree(params: Any) -> tuple[Tensors, Table]:
     tensors: Tensors = {}
     table: Table = {}
     leaves = named_leaves(params, is_leaf=is_quantized)
-    dtype = np.float32 if any(is_quantized(leaf) for _, leaf in leaves) else np.float16
+    is_exact = any(is_quantized(leaf) or name.startswith("clips/") for name, leaf in leaves)
+    dtype = np.float32 if is_exact else np.float16
     for name, leaf in leaves:
         if not is_quantized(leaf):
             tensors[name] = np.asarray(leaf, dtype, order="C")  # safetensors ignores strides

@@ -1,11 +1,12 @@
 """The packed form of a module whose layers quantize themselves, and its file.
 
 Its variables are those of `sites.deploy_variables`, which recognizers store too. The file is one of
-`files.packing`, whose header names the policy.
+`files.packing`, whose header describes the policy (`files.policy_description`).
 """
 
 import dataclasses
 import functools
+import json
 import math
 import os
 from typing import Any
@@ -15,13 +16,20 @@ import jax.numpy as jnp
 
 from ...jax_tools.trees import named_leaves
 from ...replicas.copies import average_copies
-from ..files import model_size, packing
+from ..files import model_size, packing, policy_description
+from ..files.policy_names import CUSTOM
 from ..fusion.inference import Inference
 from ..modules import frameworks, named_policies
-from ..sites import CLIPS, deploy_variables, has_codes, sites_of, split_clips
+from ..sites import CLIPS, deploy_variables, find_float_weights, has_codes, sites_of, split_clips
 from .network import PretrainedNetwork, Report
 
 FORMAT = "gossamer-quantized-layers-1"
+# The speech models' own files hold the same variables, beside a configuration and a vocabulary.
+_SPEECH_FORMATS = (
+    *(f"gossamer-{kind}-{n}" for kind in ("recognizer", "language-model") for n in (1, 2, 3)),
+    *(f"gossamer-hybrid-{n}" for n in (1, 2)),
+)
+FORMATS = *_SPEECH_FORMATS, FORMAT  # all that `load` accepts
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -42,9 +50,9 @@ class PackedLayers(PretrainedNetwork):
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """See `PretrainedNetwork.save`."""
-        policies = named_policies.list_policies(self.module)
-        name = next(name for name in policies if policies[name] == self.module.policy)
-        packing.write(path, self.params, {"format": FORMAT, "policy": name})
+        header = {"format": FORMAT, "policy": policy_description.name_policy(self.module)}
+        header |= policy_description.make_header(self.module, self.params)
+        packing.write(path, self.params, header)
 
     @functools.cached_property
     def _inference(self) -> Inference:
@@ -54,7 +62,7 @@ class PackedLayers(PretrainedNetwork):
 def pack(module: Any, variables: Any) -> PackedLayers:
     """Packs the trained variables of a quantized module; packed ones stay as they are."""
     variables = split_clips(variables)
-    if has_codes(variables):
+    if has_codes(variables) and not find_float_weights(module.policy, variables["params"]):
         packed = variables | {CLIPS: sites_of(variables)}
     else:
         _check_is_one_finite_model(variables)
@@ -63,20 +71,47 @@ def pack(module: Any, variables: Any) -> PackedLayers:
 
 
 def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
-    """Loads what `PackedLayers.save` wrote, for the float or the quantized module."""
+    """Loads the file of a model whose layers quantize themselves.
+
+    Args:
+        path: what `PackedLayers.save` or `speech.save` wrote.
+        model: the float or the quantized module. A user's activation quantizer needs the latter.
+    """
+    from ..modules import linen_layers  # which imports flax
+
     module = frameworks.find_linen(model)
+    policies = named_policies.list_policies(module)
 
-    def build(header: dict[str, str], variables: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-        return header["policy"], variables
+    def build(header: dict[str, str], variables: dict[str, Any]) -> tuple[Any, Any, Any]:
+        name, own = _read_name(header), getattr(module, "policy", None) if policies else None
+        policy = policy_description.read_policy(header, name, variables, policies, own)
+        return name, policy, variables
 
-    name, variables = packing.read(path, (FORMAT,), "quantized network", "check the path", build)
-    if name not in named_policies.list_policies(module):
+    kind = "quantized network"
+    name, policy, variables = packing.read(path, FORMATS, kind, "check the path", build)
+    if name is None:
         raise ValueError(
-            f"{os.fspath(path)}: the file holds the weights of a speech model with the policy "
-            f"{name!r}. Pass that model as `apply`, as in load_pretrained(path, "
+            f"{os.fspath(path)}: the file holds a speech model in float. Open it with "
+            "`gossamer.speech.load_trainable`."
+        )
+    if not policies or name not in (*policies, CUSTOM):
+        raise ValueError(
+            f"{os.fspath(path)}: the file holds the weights of a speech or image model with the "
+            f"policy {name!r:.80}. Pass that model as `apply`, as in load_pretrained(path, "
             "speech.Transducer(config, vocabulary_size))."
         )
-    return pack(named_policies.quantize(module.clone(policy=None), name), variables)
+    quantized = named_policies.quantize(linen_layers.in_float(module), policy)
+    variables = {CLIPS: {}} | variables
+    return PackedLayers(quantized.apply, variables, _make_report(variables["params"]))
+
+
+def _read_name(header: dict[str, str]) -> str | None:
+    """Returns the name of the policy, which each of the `FORMATS` keeps in another place."""
+    if header["format"] == FORMAT:
+        return header["policy"]
+    if "quantize" in header:
+        return json.loads(header["quantize"])
+    return json.loads(header["config"]).get("quantize")
 
 
 def _check_is_one_finite_model(variables: Any) -> None:

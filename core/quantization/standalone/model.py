@@ -233,7 +233,8 @@ def load_pretrained(
     """Loads a quantized model from a file.
 
     The file can come from post-training quantization (`quantize_pretrained` or the
-    ``gossamer quantize`` command) or from quantization-aware training (`pack_model`).
+    ``gossamer quantize`` command) or from quantization-aware training (`pack_model`, or
+    `speech.save` for the papers' models).
 
     Args:
         path: the path of the model file.
@@ -263,7 +264,7 @@ def load_pretrained(
         >>> loaded.apply(loaded.params, batches[0]).shape
         (32, 32)
     """
-    if packed_file.read_format(path) == packed_layers.FORMAT:
+    if packed_file.read_format(path) in packed_layers.FORMATS:
         return packed_layers.load(path, apply)
     if apply is not None:
         return network.load_pretrained(path, apply, like)

@@ -76,6 +76,7 @@ def fit(
     steps = dataclasses.replace(config.optimizer, steps=num_steps)
     config = dataclasses.replace(config, optimizer=steps, seed=config.seed + stage)
     fixed = lowest_layers(config.frozen_layers) if config.frozen_layers else []
+    # Frozen weights are quantized once, and not in every step.
     quantize = jax.jit(functools.partial(quantize_variables, model.policy))
     frozen = _select(quantize(variables), lambda layer: layer in fixed) if fixed else None
     batches = training_batches(config, utterances, targets, seed=config.seed)
@@ -129,8 +130,7 @@ def loss_function(
 
     Args:
         config: the run.
-        model: the network; with a policy its weights are quantized here, once for all steps of the
-            recursion, and the metrics include the clips.
+        model: the network; with a policy the metrics include the clips.
         rivals: the denominator graph, for `config.mmi`.
         frozen: variables of the other layers, as they are to be used; all learners share them.
 
@@ -149,8 +149,7 @@ def loss_function(
             paddings = 1 - unroll(1 - paddings, config.unroll)
             inputs = unroll(inputs, config.unroll)
         options = {"deterministic": False, "rngs": {"dropout": dropout_key}}
-        codes = _merge(quantize_variables(model.policy, variables), frozen or {})
-        logits = apply(codes, inputs, paddings, **options)
+        logits = apply(_merge(variables, frozen or {}), inputs, paddings, **options)
         valid = (targets != NO_TARGET) & (paddings == 0)
         losses = optax.softmax_cross_entropy_with_integer_labels(logits, jnp.maximum(targets, 0))
         number = jnp.maximum(jnp.sum(valid), 1)

@@ -10,12 +10,12 @@ import pytest
 from safetensors.numpy import load_file, save_file
 
 from gossamer.core.jax_tools.trees import named_leaves
+from gossamer.core.quantization.modules.linen_layers import placeholder_clips
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
-from gossamer.speech.networks.calibration import first_clips
 from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.runtime import packed_transducer
@@ -171,7 +171,7 @@ def quantized(model):
     policy = named_policy("int4_paper")
     network = Transducer(CONFIG.model, vocabulary_size=len(model.vocabulary), policy=policy)
     inputs = np.zeros((1, 8, 240)), np.zeros((1, 8)), np.zeros((1, 2), np.int32)
-    clips = jax.eval_shape(lambda: first_clips(network, model.params["params"], *inputs))
+    clips = jax.eval_shape(lambda: placeholder_clips(network, model.params["params"], *inputs))
     features = clips.pop("encoder_1")
     clips = jax.tree.map_with_path(partial(first_clip, 0.2), clips)
     clips["encoder_1"] = jax.tree.map_with_path(partial(first_clip, 1.0), features)

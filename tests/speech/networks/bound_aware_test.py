@@ -6,12 +6,11 @@ import pytest
 from scipy.special import expit
 
 from gossamer.core.jax_tools.trees import named_leaves
-from gossamer.core.quantization.sites import quantize_variables
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.networks import layers
+from gossamer.speech.networks import acoustic, layers
 from gossamer.speech.networks.acoustic_model import AcousticModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import named_policy, with_policy
 from gossamer.speech.networks.transducer import Transducer
 
 from ...arrays import draw
@@ -101,9 +100,7 @@ def apply(monkeypatch):
     @jax.jit(static_argnums=(0, 2, 3))
     def run(model, variables, p, method=None):
         options = {"deterministic": not p, "rngs": {"dropout": jax.random.key(0)}, "method": method}
-        return model.apply(
-            quantize_variables(model.policy, variables), FEATURES, PADDINGS, **options
-        )
+        return with_policy(model, model.policy).apply(variables, FEATURES, PADDINGS, **options)
 
     return run
 
@@ -155,7 +152,7 @@ def test_learned_clips_have_the_gradients_of_a_clamp():
 
 
 def test_networks_without_the_bound_are_refused():
-    with pytest.raises(ValueError, match=r"int2 for a transformer network, got 'int4_bac'"):
-        named_policy("int4_bac", "transformer")
+    with pytest.raises(ValueError, match=r"one of .*int2, got 'int4_bac'"):
+        acoustic.network(AcousticModelConfig(encoder="whisper-tiny"), 9, "int4_bac")
     with pytest.raises(ValueError, match=r"look-ahead.*choose int4_pact"):
         variables_of(transducer("int4_bac", bidirectional=False, lookahead=2), np.ones((1, 2), int))

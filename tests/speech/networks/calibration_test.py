@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.granularity import MATRIX
+from gossamer.core.quantization.modules.linen_layers import placeholder_clips
 from gossamer.core.quantization.policy import Policy
 from gossamer.core.quantization.quantizers import pact_plus
 from gossamer.speech.config.language_model import LanguageModelConfig
@@ -19,7 +20,6 @@ from gossamer.speech.networks.calibration import (
     calibrate,
     clip_metrics,
     draw_variables,
-    first_clips,
 )
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.networks.policies import named_policy
@@ -116,7 +116,7 @@ def test_learners_are_more_rows(params, clips):
 @pytest.mark.slow
 def test_every_site_with_clips_has_them(params, clips):
     inputs = np.zeros((1, 8, 240)), np.zeros((1, 8)), np.zeros((1, 2), np.int32)
-    expected = jax.eval_shape(lambda: first_clips(NETWORK, params, *inputs))
+    expected = jax.eval_shape(lambda: placeholder_clips(NETWORK, params, *inputs))
     chex.assert_trees_all_equal_shapes(clips, expected)
     assert clips["encoder_1"]["hidden"]["clip"].shape == (2,)
     assert "output" not in clips  # bounded: a constant clip

@@ -9,8 +9,8 @@ import pytest
 from gossamer.core import learners
 from gossamer.core.jax_tools.trees import join, named_leaves
 from gossamer.core.quantization.audit import audit
-from gossamer.core.quantization.policy import fake_quantize, is_quantized
-from gossamer.core.quantization.sites import deploy_variables, quantize_variables
+from gossamer.core.quantization.policy import is_quantized
+from gossamer.core.quantization.sites import deploy_variables, quantize_variables, split_clips
 from gossamer.core.training import loop
 from gossamer.speech.config.run import (
     AugmentationConfig,
@@ -19,7 +19,7 @@ from gossamer.speech.config.run import (
     SpeechConfig,
 )
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import named_policy, with_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.training import recipe
 
@@ -53,7 +53,7 @@ CONFIG = SpeechConfig(
 
 
 def network(name, model=MODEL):
-    return Transducer(model, VOCABULARY, named_policy(name))
+    return with_policy(Transducer(model, VOCABULARY), name)
 
 
 def arguments(features=3, frames=9):
@@ -67,10 +67,7 @@ def shapes(name, features=3, model=MODEL):
     model = network(name, model)
 
     def init(key):
-        variables = model.init(key, *arguments(features))
-        weights = fake_quantize(model.policy).init(variables["params"])
-        clips = variables["clips"] | {"weights": weights}
-        return {"params": variables["params"], "clips": clips}
+        return split_clips(model.init(key, *arguments(features)))
 
     return jax.eval_shape(init, jax.random.key(0))
 
@@ -120,9 +117,9 @@ def test_every_weight_but_the_auxiliary_head_has_the_bits_of_the_name(name):
 
 
 def test_an_unknown_name_lists_the_known():
-    with pytest.raises(ValueError, match=r"`quantize` must be one of int4_paper.*got 'int5'"):
-        named_policy("int5")
-    assert named_policy(None) is None
+    with pytest.raises(ValueError, match=r"one of int4_paper.*got 'int5'"):
+        network("int5")
+    assert network(None) == Transducer(MODEL, VOCABULARY)
 
 
 def test_without_policy_variables_stay_as_they_are():
@@ -139,7 +136,7 @@ def test_deployed_codes_give_the_same_bits():
 
     @jax.jit
     def trained(variables):  # codes are computed in the program, as in training
-        return model.apply(quantize_variables(policy, variables), *inputs)
+        return model.apply(variables, *inputs)
 
     deployed = deploy_variables(policy, variables)
     chex.assert_trees_all_equal(jax.jit(model.apply)(deployed, *inputs), trained(variables))

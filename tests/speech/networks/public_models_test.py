@@ -132,23 +132,12 @@ def test_both_ways_reach_the_recurrent_weights_behind_dropconnect():
 
 
 @pytest.mark.slow
-def test_a_policy_alone_leaves_the_weights_in_float():
+def test_a_policy_that_bypasses_quantize_does_not_leave_weights_in_float():
     model, inputs = MODELS["DBLSTM"]
     model = model.clone(policy=named_policy("int4_paper"))
-    variables = jax.jit(model.init)(KEY, *inputs)
-    kernel = variables["params"]["states"]["kernel"]
-
-    def logits(kernel):
-        states = variables["params"]["states"] | {"kernel": kernel}
-        return model.apply(
-            variables | {"params": variables["params"] | {"states": states}}, *inputs
-        )
-
-    # Float weights enter linearly. Quantized ones would not.
-    other = kernel[::-1]
-    logits = jax.jit(logits)
-    # The tolerance allows for sums of 32 float32 products.
-    np.testing.assert_allclose(logits(kernel + other), logits(kernel) + logits(other), atol=1e-5)
+    variables = jax.eval_shape(model.init, KEY, *inputs)
+    with pytest.raises(ValueError, match=r"encoder_1/kernel.* in float.*gossamer\.quantize\(model"):
+        jax.eval_shape(model.apply, variables, *inputs)
 
 
 @pytest.mark.slow

@@ -16,7 +16,8 @@ import gossamer
 from gossamer import speech
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization import CHANNEL, clip_labels, pact_plus, sawb_plus
-from gossamer.speech.networks.policies import named_policy, policy_name
+from gossamer.core.quantization.files.policy_description import name_policy
+from gossamer.speech.networks.policies import named_policy
 
 KEY = jax.random.key(0)
 FEATURES = np.random.default_rng(0).normal(size=(4, 6, 10)).astype(np.float32)
@@ -52,7 +53,7 @@ def test_the_papers_transducer_takes_each_policy_by_name_or_as_an_object(name):
     model = gossamer.quantize(paper, name)
     assert model == gossamer.quantize(paper, named_policy(name))
     assert isinstance(model, speech.Transducer)
-    assert policy_name(model.policy) == name
+    assert name_policy(model) == name
     assert set(jax.eval_shape(gossamer.quantize(RNNT, name).init, KEY, *BATCH)) == {"params"}
 
 
@@ -115,8 +116,11 @@ def test_the_packed_file_gives_the_trained_outputs_and_trains_on(trained, tmp_pa
     np.testing.assert_allclose(loaded(*BATCH[:2]), expected, atol=1e-6)
     chex.assert_trees_all_equal(gossamer.pack_model(loaded).params, small.params)
 
-    again = model.from_float(loaded.params)["params"]
-    chex.assert_trees_all_equal(again.pop("clips"), variables["params"]["clips"])
+    unpacked = model.from_float(loaded.params)
+    chex.assert_trees_all_equal(gossamer.pack_model(model, unpacked).params, small.params)
+    again = dict(unpacked["params"])
+    clips = {layer: x for layer, x in again.pop("clips").items() if layer != "weights"}
+    chex.assert_trees_all_equal(clips, variables["params"]["clips"])
     chex.assert_trees_all_close(again, gossamer.round_weights(model, variables)["params"])
     with pytest.raises(ValueError, match=r"'int4_bac'\. Pass that model"):
         gossamer.load_pretrained(tmp_path / "small.safetensors")

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from gossamer.core.quantization.files import packed_file, packing
+from gossamer.core.quantization.files import packed_file, packing, policy_description
+from gossamer.core.quantization.files.policy_description import name_policy
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import PolicyName
@@ -17,9 +18,8 @@ from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.jobs import language_model
 from gossamer.speech.networks.calibration import draw_variables
-from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.runtime import packed_transducer
-from gossamer.speech.runtime.array_layers import BITS, Layers
+from gossamer.speech.runtime.array_layers import read_layers
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.transcriber.transcriber import EncoderState, Search
 
@@ -46,8 +46,10 @@ def pack(make_recognizer, tmp_path_factory):
     return make
 
 
-def layers_of(made):
-    return Layers(packed_file.decode(*packing.pack_tree(made.params)), made.config.quantize)
+def layers_of(made, *, described=True):
+    header = policy_description.make_header(made.model, made.params) if described else {}
+    variables = packed_file.decode(*packing.pack_tree(made.params))
+    return read_layers("made", "model", header, name_policy(made.model), variables)
 
 
 def apply(made, *arguments, method):
@@ -64,11 +66,18 @@ def check(found, expected):
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4, atol=1e-3)
 
 
-def test_activations_have_the_bits_of_their_policy():
-    assert set(BITS) == set(POLICIES)
-    for name, bits in BITS.items():
-        rules = named_policy(name).activations
-        assert {quantizer.bits for _, quantizer in rules if quantizer} == {bits}
+@pytest.mark.sampled(0, 8)
+@pytest.mark.parametrize("quantize", POLICIES)
+def test_a_file_that_only_names_its_policy_runs_like_one_that_describes_it(pack, quantize):
+    made, _ = pack(quantize)
+    rows = draw(3, made.config.model.joiner_size)
+
+    def run(layers):
+        encoder = packed_transducer.encoder(layers, made.config.model)
+        joiner = packed_transducer.joiner(layers, made.config.model)
+        return *encoder(frames=draw(13, 240)), *joiner(encoded=rows, predicted=rows)
+
+    np.testing.assert_equal(run(layers_of(made, described=False)), run(layers_of(made)))
 
 
 def check_encoder(made, frames=13):

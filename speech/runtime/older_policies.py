@@ -1,0 +1,32 @@
+"""Describes the activations in files up to release 0.11.0, which only name their policy."""
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+_LAYERWISE = "int4_sawb", "int4_pact", "int4_bac", "int4_bac_float_first"  # which share no codes
+_BITS = {"int4_paper": 4, "int4_max": 4, "int4_weights": 8, "int8": 8, "int3": 3, "int2": 2}
+_BITS |= dict.fromkeys(_LAYERWISE, 4)
+# The sites at which a policy fixes the clip at 1, the bound of tanh. Such clips are not stored.
+_AFTER_FIRST_LAYER = r"(?!encoder_1/)(.*/hidden|(encoder_\d+|layer_(?!1/)\d+|bottleneck)/input)"
+_BOUNDED_SITES = {
+    **dict.fromkeys(("int4_paper", "int3", "int2"), "output/input"),
+    **dict.fromkeys(("int4_bac", "int4_bac_float_first"), _AFTER_FIRST_LAYER),
+}
+
+
+def describe(policy: str | None, variables: Iterable[str]) -> dict[str, Any]:
+    """Returns what the runtime reads of a `policy_description`, from the names in such a file."""
+    activations = {}
+    for name in variables if policy is not None else ():
+        collection, layer, part, *clip = name.split("/")
+        if collection == "clips":
+            kind = "clipped" if clip == ["clip"] else "asymmetric"
+            activations[f"{layer}/{part}"] = {"kind": kind}
+        elif part in ("kernel", "recurrent"):
+            site = f"{layer}/input" if part == "kernel" else f"{layer}/hidden"
+            if policy in _BOUNDED_SITES and re.fullmatch(_BOUNDED_SITES[policy], site):
+                activations[site] = {"kind": "fixed", "clip": 1.0}
+    for fields in activations.values():
+        fields |= {"bits": _BITS[str(policy)], "blocks": {"kind": "tensor"}}
+    return {"activations": activations, "shares_codes": policy not in _LAYERWISE}
