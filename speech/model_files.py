@@ -20,6 +20,7 @@ from ..core.quantization.policy import Policy
 from ..core.quantization.sites import split_clips
 from .config import hybrid_folder, packed_language_model, packed_recognizer, private_paths
 from .config.run import DataConfig, SpeechConfig
+from .corpora import learned
 from .corpora.corpus import Corpus
 from .decoding import hybrid, language_model, recognizer, recognizer_folder
 from .decoding.word_decoder import WordDecoder
@@ -30,6 +31,7 @@ from .networks.language_model import LanguageModel
 from .networks.transducer import Transducer
 from .runtime import shape_checks, trunk
 from .text import Vocabulary
+from .training import held_out
 
 _Model = Transducer | AcousticModel | LanguageModel
 
@@ -53,6 +55,7 @@ def save(
     *,
     normalization: Normalization = "recording",
     decoder: WordDecoder | None = None,
+    start_from: str | os.PathLike[str] | None = None,
 ) -> None:
     """Writes a trained model, for `load`, `gossamer transcribe` and `evaluate`.
 
@@ -67,9 +70,11 @@ def save(
             policy or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
         variables: the model's variables, of one replica; see `gossamer.average`.
         corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
-            language, and the rule by which it was split.
+            language, and hashes by which `gossamer evaluate` leaves out its training rows.
         normalization: how the features were normalized in training.
         decoder: the states, lexicon and language model of an `AcousticModel`, which needs them.
+        start_from: the file or run folder that `load_trainable` opened for this training, if any.
+            What that model has learned is then not scored either.
 
     Raises:
         ValueError: if the variables or the corpus do not fit the model.
@@ -105,7 +110,10 @@ def save(
         trained = language_model.TrainedLanguageModel(model.config, vocabulary, variables, policy)
         language_model.save(path, trained)
         return
-    data = dataclasses.replace(_describe_data(corpus), normalization=normalization)
+    data = _describe_data(corpus)
+    inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
+    record = learned.join(inherited, data.learned)
+    data = dataclasses.replace(data, normalization=normalization, learned=record)
     if isinstance(model, AcousticModel):
         assert decoder is not None  # by `_check_outputs`
         states = decoder.alignment.tying, decoder.alignment.log_priors

@@ -149,6 +149,7 @@ def describe(recognizer: Recognizer, arithmetic: Arithmetic, fusion: Fusion) -> 
         **description.describe(recognizer.config, recognizer.vocabulary),
         "weights": {name: weights[name] for name in fusion.models()},
         "length_reward": fusion.length_reward,
+        "learned": recognizer.config.data.learned,  # for `gossamer evaluate`
     }
 
 
