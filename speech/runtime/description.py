@@ -4,7 +4,7 @@ from typing import Any
 
 import numpy as np
 
-from ..config.run import DataConfig, SpeechConfig, warn_without_sides
+from ..config.run import DataConfig, SpeechConfig
 from ..features import filter_bank
 from ..text import Vocabulary
 from ..transcriber.front_end import FrontEnd
@@ -16,6 +16,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
     return {
         "sample_rate": config.data.sample_rate,
         "language": config.data.text_language,
+        "normalization": config.data.normalization,
         "frame_seconds": filter_bank.HOP_SECONDS * filter_bank.STACK * model.reduction,
         "longest_seconds": model.longest_seconds,
         "reduction": model.reduction,
@@ -31,7 +32,6 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
 
 def front_end(data: DataConfig) -> FrontEnd:
     """The constants from which `transcriber` computes a recognizer's log-mel features."""
-    warn_without_sides(data)
     window, hop = filter_bank.frame_size(data.sample_rate)
     analysis, filters = filter_bank.build(data.sample_rate, window)
     delta_filter = filter_bank.DELTA_FILTER

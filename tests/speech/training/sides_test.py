@@ -7,7 +7,6 @@ import soundfile
 
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.features import front_end
-from gossamer.speech.runtime import description
 from gossamer.speech.training import loader, training_data
 
 
@@ -32,9 +31,7 @@ def test_each_channel_has_mean_0_and_variance_1(tmp_path):
         assert energies[:, 0].mean() < -0.8 < 0.8 < energies[:, 1].mean()
 
 
-def test_rows_of_several_sides_are_refused_and_speech_without_sides_is_warned_of():
+def test_rows_of_several_sides_are_refused():
     data = DataConfig(normalization="side", join_probability=0.5)
     with pytest.raises(ValueError, match="join-probability 0"):
         training_data.check_sides(SpeechConfig(data=data))
-    with pytest.warns(UserWarning, match="normalized alone"):
-        description.front_end(data)
