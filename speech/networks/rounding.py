@@ -43,7 +43,7 @@ def round_network(
         exact, inputs = (half[valid] for half in np.split(np.asarray(arguments[0]), 2))
         inputs, outputs = jnp.asarray(inputs), call(exact)
         if site is not None:
-            clips[layer] = {"input": site.init(inputs)}
+            clips[layer] = {"input": site.init_activations(inputs)}
             inputs = site.apply(clips[layer]["input"], inputs)
         codes, bias = gptq.round_layer(quantizer, params[layer]["kernel"], inputs, outputs)
         rounded[layer] = {"kernel": codes, "bias": bias}
