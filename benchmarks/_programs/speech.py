@@ -19,8 +19,8 @@ from ...speech.jobs.transducer import initial_parameters
 from ...speech.networks import acoustic, policies
 from ...speech.networks.language_model import LanguageModel
 from ...speech.networks.transducer import Transducer
-from ...speech.training import language_model, recipe
-from ...speech.training.hybrid import frame_batches, frame_loss
+from ...speech.training import frame_targets, language_model, recipe
+from ...speech.training.hybrid import frame_loss
 from ...speech.training.hybrid.phone_graph import PhoneGraph
 from ...speech.training.sparse_loss import sparse_transducer_loss
 from .program import Program, step
@@ -84,10 +84,11 @@ def _hybrid(n: int) -> Program:
     sizes, even = dataclasses.replace(config.model, layers=1), np.ones(STATES, np.float32)
     graph = PhoneGraph(states, even / STATES, np.roll(states, 1), states, even / 2)
     rivals = frame_loss.Rivals(graph, np.log(even / STATES))
-    shape = ROWS, frame_batches.num_frames(SAMPLES, config.data.sample_rate)
+    shape = ROWS, frame_targets.num_frames(SAMPLES, config.data.sample_rate)
 
     def start(key: jax.Array) -> tuple[Any, ...]:
         batch = _sound(key) | {"targets": jax.random.randint(key, shape, 0, STATES)}
+        batch["target_paddings"] = jnp.zeros(shape)
         return acoustic.draw(sizes, STATES, key), batch
 
     return step(frame_loss.loss_function(config, acoustic.network(sizes, STATES), rivals), start, n)

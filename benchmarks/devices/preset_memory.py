@@ -24,8 +24,8 @@ from gossamer.speech.config import four_bit_presets, hybrid_presets
 from gossamer.speech.jobs.transducer import initial_parameters
 from gossamer.speech.networks import acoustic, policies
 from gossamer.speech.networks.transducer import Transducer
-from gossamer.speech.training import loader, recipe
-from gossamer.speech.training.hybrid import frame_batches, frame_loss
+from gossamer.speech.training import frame_targets, loader, recipe
+from gossamer.speech.training.hybrid import frame_loss
 from gossamer.vision import calibration, classifier
 from gossamer.vision import recipe as image_recipe
 from gossamer.vision.study_config import SCALES
@@ -64,8 +64,9 @@ def hybrid(preset: str) -> tuple[Any, Task]:
     """See `transducer`."""
     config = hybrid_presets.RUNS[preset]
     batch, (_, rows) = _sound(config), config.data.buckets[-1]
-    frames = frame_batches.num_frames(batch["waveform"].shape[-1], config.data.sample_rate)
+    frames = frame_targets.num_frames(batch["waveform"].shape[-1], config.data.sample_rate)
     batch["targets"] = _rows(config, rows, frames, dtype=jnp.int32)
+    batch["target_paddings"] = _rows(config, rows, frames)
     params = jax.eval_shape(lambda: acoustic.draw(config.model, config.pdfs, jax.random.key(0)))
     loss = frame_loss.loss_function(config, acoustic.network(config.model, config.pdfs))
     return config, recipe.make_task(config, loss=loss, params=params, batches=batch)

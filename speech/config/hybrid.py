@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Literal
 
+import tyro
+
 from ...core import spellings
 from .field_checks import check_preset, check_ranges
 from .run import (
@@ -140,6 +142,8 @@ class HybridRun:
     interpolation: float = 1.0
     """Interpolation between the original weights (0) and the fine-tuned weights (1) in the final
     model. Lower values reduce forgetting on other speakers."""
+    older_batches: tyro.conf.Suppress[bool] = False
+    """Whether the run began under release 0.11.0 or earlier, whose order of batches it keeps."""
 
     @property
     def speech(self) -> SpeechConfig:

@@ -27,6 +27,8 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
             data["split_by"] = "texts"
     if data.get("whole_recordings") is None:  # up to 0.6.0
         data["whole_recordings"] = False
+    if "pdfs" in stored:  # a hybrid's run
+        stored = {"older_batches": True} | stored  # up to 0.11.0
     return stored | {"data": data}
 
 

@@ -28,7 +28,7 @@ def read_batch(
     *,
     utterances: Utterances,
     usable: Sequence[int],
-    vocabulary: Vocabulary,
+    vocabulary: Vocabulary | None,
     sample_rate: int,
     buckets: Sequence[Bucket],
     num_learners: int | None,
@@ -46,7 +46,7 @@ def read_batch(
         planned: its bucket and its rows.
         utterances: a split of a corpus.
         usable: maps the plan's indices to indices into `utterances`.
-        vocabulary: maps characters to labels.
+        vocabulary: see `loader.batches`.
         sample_rate: Hz of the utterances.
         buckets: of the plan.
         num_learners: adds a leading axis of learners, or None.
@@ -65,15 +65,16 @@ def read_batch(
     """
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     samples = round(bucket.seconds * sample_rate)
+    separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
     sounds, texts, others, moments = [], [], [], []
     for item in planned.items:
         pieces = [utterances[usable[index]] for index in item.indices]
-        sound, text = _join(item, pieces, vocabulary, sample_rate)
+        sound = _join(item, pieces, sample_rate)
         if alternatives is not None:
             candidates = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
-            others.append(join(candidates, _separator(vocabulary)))
+            others.append(join(candidates, separator))
         sounds.append(sound[:samples])  # resampling rounds up by less than a sample
-        texts.append(text)
+        texts.append(separator.join(piece.text for piece in pieces))
         moments += utterances.moments_of(pieces[:1]) or []
     batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
@@ -81,8 +82,10 @@ def read_batch(
     else:
         frames, shape = [encode(sound) for sound in sounds], (num_rows, num_frames(bucket.seconds))
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
-    batch["labels"], batch["label_paddings"] = pad_rows(texts, (num_rows, bucket.labels), np.int32)
-    if alternatives is not None:
+    if vocabulary is not None:
+        labels, shape = [vocabulary.encode(text) for text in texts], (num_rows, bucket.labels)
+        batch["labels"], batch["label_paddings"] = pad_rows(labels, shape, np.int32)
+    if vocabulary is not None and alternatives is not None:
         number = num_alternatives or count_alternatives(alternatives)
         batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
             others, vocabulary, number=number, length=bucket.labels
@@ -114,15 +117,13 @@ def count_alternatives(alternatives: Alternatives) -> int:
     return max([1, *map(len, alternatives.values())])
 
 
-def _join(
-    item: Item, utterances: Sequence[Utterance], vocabulary: Vocabulary, sample_rate: int
-) -> tuple[np.ndarray, np.ndarray]:
-    """Joins the utterances of one batch row; returns its waveform ``[samples]`` and its labels.
+def _join(item: Item, utterances: Sequence[Utterance], sample_rate: int) -> np.ndarray:
+    """Joins the utterances of one batch row into a waveform ``[samples]``.
 
     Each utterance is played at the item's speed and tempo, and all but the last are followed by the
     item's gap, in seconds of silence.
     """
-    pieces, texts = [], []
+    pieces = []
     for utterance, gap in zip(utterances, (*item.gaps, 0.0), strict=True):
         if utterance.sample_rate != sample_rate:
             raise ValueError(
@@ -132,10 +133,4 @@ def _join(
         waveform = speed_perturb(utterance.waveform, sample_rate, speed=item.speed)
         waveform = tempo_perturb(waveform, sample_rate, tempo=item.tempo)
         pieces += [waveform, np.zeros(int(gap * sample_rate), np.float32)]
-        texts.append(utterance.text)
-    return np.concatenate(pieces), vocabulary.encode(_separator(vocabulary).join(texts))
-
-
-def _separator(vocabulary: Vocabulary) -> str:
-    """The text between joined utterances."""
-    return " " if " " in vocabulary.characters else ""
+    return np.concatenate(pieces)

@@ -4,6 +4,8 @@ import numpy as np
 
 from ..features.mel import STACK, frame_size
 
+NO_TARGET = -1  # in place of the tied state of a frame that has none
+
 
 def num_frames(num_samples: int, sample_rate: int) -> int:
     """The number of stacked feature frames of a recording."""

@@ -54,7 +54,7 @@ LABELS_PER_SECOND = 18.0
 
 def batches(
     utterances: Utterances,
-    vocabulary: Vocabulary,
+    vocabulary: Vocabulary | None,
     *,
     sample_rate: int,
     buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
@@ -80,7 +80,8 @@ def batches(
 
     Args:
         utterances: a split of a corpus.
-        vocabulary: maps characters to labels.
+        vocabulary: maps characters to labels. With None, batches have no labels, and hold only the
+            utterances that have `targets` and fit the last bucket.
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows (over all learners), ascending.
         num_learners: adds the leading axis; must divide every number of rows.
@@ -146,13 +147,13 @@ def batches(
 
 
 def shards(
-    utterances: Utterances, vocabulary: Vocabulary, *, num_learners: int, **options
+    utterances: Utterances, vocabulary: Vocabulary | None, *, num_learners: int, **options
 ) -> Callable[[int, int], Batch]:
     """Training batches by random access, one learner's rows at a time.
 
     Args:
         utterances: a split of a corpus.
-        vocabulary: maps characters to labels.
+        vocabulary: see `batches`.
         num_learners: must divide every number of rows.
         **options: of `batches`, except `num_threads`.
 
@@ -180,7 +181,7 @@ def shards(
 
 def _prepare(
     utterances: Utterances,
-    vocabulary: Vocabulary,
+    vocabulary: Vocabulary | None,
     *,
     sample_rate: int,
     buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
@@ -223,14 +224,17 @@ def _prepare(
         raise ValueError(f"`join_probability` must be in [0, 1], got {join_probability}.")
     if num_epochs is not None and num_epochs < 1:
         raise ValueError(f"`num_epochs` must be positive or None, got {num_epochs}.")
-    if alternatives is not None:
+    if alternatives is not None and vocabulary is not None:
         check(alternatives, vocabulary)
     # The plan numbers only the usable utterances; `load` maps its indices back by this list.
-    usable = _usable(utterances, vocabulary, shapes[-1], on_error)
-    lengths = Lengths(
-        np.array([utterances.seconds[i] for i in usable], np.float64),
-        np.array([len(utterances.texts[i]) for i in usable], np.int64),
-    )
+    if vocabulary is None:
+        usable = _aligned(utterances, targets or (), shapes[-1])
+        num_labels = [0] * len(usable)
+    else:
+        usable = _usable(utterances, vocabulary, shapes[-1], on_error)
+        num_labels = [len(utterances.texts[i]) for i in usable]
+    seconds = [utterances.seconds[i] for i in usable]
+    lengths = Lengths(np.array(seconds, np.float64), np.array(num_labels, np.int64))
     plan = batch_plan.BatchPlan(
         lengths,
         shapes,
@@ -301,6 +305,20 @@ def evaluation_batches(
                 indices[row] = item.indices[0]
                 seen.add(item.indices[0])
         yield indices, load(0, planned, num_learners=None)
+
+
+def _aligned(
+    utterances: Utterances, targets: Sequence[np.ndarray | None], largest: Bucket
+) -> list[int]:
+    """The indices of the utterances that have frame targets, and fit the largest bucket."""
+    with_targets = [index for index, frames in enumerate(targets) if frames is not None]
+    usable = [index for index in with_targets if utterances.seconds[index] <= largest.seconds]
+    if not usable:
+        raise ValueError(
+            "`utterances` must hold one with targets that is not longer than the last bucket, "
+            f"{largest.seconds} s."
+        )
+    return usable
 
 
 def _usable(

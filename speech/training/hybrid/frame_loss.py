@@ -8,7 +8,7 @@ batch (21 frames in arXiv:2110.11199). Fine-tuning may add lattice-free MMI, see
 
 import dataclasses
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,7 +19,7 @@ import optax
 
 from ....core.quantization.sites import quantize_variables
 from ....core.training import runner
-from ....core.training.readers import ReadAhead, count_readers
+from ....core.training.readers import count_readers
 from ...config.hybrid import HybridRun
 from ...corpora.corpus import Utterances
 from ...networks import acoustic
@@ -27,9 +27,10 @@ from ...networks.acoustic import Network
 from ...networks.acoustic_model import unroll
 from ...networks.calibration import clip_metrics
 from ...networks.whisper import lowest_layers
-from .. import recipe
+from .. import loader, recipe
+from ..frame_targets import NO_TARGET
 from ..perturbation import augmented_features
-from .frame_batches import NO_TARGET, FrameBatches
+from . import older_batches
 from .hybrid_targets import Targets
 from .phone_graph import PhoneGraph
 from .sequence_loss import mmi_loss
@@ -79,10 +80,7 @@ def fit(
     # Frozen weights are quantized once, and not in every step.
     quantize = jax.jit(functools.partial(quantize_variables, model.policy))
     frozen = _select(quantize(variables), lambda layer: layer in fixed) if fixed else None
-    batches = training_batches(config, utterances, targets, seed=config.seed)
-    if not config.learners.asynchronous:  # else each learner reads for itself
-        readers = count_readers(config.learners.readers)
-        batches = ReadAhead(batches.load, readers, state_key="position")
+    batches = training_batches(config, utterances, targets, by_learner=config.learners.asynchronous)
     task = recipe.make_task(
         config,
         loss=loss_function(config, model, rivals, frozen),
@@ -106,18 +104,36 @@ def _merge(variables: Any, others: Any) -> dict[str, Any]:
 
 
 def training_batches(
-    config: HybridRun, utterances: Utterances, targets: Targets, *, seed: int
-) -> FrameBatches:
-    """The endless batches of a run; see `fit`."""
-    return FrameBatches(
-        utterances,
-        targets,
-        sample_rate=config.data.sample_rate,
-        buckets=config.data.buckets,
-        num_learners=config.learners.number,
-        seed=seed,
-        speed=config.data.speed,
+    config: HybridRun, utterances: Utterances, targets: Targets, *, by_learner: bool = False
+) -> Any:
+    """The endless batches of a run; with `by_learner`, as ``(learner, step) -> batch``."""
+    if config.older_batches:
+        return older_batches.batches(config, utterances, targets, by_learner=by_learner)
+    options = _options(config, targets) | {"num_learners": config.learners.number}
+    if by_learner:
+        return loader.shards(utterances, None, **options)
+    readers = count_readers(config.learners.readers)
+    return loader.batches(utterances, None, num_threads=readers, **options)
+
+
+def one_epoch(
+    config: HybridRun, utterances: Utterances, targets: Targets
+) -> Iterator[loader.Batch]:
+    """Batches with every recording that has targets, without the axis of learners."""
+    return loader.batches(
+        utterances, None, num_epochs=1, num_threads=0, **_options(config, targets)
     )
+
+
+def _options(config: HybridRun, targets: Targets) -> dict[str, Any]:
+    """The keyword arguments that all batches of a run pass to `loader`."""
+    return {
+        "targets": targets,
+        "sample_rate": config.data.sample_rate,
+        "buckets": config.data.buckets,
+        "speed": config.data.speed,
+        "seed": config.seed,
+    }
 
 
 def loss_function(
@@ -135,7 +151,7 @@ def loss_function(
         frozen: variables of the other layers, as they are to be used; all learners share them.
 
     Returns:
-        The loss, with a batch as `frame_batches` describes, without the axis of learners.
+        The loss, with a batch as `loader` describes, without the axis of learners.
     """
     apply: Callable[..., Any] = model.apply
     speech, front_end = config.speech, acoustic.front_end(model.config)
@@ -143,7 +159,8 @@ def loss_function(
     def loss(variables: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         feature_key, dropout_key = jax.random.split(key)
         inputs, paddings = augmented_features(speech, batch, feature_key, front_end)
-        targets = batch["targets"][:, : inputs.shape[1]]
+        targets = jnp.where(batch["target_paddings"], NO_TARGET, batch["targets"])
+        targets = targets[:, : inputs.shape[1]]
         if 0 < config.unroll < inputs.shape[1]:
             targets = unroll(targets + 1, config.unroll) - 1  # filled with no target
             paddings = 1 - unroll(1 - paddings, config.unroll)

@@ -22,8 +22,8 @@ from ...config.run import SpeechConfig
 from ...decoding.hybrid import Hybrid
 from ...features.front_end import WHISPER
 from ...networks.acoustic import Network
+from ..frame_targets import NO_TARGET
 from ..perturbation import augmented_features
-from .frame_batches import NO_TARGET
 
 SECONDS = 3600.0  # of speech; a few minutes would be memorized
 STEPS, ROWS = 900, 512  # of the regression, and the frames of each
@@ -38,17 +38,22 @@ def fit(
     Args:
         config: of the run, for its augmentation.
         hybrid: with a Whisper encoder, in float.
-        batches: see `FrameBatches.first`.
+        batches: with frame targets, see `loader`; only the first `SECONDS` of speech are read.
         key: of masks, dropout and the order of frames.
     """
     encode = jax.jit(functools.partial(_encode, config, hybrid.model))
-    frames, states = [], []
+    frames, states, seconds = [], [], 0.0
     for rows in batches:
         key, batch_key = jax.random.split(key)
         hidden = np.asarray(encode(hybrid.params, rows, batch_key))
-        targets = rows["targets"][:, : hidden.shape[1]]
+        targets = np.where(rows["target_paddings"], NO_TARGET, rows["targets"])[
+            :, : hidden.shape[1]
+        ]
         frames.append(hidden[targets != NO_TARGET])
         states.append(targets[targets != NO_TARGET])
+        seconds += np.sum(rows["waveform_paddings"] == 0) / config.data.sample_rate
+        if seconds >= SECONDS:
+            break
     layer = regress(np.concatenate(frames), np.concatenate(states), hybrid.tying.num_pdfs, key)
     return hybrid._replace(params={"params": hybrid.params["params"] | {"states": layer}})
 

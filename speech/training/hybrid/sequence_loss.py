@@ -17,7 +17,7 @@ import jax.numpy as jnp
 
 from ....core.jax_tools import varying
 from ...networks.acoustic_model import unroll
-from .frame_batches import NO_TARGET
+from ..frame_targets import NO_TARGET
 from .phone_graph import PhoneGraph, move
 
 PART = 75  # frames, 1.5 s

@@ -53,9 +53,9 @@ from gossamer.speech.training.loader import batches
 make = lambda number: batches(data.train, data.vocabulary, num_threads=number, **options)
 """
 HYBRID = """
-from gossamer.speech.training.hybrid.frame_batches import FrameBatches
-load = FrameBatches(data.train, [np.arange(50)] * len(data.train), **options).load
-make = lambda number: readers.ReadAhead(load, number)
+from gossamer.speech.training.loader import batches
+options["targets"] = [np.arange(50)] * len(data.train)
+make = lambda number: batches(data.train, None, num_threads=number, **options)
 """
 
 

@@ -100,6 +100,7 @@ def test_a_step_at_full_size_moves_every_weight(name):
         "waveform": draw(1, 6400) / 10,
         "waveform_paddings": np.zeros((1, 6400), "f"),
         "targets": np.full((1, 40), 31_999, np.int32),
+        "target_paddings": np.zeros((1, 40), np.float32),
     }
     optimizer = recipe.optimizer(run, axis_name=None)
     step = jax.jit(train_step(frame_loss.loss_function(run, model), optimizer))

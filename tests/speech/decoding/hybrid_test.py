@@ -12,7 +12,7 @@ from gossamer.speech.decoding.hybrid import Hybrid
 from gossamer.speech.graphs import lexicon
 from gossamer.speech.graphs.hmm import state_graph, tying
 from gossamer.speech.networks.acoustic_model import AcousticModel
-from gossamer.speech.training.hybrid.frame_batches import num_frames
+from gossamer.speech.training.frame_targets import num_frames
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 
 from gossamer.speech.graphs.hmm import state_graph
 from gossamer.speech.graphs.hmm.tying import monophones
-from gossamer.speech.training.hybrid.frame_batches import NO_TARGET
+from gossamer.speech.training.frame_targets import NO_TARGET
 from gossamer.speech.training.hybrid.phone_graph import PhoneGraph, unite
 from gossamer.speech.training.hybrid.sequence_loss import PART, log_total, mmi_loss
 
