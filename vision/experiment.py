@@ -45,7 +45,6 @@ from .classifier import PACKED as PACKED
 from .classifier import Classifier, Score
 from .config import VisionConfig
 from .data import ImageData, for_scoring, names_folder, open_configured
-from .policies import named_policy
 from .recipe import STATISTICS, Start
 from .run_data import digest
 from .stored_config import upgrade_config
@@ -209,10 +208,9 @@ def _start_from_scratch(config: VisionConfig, data: ImageData, *, calibrates: bo
     size = config.data.size
     images = jax.ShapeDtypeStruct((1, size, size, data.num_channels), jnp.float32)
     variables, statistics = calibration.draw_variables(network, jax.random.key(config.seed), images)
-    policy = named_policy(config.network.quantize)
-    if policy is not None and calibrates:
+    if network.policy is not None and calibrates:
         batches = _sample(config, data)
-        variables[CLIPS] = calibration.calibrate(network, policy, variables["params"], batches)
+        variables[CLIPS] = calibration.calibrate(network, variables["params"], batches)
     loss = recipe.loss_function(config, network)
     return Start(loss, variables, statistics, functools.partial(_sample, config, data))
 
@@ -252,7 +250,8 @@ def _pack(
         variables = variables | {STATISTICS: statistics}
     if frozen is not None:  # the layers that a fine-tuning has left alone
         variables = frozen | {"params": frozen["params"] | variables["params"]}
-    deployed = deploy_variables(named_policy(config.network.quantize), variables)
+    network = classifier.create_network(config.network, len(data.class_names))
+    deployed = deploy_variables(network.policy, variables)
     return Classifier(config, data.class_names, data.scale, deployed)
 
 

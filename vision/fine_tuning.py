@@ -28,7 +28,6 @@ from .config import STAGES, VisionConfig
 from .data import ImageData
 from .loader import Batch
 from .models import Network, create
-from .policies import named_policy
 from .pretrained import HEAD
 from .recipe import STATISTICS, Start
 
@@ -48,8 +47,8 @@ def start(
     batches = functools.partial(_Batches, config, maps, data.train.labels, num_classes)
     network = classifier.create_network(config.network, num_classes)
 
-    if (policy := named_policy(config.network.quantize)) is not None:
-        clips = calibration.calibrate(network, policy, params, batches())
+    if (policy := network.policy) is not None:
+        clips = calibration.calibrate(network, params, batches())
         rounded = {"params": params, CLIPS: clips}
         statistics = calibration.estimate(config, num_classes, rounded, batches(), number=_BATCHES)
         # Rounding and new statistics change the features, so the last layer is fitted again.

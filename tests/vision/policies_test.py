@@ -6,13 +6,17 @@ import numpy as np
 import optax
 import pytest
 
+import gossamer
 from gossamer.core.learners_config import LearnersConfig
+from gossamer.core.quantization import max_abs
 from gossamer.core.quantization.audit import audit, float_share
 from gossamer.core.quantization.policy import fake_quantize, is_quantized
-from gossamer.core.quantization.sites import deploy_variables, quantize_variables, sites_of
+from gossamer.core.quantization.sites import deploy_variables, sites_of, split_clips
 from gossamer.vision import data, experiment, models, recipe
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
-from gossamer.vision.policies import named_policy
+from gossamer.vision.policies import POLICIES
+
+from ..arrays import draw
 
 CONFIG = VisionConfig(
     data=DataConfig(size=8, batch_size=8),
@@ -26,13 +30,13 @@ IMAGES = jax.ShapeDtypeStruct((2, 32, 32, 3), jnp.float32)
 @pytest.mark.release
 @pytest.mark.parametrize("name", ["resnet18", "mobilenet_v2", "shufflenet", "vgg11_bn"])
 def test_every_product_is_in_the_bits_of_the_policy(name):
-    policy = named_policy("int4")
+    policy = POLICIES["int4"]
     network = models.create(name, 10, width=0.25, policy=policy)
 
-    def draw(key):
-        return network.init(key, jnp.zeros(IMAGES.shape))
+    def init(key):
+        return split_clips(network.init(key, jnp.zeros(IMAGES.shape)))
 
-    variables = jax.eval_shape(draw, jax.random.key(0))
+    variables = jax.eval_shape(init, jax.random.key(0))
     params = variables["params"]
     codes = jax.eval_shape(lambda p: fake_quantize(policy).codes(p, {}), params)
 
@@ -68,7 +72,7 @@ def test_clips_are_calibrated_on_images(state):
 
 @pytest.mark.release
 def test_training_in_four_bits_lowers_the_loss(state):
-    network = models.create("resnet18", 10, width=0.1, policy=named_policy("int4"))
+    network = models.create("resnet18", 10, width=0.1, policy="int4")
     loss, optimizer = recipe.loss_function(CONFIG, network), recipe.optimizer(CONFIG, None)
     batch = next(experiment.training_batches(CONFIG, data.fashion()))
     batch = jax.tree.map(lambda x: x[0], batch)
@@ -94,28 +98,58 @@ def test_training_in_four_bits_lowers_the_loss(state):
 @pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits(state):
-    policy = named_policy("int4")
+    policy = POLICIES["int4"]
     network = models.create("resnet18", 10, width=0.1, policy=policy)
     variables = jax.tree.map(lambda x: x[0], state.params)
     statistics = jax.tree.map(lambda x: x[0], state.statistics)
     variables = variables | {"batch_stats": statistics}
     images = jnp.asarray(np.random.default_rng(0).normal(size=(2, 8, 8, 1)), jnp.float32)
 
-    @jax.jit
-    def trained(variables):
-        used = quantize_variables(policy, variables)
-        return network.apply(used | {"clips": sites_of(used)}, images)
-
     deployed = deploy_variables(policy, variables)
     kernels = [x for x in jax.tree.leaves(deployed["params"], is_leaf=is_quantized)]
     assert sum(is_quantized(x) for x in kernels) >= 6
     assert {x.codes.dtype for x in kernels if is_quantized(x)} == {jnp.dtype("int8")}
     found = jax.jit(network.apply)(deployed, images)
-    np.testing.assert_array_equal(found, trained(variables))
+    np.testing.assert_array_equal(found, jax.jit(network.apply)(variables, images))
 
 
 def test_names_and_options_that_do_not_exist_are_refused():
-    with pytest.raises(ValueError, match="`quantize` must be one of int4, int4_max, int8, got 'x'"):
-        named_policy("x")
+    with pytest.raises(ValueError, match="one of int4, int4_max, int8, got 'x'"):
+        models.create("resnet18", policy="x")
     with pytest.raises(ValueError, match="`dtype` must be float32 where `policy` quantizes"):
-        models.create("resnet18", dtype="bfloat16", policy=named_policy("int4"))
+        models.create("resnet18", dtype="bfloat16", policy="int4")
+
+
+def draw_small():
+    """Returns a small float network, random variables for it, and images."""
+    network, images = models.create("resnet6", width=0.125), draw(2, 8, 8, 3)
+    variables = jax.eval_shape(network.init, jax.random.key(0), images)
+    variables = jax.tree.map(lambda x: draw(*x.shape) / 4, variables)
+    variables["batch_stats"] = jax.tree.map(np.abs, variables["batch_stats"])
+    return network, variables, images
+
+
+@pytest.mark.slow
+def test_a_network_that_is_created_with_a_policy_quantizes_its_weights():
+    in_float, variables, images = draw_small()
+    policy = gossamer.Policy(weights=((".*kernel", max_abs(2)),))
+    network = models.create("resnet6", width=0.125, policy=policy)
+
+    def in_two_bits(path, x):
+        return np.round(x / np.abs(x).max()) * np.abs(x).max() if path[-1].key == "kernel" else x
+
+    expected = jax.jit(in_float.apply)(jax.tree.map_with_path(in_two_bits, variables), images)
+    # Sums of some hundred float32 products, layer after layer.
+    np.testing.assert_allclose(jax.jit(network.apply)(variables, images), expected, atol=1e-4)
+
+
+@pytest.mark.slow
+def test_quantize_edits_packs_and_loads_an_image_network(tmp_path):
+    in_float, variables, images = draw_small()
+    network = gossamer.quantize(in_float, "int4", weight_bits=3)
+    variables = jax.jit(network.from_float)(variables, images)
+    gossamer.pack_model(network, variables).save(tmp_path / "small.safetensors")
+    small = gossamer.load_pretrained(tmp_path / "small.safetensors", in_float)
+    assert sorted(small.report.bits.values())[-3:] == [3, 8, 8]  # the first layer and the last
+    expected = jax.jit(network.apply)(variables, images)
+    np.testing.assert_allclose(small(images), expected, atol=1e-6)
