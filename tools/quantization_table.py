@@ -29,6 +29,7 @@ COMMITS = {
     "0.8.0": "7dff9d4",
     "0.9.0": "766ff5f",
     "0.10.0": "9465031",
+    "0.11.0": "8d788cc3",
 }
 TABLE = RELEASED / "quantization_table.jsonl"
 PERTURBATION = 2e-6  # relative; about 30 times the rounding error of float32

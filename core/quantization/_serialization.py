@@ -14,7 +14,7 @@ import jax.numpy as jnp
 
 from ._tracing.editions import Edition
 from ._tracing.layouts import Axes, Layout
-from ._tracing.stored import Stored, StoredInFormat, StoredWithClips
+from ._tracing.stored import MergedAdapter, Stored, StoredInFormat, StoredWithClips
 from .native.packed_codes import PackedCodes
 from .policy import decode_quantizer, encode_quantizer
 from .tensor import Quantized
@@ -32,6 +32,10 @@ _CONVERSIONS: dict[str, tuple[Conversion, Conversion]] = {
     "activation": (encode_quantizer, decode_quantizer),
     "quantizer": (encode_quantizer, decode_quantizer),
     "edition": (int, Edition),
+    "adapter": (
+        lambda adapter: adapter and dataclasses.astuple(adapter),
+        lambda fields: fields and MergedAdapter(*fields),
+    ),
 }
 _UNCHANGED = (lambda x: x,) * 2
 
@@ -54,8 +58,10 @@ def _register(kind: Any) -> None:
 
     def read(data: bytes) -> tuple[Any, ...]:
         values = json.loads(data)
-        if static[len(values) :] == ["edition"]:  # which programs up to release 0.6.0 lack
-            values.append(Edition.V0_6)
+        if len(values) == len(static) - 2:  # Programs up to release 0.6.0 lack this field,
+            values.insert(static.index("edition"), Edition.V0_6)
+        if len(values) == len(static) - 1:  # and those up to 0.11.0 this one.
+            values.insert(static.index("adapter"), None)
         return tuple(convert(values, 1))
 
     def rebuild(aux_data: Sequence[Any], children: Sequence[Any]) -> Any:

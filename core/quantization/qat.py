@@ -36,7 +36,7 @@ from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
 from .modules import frameworks, named_policies
-from .policy import Policy, low_bits
+from .policy import Policy, low_bits, with_defaults_of_0_10
 
 _serialization.register()
 
@@ -158,15 +158,16 @@ def quantize(
         keep: a regular expression for the full paths of parameters that stay in float. Routers of
             experts stay in float anyway.
         lora: whether to merge each LoRA adapter into its base weight and quantize the sum, both in
-            training and when saving. By default, all adapters that can be merged are, and a log
-            message names the others; with True, these are errors or warnings. False treats adapters
-            like any other weights, for a model that is deployed without merging them.
+            training and when saving. By default, only policies for other runtimes, such as `q4_0`,
+            merge them, and a log message names those that cannot be merged; with True, these are
+            errors or warnings. Unmerged adapters are weights like any others, and can be switched.
         sites: a function that maps a weight's path to its activation site, the name by which
             `policy` refers to the layer's input. By default, the last path component is replaced
             with "input". Weights that would then share a site, as with PyTorch's dotted names, get
             separate sites: "a.b/input" for "a.b.weight".
-        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.10.0":
-            that release, whose rules for choosing and grouping weights then apply.
+        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.11.0":
+            that release, whose rules and defaults then apply, also those of `low_bits` and `nvfp4`.
+            Arguments that you pass take precedence.
 
     Returns:
         For a module, a quantized copy that is an instance of the module's class, with the same
@@ -205,6 +206,8 @@ def quantize(
             "default policy and the named ones. Remove one of the two arguments."
         )
     edition = find_edition(release)
+    if not edition.has_current_policies:
+        policy = with_defaults_of_0_10(policy)
     plan = Plan(policy, sites, edition=edition)
     plan.choose_lora(lora)
     if (module := frameworks.quantize_module(function, plan)) is not None:
@@ -298,6 +301,7 @@ class QuantizedFunction:
             self.plan.complete(shapes)
             self.plan.examine(_name_arrays(params), again=True)
         merged = self.plan.merge_adapters(_name_arrays(params))
+        adapters = self.plan.find_adapters()
 
         def attach(path: Any, leaf: Any) -> Any:
             if isinstance(leaf, Stored):
@@ -310,7 +314,7 @@ class QuantizedFunction:
             # A call that used more weights may have stored the thresholds under a per-weight name.
             sites = recipe.site, activations.own_site(name), self.sites(name)
             of_inputs = next(filter(None, map(known.get, sites)), {})
-            return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
+            return Trainable(leaf, known.get(name, {}), of_inputs, recipe.merging(name, adapters))
 
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
@@ -319,6 +323,7 @@ class QuantizedFunction:
     ) -> Traced:
         """Traces a call, and records in the plan how that call quantizes each weight."""
         plan = self.plan
+        plan.note_call()
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
         if not has_weights(params):

@@ -63,16 +63,20 @@ def test_a_packed_file_gives_its_outputs(name, unpack):
 def test_a_checkpoint_gives_its_outputs(name, unpack):
     unpack("dropconnect-0.10.0")
     variables = flax.serialization.msgpack_restore(Path(f"{name}.msgpack").read_bytes())
-    outputs = jax.jit(gossamer.quantize(MODEL, POLICIES[name]).apply)(variables, *INPUTS)
+    model = gossamer.quantize(MODEL, POLICIES[name], release="0.10.0")
+    outputs = jax.jit(model.apply)(variables, *INPUTS)
     np.testing.assert_allclose(outputs, np.load(f"{name}-checkpoint.npy"), atol=ATOL)
 
 
 @pytest.mark.slow
-def test_keep_reproduces_what_straight_through_packed_behind_dropconnect(unpack):
+def test_the_release_reproduces_what_straight_through_packed_behind_dropconnect(unpack):
     unpack("dropconnect-0.10.0")
-    policy = gossamer.low_bits(4, 32, keep=".*(bottleneck|states|recurrent).*")
-    tx = gossamer.straight_through(optax.sgd(0.1), with_dropout, *INPUTS, policy=policy)
+    policy = gossamer.low_bits(4, 32, keep=".*(bottleneck|states).*")
+    options = {"policy": policy, "release": "0.10.0"}
+    tx = gossamer.straight_through(optax.sgd(0.1), with_dropout, *INPUTS, **options)
     # The archive's states began from the same key as this checkpoint.
     variables = flax.serialization.msgpack_restore(Path("default.msgpack").read_bytes())
-    small = gossamer.pack_model(tx, tx.init(variables), module=MODEL)
+    with pytest.warns(UserWarning, match="stay in float: params/encoder_1/recurrent"):
+        state = tx.init(variables)
+    small = gossamer.pack_model(tx, state, module=MODEL)
     np.testing.assert_allclose(small(*INPUTS), np.load("straight_through.npy"), atol=ATOL)

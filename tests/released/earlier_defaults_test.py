@@ -34,30 +34,19 @@ def test_a_packed_file_keeps_its_outputs(name):
     check_outputs(name, small(INPUTS))
 
 
-def without_catch_all(policy):
-    """The upgrade step for routers, and for inputs with tiny weights."""
-    rules = (*policy.weights[:-1], (".+", policy.weights[-1][1]))
-    return gossamer.Policy(rules, policy.activations)
+def quantize_as_0_10_0(name):
+    policy = gossamer.nvfp4() if name == "fused" else gossamer.low_bits(activation_bits=32)
+    return gossamer.quantize(FUNCTIONS[name], policy, release="0.10.0")
 
 
-WEIGHTS_ONLY = gossamer.low_bits(activation_bits=32)
-EARLIER_ARGUMENTS = {
-    "router": {"policy": without_catch_all(WEIGHTS_ONLY)},
-    "uneven": {"policy": without_catch_all(WEIGHTS_ONLY)},
-    "lora": {"policy": WEIGHTS_ONLY, "lora": False},
-    "fused": {"policy": gossamer.nvfp4(max_weight=None)},
-}
-
-
-# quantized_programs_test.py shows the same for `activation_bits=4`.
+# quantized_programs_test.py shows the same for the bits of activations.
 @pytest.mark.parametrize("name", FUNCTIONS)
-def test_explicit_arguments_reproduce_training(name):
-    model, params = gossamer.quantize(FUNCTIONS[name], **EARLIER_ARGUMENTS[name]), draw_params(name)
-    check_outputs(name, jax.jit(model)(params, INPUTS))
+def test_the_release_alone_reproduces_training(name):
+    check_outputs(name, jax.jit(quantize_as_0_10_0(name))(draw_params(name), INPUTS))
 
 
-def test_explicit_arguments_reproduce_an_export():
-    model = gossamer.quantize(FUNCTIONS["fused"], **EARLIER_ARGUMENTS["fused"])
+def test_the_release_alone_reproduces_an_export():
+    model = quantize_as_0_10_0("fused")
     jax.eval_shape(model, params := draw_params("fused"), INPUTS)
     with np.load("defaults/fused.npz") as expected:
         for path, weight in gossamer.quantized_weights(model, params).items():

@@ -152,8 +152,7 @@ def create(name: str, **options: Any) -> Program:
     Its `init` is a call without the head.
     """
     library, network = name.split("-")
-    options |= {"policy": CLIPS} if network == "clips" else {"activation_bits": 4}
-    model = gossamer.quantize(create_float(name), **options)
+    model = gossamer.quantize(create_float(name), CLIPS if network == "clips" else None, **options)
     batch = draw_batch(0)
     if library == "linen":
         variables = jax.jit(lambda: model.init(jax.random.key(0), batch, False))()

@@ -62,7 +62,8 @@ def upgrade(name, path, like):
 @pytest.mark.parametrize(("release", "name"), CHECKPOINTS)
 def test_a_checkpoint_resumes(name, release, unpack):
     unpack(f"quantized-{release}", odd=False)  # orbax itself is called
-    program, path = quantized_programs.create(name), Path("quantized", name, "checkpoint")
+    program = quantized_programs.create(name, release=release)
+    path = Path("quantized", name, "checkpoint")
     state = quantized_programs.restore(name, path, program.first_state)
     check_resumption(name, program, state)
     check_packing(name, program, state)

@@ -4,6 +4,7 @@ Each takes `STEPS` steps, saves its state by orbax, and takes as many again. `wr
 checkpoint and what came after it; `user_programs_test.py` resumes with today's code.
 """
 
+import functools
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -28,7 +29,7 @@ WIDTH = 32  # A kernel then has 1,024 elements, the fewest that are quantized or
 BATCH = np.random.default_rng(0).normal(size=(8, WIDTH)).astype(np.float32)
 TARGETS = BATCH[:, :2]
 POLICIES = {
-    "default": (gossamer.low_bits(4, 4),),  # up to release 0.10.0
+    "default": (),
     "clips": (gossamer.Policy(((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),)),),
 }
 """The arguments of `gossamer.quantize` after the model."""
@@ -101,17 +102,17 @@ class NnxNet(nnx.Module):
         return self.head(nnx.tanh(self.hidden(x)))
 
 
-def create(name: str) -> Program:
-    """The program of a name in one of the lists above."""
+def create(name: str, release: str | None = None) -> Program:
+    """The program of a name in one of the lists above, for the checkpoints of a release."""
     kind, variant = name.split("-")
     makers = {
-        "linen": _quantized_linen,
-        "nnx": _quantized_nnx,
+        "linen": functools.partial(_quantized_linen, release=release),
+        "nnx": functools.partial(_quantized_nnx, release=release),
         "codes": _trainable_codes,
         "nodes": _across_nodes,
         "compact": _across_nodes,
         "haliax": _with_named_arrays,
-        "straight": _straight_through,
+        "straight": functools.partial(_straight_through, release=release),
         "heads": _joined_heads,
     }
     return makers[kind](variant)
@@ -152,8 +153,8 @@ def _linen_step(state: TrainState, batch: Any) -> TrainState:
     return state.apply_gradients(grads=jax.grad(loss)(state.params))
 
 
-def _quantized_linen(policy: str) -> Program:
-    model = gossamer.quantize(Net(), *POLICIES[policy])
+def _quantized_linen(policy: str, release: str | None) -> Program:
+    model = gossamer.quantize(Net(), *POLICIES[policy], release=release)
     return Program(
         _create_state(model, MOMENTUM),
         jax.jit(lambda state: _linen_step(state, (BATCH, TARGETS))),
@@ -162,8 +163,8 @@ def _quantized_linen(policy: str) -> Program:
     )
 
 
-def _quantized_nnx(policy: str) -> Program:
-    first = gossamer.quantize(NnxNet(), *POLICIES[policy]).init(BATCH)
+def _quantized_nnx(policy: str, release: str | None) -> Program:
+    first = gossamer.quantize(NnxNet(), *POLICIES[policy], release=release).init(BATCH)
     graph, first_state = nnx.split((first, nnx.Optimizer(first, MOMENTUM, wrt=nnx.Param)))
 
     def step(state):
@@ -191,14 +192,12 @@ def _trainable_codes(policy: str) -> Program:
     )
 
 
-def _straight_through(policy: str) -> Program:
+def _straight_through(policy: str, release: str | None) -> Program:
     def apply(params, x):
         return Net().apply({"params": params}, x)
 
     options = {} if policy == "default" else {"policy": getattr(gossamer, policy)()}
-    if policy == "nvfp4":  # the upgrade step of 0.11.0, which names the earlier default
-        options = {"policy": gossamer.nvfp4(max_weight=None)}
-    optimizer = gossamer.straight_through(MOMENTUM, apply, BATCH, **options)
+    optimizer = gossamer.straight_through(MOMENTUM, apply, BATCH, release=release, **options)
     return Program(
         _create_state(Net(), optimizer),
         jax.jit(lambda state: _linen_step(state, (BATCH, TARGETS))),

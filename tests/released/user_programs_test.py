@@ -32,11 +32,11 @@ def release(request, unpack):
 
 
 def check_resumption(name, release):
-    program, folder = user_programs.create(name), Path("programs", name).absolute()
+    program, folder = user_programs.create(name, release), Path("programs", name).absolute()
     with ocp.StandardCheckpointer() as reader:
         if name.startswith("linen") and release == "0.5.0":
             stored = reader.restore(folder / "checkpoint")
-            with pytest.warns(UserWarning, match="0.5.0"):  # whose rules agree for this model
+            with pytest.warns(UserWarning, match="0.5.0"):
                 state = gossamer.core.quantization.upgrade_checkpoint(stored, program.first_state)
         elif name.startswith(("nodes", "haliax")) and release != "0.8.0":  # in the older layout
             state = gossamer.from_checkpoint(folder / "checkpoint", program.first_state)

@@ -16,8 +16,8 @@ def apply(model, variables):
     return jax.jit(model.apply)(variables, X)
 
 
-def check(run, plain, variables=None, **options):
-    quantized = gossamer.quantize(plain, activation_bits=32)
+def check(run, plain, variables=None, *, lora=None, **options):
+    quantized = gossamer.quantize(plain, activation_bits=32, lora=lora)
     return testing.assert_same_model(run, plain, quantized, variables, **options)
 
 
@@ -96,7 +96,7 @@ def test_a_module_in_training_mode_with_an_adapter_passes():
     layer = nnx.LoRALinear(32, 32, lora_rank=4, rngs=rngs)
     layer.lora.lora_b[...] = X[:4] / 8
     plain = nnx.Sequential(layer, nnx.BatchNorm(32, rngs=rngs))
-    assert [*check(lambda model: model(X), plain)] == ["layers/0/kernel"]
+    assert [*check(lambda model: model(X), plain, lora=True)] == ["layers/0/kernel"]
 
 
 @pytest.mark.slow
@@ -108,4 +108,5 @@ def test_a_function_with_an_adapter_has_the_gradients_of_its_reference():
         return jax.jit(jax.grad(lambda params: (model(params, X) ** 2).mean()))(params)
 
     params = {"w": X / 8, "a": X[:, :4] / 8, "b": X[:4] / 8}
-    assert [*check(run, function, params, run_packed=lambda model, w: model(w, X))] == ["w"]
+    rounded = check(run, function, params, lora=True, run_packed=lambda model, w: model(w, X))
+    assert [*rounded] == ["w"]

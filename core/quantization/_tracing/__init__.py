@@ -44,7 +44,7 @@ Deciding:
     candidates          tells weights and embeddings from other parameters, by their uses
     constants           tells masks, sines and filters from weights, by their values
     tensor_parallelism  the decision for a whole weight, from that for its shards
-    editions            the rules in which releases differ
+    editions            the rules and defaults in which releases differ
     structure           warns of weights that the rotation spoils
     routers             finds the routers of experts, by the flow of data
     closures            warns of weights that are no parameters
@@ -52,9 +52,11 @@ Deciding:
 LoRA:
 
     lora_search         finds adapters in the equations that the reader sees
+    lora_dropout        recognizes dropout for that search
     lora_branches       finds the adapters that the search misses, by the flow of data
     lora_plan           keeps a model's adapters, and names those that are not merged
     lora                merges them
+    lora_packed         refuses the calls that merged weights cannot serve
 
 Rounding and multiplying:
 

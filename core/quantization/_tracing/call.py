@@ -13,12 +13,12 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from . import candidates, compiled, eager, objects, routers, sharding
+from . import candidates, compiled, eager, lora_packed, objects, routers, sharding
 from .arguments import is_array
 from .cpu_rewrites.inlining import FlatProgram
 from .effects import Effects
 from .layer_slices import FloatWeight
-from .lora import Adapters, list_factors
+from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
 from .reader import Reader, make_planner
@@ -80,12 +80,16 @@ class Call:
             closed = jax.make_jaxpr(capture)(*(view.like for view in views))
         if self._undecided:
             self._search(*self._with_other_matrices(closed))
+        if lora_packed.find_merged(self._stored):
+            weights = self._parameters | self._stored
+            lora_packed.check_call(*self._with_other_matrices(closed), weights)
         self._observe_with_adapters(closed, views)
+        bypassed = select_bypassed(self._adapters)
         plain = {key for key in self._views if key in self._in_float or self.leaves_in_float(key)}
-        plain -= {*list_factors(self._adapters)}
+        plain -= {*list_factors(bypassed)}
         operands = [x.floats if x.name in plain else self._round(x) for x in views]
         reader = compiled.make_reader(self._stored, make_planner())
-        reader.adapters = self._adapters
+        reader.adapters = bypassed
         # Only a compiler can drop the quantization of whole stacks that these replace.
         reader.float_weights = {} if eager.is_eager() else self._float_weights
         values = reader.evaluate(closed, operands)
@@ -194,8 +198,10 @@ class Call:
             if isinstance(decision, Recipe):
                 weight = self._float_weight(view.name, decision)
                 self._float_weights |= {} if parameter.clips else {view.name: weight}
-                parameter = parameter._replace(value=weight.merge())
-            self._stored[view.name] = parameter.with_rounding(decision).round()
+                merged = parameter._replace(value=weight.merge()).with_rounding(decision)
+                self._stored[view.name] = weight.for_training(merged.round())
+            else:
+                self._stored[view.name] = parameter.with_rounding(decision).round()
         return dataclasses.replace(view, floats=None)
 
     def _find_decision(self, key: str) -> Decision | None:
@@ -226,7 +232,8 @@ class Call:
 
     def _search(self, program: FlatProgram, keys: Sequence[str]) -> None:
         """Looks for routers and LoRA adapters; `keys` are those of the program's arguments."""
-        self._survey.routers.update(routers.find_routers(program, keys))
+        edition = max(x.plan.edition for x in self._undecided.values())
+        self._survey.routers.update(routers.find_routers(program, keys, edition))
         matrices = {place: key for place, key in enumerate(keys) if key in self._parameters}
         plans = {id(x.plan.lora): x.plan.lora for x in self._undecided.values()}.values()
         has_begun_to_merge = [lora.notice(program, matrices) for lora in plans if lora is not None]
@@ -276,7 +283,8 @@ class Call:
         def run(*arrays: Any) -> None:
             floats = iter(arrays)
             given = map_views(lambda x: dataclasses.replace(x, floats=next(floats)), operands)
-            reader = Reader({}, watch=survey.add_use, survey=survey, adapters=self._adapters)
+            bypassed = select_bypassed(self._adapters)
+            reader = Reader({}, watch=survey.add_use, survey=survey, adapters=bypassed)
             for place, output in enumerate(reader.evaluate(closed, given)):
                 if isinstance(output, WeightView) and candidates.picks_rows(output.view):
                     reader.as_array(output)  # a lookup, even if its row is only returned
@@ -312,8 +320,12 @@ def run_call(
         module: a further object that the function may change.
     """
     # An adapter shows only after its base weight was used, so merging needs the whole program.
-    merges_lora = any(isinstance(x, Parameter) and x.plan.merges_lora for x in weights.values())
-    is_eager = eager.is_eager() and not merges_lora
+    plans = {id(x.plan): x.plan for x in weights.values() if isinstance(x, Parameter)}.values()
+    merges_lora = any(plan.merges_lora for plan in plans)
+    has_merged_lora = not lora_packed.list_merged_factors(weights).isdisjoint(weights)
+    is_eager = eager.is_eager() and not merges_lora and not has_merged_lora
+    for plan in plans:
+        plan.note_call()
     has_inputs = any(map(is_array, objects.walk(arguments)))
     errors: list[BaseException] = []
 

@@ -1,9 +1,9 @@
-"""The rules that decide which weights and inputs are quantized, where releases differ.
+"""The rules and defaults of quantization in which releases differ.
 
 A model that was trained with some weights in float, or with others quantized, loses accuracy if
 that changes. A training checkpoint records neither its release nor its program, so it cannot be
 converted: the argument `release` selects its rules instead. A packed weight carries its edition.
-These editions exist for stored models alone, and the list is closed.
+These editions exist for stored models alone.
 """
 
 import enum
@@ -17,6 +17,8 @@ class Edition(enum.IntEnum):
     V0_7 = 3
     V0_8 = 4  # differs only for `q4_0`
     V0_10 = 5  # differs only for tables that are looked up by columns
+    V0_11 = 6
+    V0_12 = 7
 
     @property
     def recognizes_buffers(self) -> bool:
@@ -88,8 +90,52 @@ class Edition(enum.IntEnum):
         return self >= Edition.V0_10
 
     @property
+    def has_current_policies(self) -> bool:
+        """`low_bits()` has 8-bit activations, not 4, and `nvfp4()` a power of two as its scale."""
+        return self >= Edition.V0_11
+
+    @property
+    def follows_dropconnect(self) -> bool:
+        """A weight that is multiplied only behind DropConnect is quantized."""
+        return self >= Edition.V0_11
+
+    @property
+    def recognizes_routers(self) -> bool:
+        """Routers of stacked or separate experts stay in float."""
+        return self >= Edition.V0_11
+
+    @property
+    def recognizes_joined_experts(self) -> bool:
+        """Routers also stay in float if one matrix holds all their experts."""
+        return self >= Edition.V0_12
+
+    @property
+    def balances_inputs(self) -> bool:
+        """Before a rotation, inputs with tiny weights are rescaled."""
+        return self >= Edition.V0_11
+
+    @property
+    def balances_all_inputs(self) -> bool:
+        """Inputs are also rescaled if their weights are zero, or fewer than eight."""
+        return self >= Edition.V0_12
+
+    def merges_lora(self, *, is_for_runtime: bool) -> bool:
+        """Whether LoRA adapters are merged by default, in another runtime's format or in ours."""
+        return self == Edition.V0_11 or (self > Edition.V0_11 and is_for_runtime)
+
+    @property
+    def merges_any_adapter(self) -> bool:
+        """Adapters with dropout or with a high rank can be merged."""
+        return self >= Edition.V0_12
+
+    @property
+    def follows_training_shards(self) -> bool:
+        """Calls before training do not decide in which shards a weight is quantized."""
+        return self >= Edition.V0_12
+
+    @property
     def in_files(self) -> "Edition":
-        """The edition that a quantized weight carries; its layout says all that later ones add."""
+        """The edition that a quantized weight carries; its other fields say what later ones add."""
         return min(self, Edition.V0_7)
 
 
@@ -101,6 +147,7 @@ _BY_RELEASE = {
     "0.8.0": Edition.V0_8,
     "0.9.0": Edition.V0_8,
     "0.10.0": Edition.V0_10,
+    "0.11.0": Edition.V0_11,
 }
 
 

@@ -47,7 +47,13 @@ class FloatWeight:
         # and the backward pass, so FSDP gathers them once, and a CPU saves the packing.
         if recipe.activation is None and recipe.quantizer.blocks.kind == "group":
             recipe = dataclasses.replace(recipe, packs=False)
-        return recipe.round(self.merge(), {})
+        return self.for_training(recipe.round(self.merge(), {}))
+
+    def for_training(self, merged: Stored) -> Stored:
+        """Returns what a call multiplies, given the quantized result of `merge`; see `lora`."""
+        if self.update is None or not self.update.has_dropout:
+            return merged
+        return self.update.subtract_from(merged, self.values)
 
 
 FloatWeights = dict[str, FloatWeight]
@@ -204,7 +210,7 @@ def _select(weight: FloatWeight, axis: _StackAxis, index: Any) -> FloatWeight:
     if update is not None:
         position = _stack_of(update.layout).index(axis)
         factors = take(update.down, position), take(update.up, position)
-        update = Update(*factors, _remove_axis(update.layout, axis))
+        update = Update(*factors, _remove_axis(update.layout, axis), update.has_dropout)
     recipe = dataclasses.replace(weight.recipe, layout=_remove_axis(weight.recipe.layout, axis))
     return FloatWeight(values, update, recipe)
 

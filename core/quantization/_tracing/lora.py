@@ -4,11 +4,15 @@ A deployed model multiplies Q(W + s A B), so training must do that too. The stra
 gradients of A and B are those of the float adapter. So the adapter's own branch stays in the
 program for its gradients, with the value zero, and a frozen W needs no gradient.
 
+An adapter with dropout keeps its branch, and its base weight becomes Q(W + s A B) - s A B. That
+gives x Q(W + s A B) + s (dropout(x) - x) A B, which without dropout is the deployed product.
+
 References:
     E. Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", 2021, arXiv:2106.09685.
 """
 
 import dataclasses
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -18,8 +22,14 @@ from jax.extend.core import JaxprEqn
 from jax.sharding import auto_axes
 
 from ...jax_tools.jaxprs import WEIGHT_BASIS, bind
+from ..tensor import Quantized
 from . import sharding
 from .layouts import Layout
+from .stored import MergedAdapter, Stored, all_numbers
+
+_MAX_RANK_SHARE = 0.5  # of a matrix's shorter side; beyond it, two factors would save nothing
+# Dropout in bfloat16 divides by a probability that is rounded to 8 bits, and so scales by 1 + 2^-8.
+_SCALE_TOLERANCE = 2**-7
 
 
 @jax.tree_util.register_dataclass
@@ -33,6 +43,7 @@ class Update:
     """s B, ``[..., rank, out]``."""
     layout: Layout = dataclasses.field(metadata={"static": True})
     """Maps the base weight to the axes of their product."""
+    has_dropout: bool = dataclasses.field(default=False, metadata={"static": True})
 
     def of_layer(self, layer: int) -> "Update":
         """Returns the update of ``weight[layer : layer + 1]``, whose first axis is of layers."""
@@ -40,7 +51,8 @@ class Update:
         down, up = (
             jax.lax.slice_in_dim(x, layer, layer + 1, axis=axis) for x in (self.down, self.up)
         )
-        return Update(down, up, dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:])))
+        layout = dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:]))
+        return Update(down, up, layout, self.has_dropout)
 
     def add_to(self, weight: jax.Array) -> jax.Array:
         """Returns the merged weight, with the dtype and the sharding of the base weight."""
@@ -49,6 +61,10 @@ class Update:
             return _merge(self, weight)
         automatic: Any = auto_axes(_merge, out_sharding=placement)
         return automatic(self, weight)
+
+    def subtract_from(self, merged: Stored, weight: jax.Array) -> Stored:
+        """Returns Q(W + s A B) - s A B with floats for codes, sharded like the base weight."""
+        return sharding.like_weight(lambda _, *operands: _subtract(*operands), weight, self, merged)
 
 
 class Adapter(NamedTuple):
@@ -59,6 +75,26 @@ class Adapter(NamedTuple):
     scale: float
     layouts: tuple[Layout, Layout, Layout]  # of W, A and B
     is_added_to_weight: bool  # the model computes ``W + A @ B``, and not two branches
+    has_dropout: bool = False
+
+    @property
+    def has_low_rank(self) -> bool:
+        """Whether its two factors are smaller than the base weight."""
+        of_base, of_down, _ = self.layouts
+        return is_low_rank(of_down.matrices[-1], of_base.matrices[-2:])
+
+    def is_served_like(self, other: "Adapter") -> bool:
+        """Tells whether two adapters are equal once dropout is off."""
+        is_same_scale = have_same_scale(self.scale, other.scale)
+        if not (self.has_dropout or other.has_dropout) or not is_same_scale:
+            return self == other
+        return self._replace(scale=other.scale, has_dropout=other.has_dropout) == other
+
+    def as_merged(self, base: str) -> MergedAdapter:
+        """Returns what the packed weight with the path `base` records of this adapter."""
+        parents = ["", *(base[: n + 1] for n, letter in enumerate(base) if letter == "/")]
+        start = max(len(x) for x in parents if self.down.startswith(x) and self.up.startswith(x))
+        return MergedAdapter(base[start:], self.down[start:], self.up[start:], self.scale)
 
     def make_update(self, down: jax.Array, up: jax.Array) -> Update:
         """Arranges the values of A and B as matrices."""
@@ -67,7 +103,8 @@ class Adapter(NamedTuple):
             sharding.replicate(jax.lax.stop_gradient(jnp.asarray(x, jnp.float32)))
             for x in (down, up)
         )
-        return Update(of_down.arrange(down), self.scale * of_up.arrange(up), of_base)
+        down, up = of_down.arrange(down), self.scale * of_up.arrange(up)
+        return Update(down, up, of_base, self.has_dropout)
 
 
 Adapters = Mapping[str, Adapter]
@@ -77,6 +114,22 @@ Adapters = Mapping[str, Adapter]
 def list_factors(adapters: Adapters) -> list[str]:
     """Lists the paths of all matrices A and B."""
     return [name for adapter in adapters.values() for name in (adapter.down, adapter.up)]
+
+
+def select_bypassed(adapters: Adapters) -> Adapters:
+    """Returns the adapters whose branches only carry gradients: those without dropout."""
+    return {name: adapter for name, adapter in adapters.items() if not adapter.has_dropout}
+
+
+def is_low_rank(rank: Any, sides: Sequence[Any]) -> bool:
+    """Tells whether two factors of a rank save anything against a matrix with these sides."""
+    is_static = all(type(size) is int for size in (rank, *sides))
+    return is_static and rank <= _MAX_RANK_SHARE * min(sides)
+
+
+def have_same_scale(first: float, second: float) -> bool:
+    """Compares two scales of an adapter, of which one may include that of dropout."""
+    return math.isclose(first, second, rel_tol=_SCALE_TOLERANCE)
 
 
 def merge(adapters: Adapters, params: Mapping[str, Any]) -> dict[str, jax.Array]:
@@ -125,11 +178,25 @@ def bind_for_gradients(
     ]
 
 
-@jax.jit
-def _merge(update: Update, weight: jax.Array) -> jax.Array:
+def _expand(update: Update, shape: tuple[int, ...]) -> jax.Array:
+    """Returns s A B in the shape of the base weight."""
     with jax.named_scope(WEIGHT_BASIS):
         matrices = jnp.matmul(update.down, update.up, precision="highest")
-    merged = weight + update.layout.restore(matrices).reshape(weight.shape)
+    return update.layout.restore(matrices).reshape(shape)
+
+
+@jax.jit
+def _subtract(update: Update, merged: Stored) -> Stored:
+    assert merged.layout is not None
+    values = all_numbers(merged) - merged.layout.arrange(_expand(update, merged.shape))
+    scale = jnp.ones((*values.shape[:-2], 1, 1), values.dtype)
+    codes = Quantized(values, scale, merged.codes.bits)
+    return Stored(codes, merged.shape, merged.dtype, merged.layout, edition=merged.edition)
+
+
+@jax.jit
+def _merge(update: Update, weight: jax.Array) -> jax.Array:
+    merged = weight + _expand(update, weight.shape)
     if weight.dtype == merged.dtype:
         return merged
     # XLA may skip a cast that the quantizer undoes, and training would then differ from the file.

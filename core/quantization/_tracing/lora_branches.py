@@ -42,11 +42,14 @@ class Branch(NamedTuple):
     down: str
     up: str
     is_certain: bool
-    is_gated: bool  # an array scales or masks a term, as for one of several experts
+    is_gated: bool  # data scale or mask a term, as for one of several experts; dropout does not
 
 
 class _Product:
     """Stands for one product of activations with a weight, among the origins of an array."""
+
+
+_RANDOM = object()  # the origin of all random numbers
 
 
 class _Term(NamedTuple):
@@ -56,7 +59,7 @@ class _Term(NamedTuple):
     origins: frozenset[Any] = frozenset()  # of the inputs; see `_Flow`
     width: Any = None  # of the inputs, or the number of a table's rows; None without inputs
     inputs: object = None  # their `_Flow.identity`
-    is_gated: bool = False  # an array that is no constant has scaled or masked it
+    gates: frozenset[Any] = frozenset()  # the origins of the arrays that have scaled or masked it
 
 
 @dataclasses.dataclass(frozen=True)
@@ -108,6 +111,8 @@ class _Finder:
 
     def _follow_equation(self, equation: JaxprEqn, operands: list[_Flow]) -> list[_Flow]:
         name, options = equation.primitive.name, equation.params
+        if name == "random_bits":
+            return [_Flow(origins=frozenset({_RANDOM}))] * len(equation.outvars)
         body = options["jaxpr"] if name == "shard_map" else called_jaxpr(equation)
         if body is not None:
             return self.follow(body, operands)
@@ -160,8 +165,9 @@ class _Finder:
             for base in bases:
                 names = *base.weights, *update.weights
                 if len(names) == len({*names}) == 3 and _have_same_inputs(base, update):
-                    is_gated = base.is_gated or update.is_gated
-                    is_certain = base.inputs is update.inputs and not is_gated
+                    gates = base.gates | update.gates
+                    is_certain = base.inputs is update.inputs and not gates
+                    is_gated = bool(gates - {_RANDOM})
                     self.branches.add(Branch(names[0], names[1], names[2], is_certain, is_gated))
 
 
@@ -205,7 +211,11 @@ def _keep_linear(terms: frozenset[_Term], factor: _Flow) -> frozenset[_Term]:
     """Drops the terms for which a factor is a gate, since it comes from further products."""
     gates = _list_products(factor.origins)
     linear = (x for x in terms if x.width is None or gates <= x.origins)
-    return frozenset(x._replace(is_gated=True) for x in linear) if factor.origins else terms
+    return (
+        frozenset(x._replace(gates=x.gates | factor.origins) for x in linear)
+        if factor.origins
+        else terms
+    )
 
 
 def _scale(equation: JaxprEqn, operands: list[_Flow]) -> _Flow:

@@ -1,9 +1,10 @@
 """What a model does about its LoRA adapters: it merges them, and names those that it cannot merge.
 
-Merging needs every call to be traced whole, so by default it begins with the first call that shows
-an adapter. Adapters are recognized by their form or their names, and may be deployed unmerged. So
-by default an adapter that cannot be merged stays separate, with a log message. With `lora=True`,
-it is an error or a warning.
+Only another runtime needs one matrix, and merged adapters cannot be switched, so by default only
+such formats merge. Merging needs every call to be traced whole, so it begins with the first call
+that shows an adapter. Adapters are recognized by their form or their names, and may be deployed
+unmerged. So by default an adapter that cannot be merged stays separate, with a log message. With
+`lora=True`, it is an error or a warning.
 """
 
 import re
@@ -12,6 +13,7 @@ from typing import Any
 
 from ...guards import user_warnings
 from ..policy import Policy
+from .editions import Edition
 from .lora import Adapter, Adapters, list_factors
 from .lora_branches import Branch, find_branches
 from .recipes import abridge
@@ -22,6 +24,7 @@ from .trainable import Recipe
 _FACTOR_NAME = re.compile(r"lora[_./]?(a|b|down|up)(?![a-z])", re.IGNORECASE)
 _FORMS = "`x @ W + s * (x @ A @ B)` or `x @ (W + s * (A @ B))`"
 _QUANTIZED_INPUTS = "it is added to the weight before the matmul, whose inputs are to be quantized"
+_DROPOUT = "it has dropout, which needs unquantized activations and no earlier `release`"
 
 
 class LoraPlan:
@@ -29,12 +32,13 @@ class LoraPlan:
 
     _missed: frozenset[str] = frozenset()  # the base weights that `warn_if_missed` has named
 
-    def __init__(self, policy: Policy, *, is_required: bool):
+    def __init__(self, policy: Policy, edition: Edition, *, is_required: bool):
         """With `is_required`, the user has asked for merging, by `lora=True`."""
-        self.policy, self.is_required = policy, is_required
+        self.policy, self._edition, self.is_required = policy, edition, is_required
         self.merges = is_required
         self.seen: dict[str, set[Adapter]] = {}  # by base weight
         self._separate: set[str] = set()  # base weights that some call could not merge
+        self.switched_off: set[str] = set()  # weights that some call used without an adapter
         self._has_warned = False
 
     def notice(self, jaxpr: Any, matrices: Mapping[int, str]) -> bool:
@@ -56,12 +60,16 @@ class LoraPlan:
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
             name = paths[key]
             is_quantized = self.policy.weight(name) is not None
-            if isinstance(found, Adapter) and is_quantized and self._loses_quantized_inputs(found):
-                found = _QUANTIZED_INPUTS
+            if isinstance(found, Adapter):
+                if not found.has_low_rank and not self._edition.merges_any_adapter:
+                    continue
+                found = self._find_obstacle(found, is_quantized=is_quantized) or found
             if isinstance(found, Adapter):
                 adapters |= {} if name in self._separate else {key: found}
             elif is_quantized:
                 self._give_up(name, found)
+        is_on = {key for key, adapter in adapters.items() if adapter.scale}
+        self.switched_off |= {paths[key] for key in survey.uses if key not in is_on}
         if not self.is_required:
             return adapters
         others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
@@ -119,10 +127,13 @@ class LoraPlan:
                 variants.add(adapter._replace(down=paths[adapter.down], up=paths[adapter.up]))
         return merged
 
-    def _loses_quantized_inputs(self, adapter: Adapter) -> bool:
-        """Tells whether merging would lose the quantization of inputs that the policy asks for."""
-        # A packed weight would be dequantized for the sum, and so multiply float inputs.
-        return adapter.is_added_to_weight and any(x for _, x in self.policy.activations)
+    def _find_obstacle(self, adapter: Adapter, *, is_quantized: bool) -> str | None:
+        """Returns the reason why the policy or the edition forbids to merge an adapter, if any."""
+        quantizes_inputs = is_quantized and any(x for _, x in self.policy.activations)
+        # In both forms, the inputs are multiplied by floats and not by the weight's codes.
+        if adapter.has_dropout and (quantizes_inputs or not self._edition.merges_any_adapter):
+            return _DROPOUT
+        return _QUANTIZED_INPUTS if adapter.is_added_to_weight and quantizes_inputs else None
 
     def _give_up(self, name: str, reason: str) -> None:
         """Raises for an adapter that cannot be merged; by default, leaves it separate."""
@@ -130,6 +141,8 @@ class LoraPlan:
         remedy = f"Write the layer as {_FORMS}, or add the weight to `keep` to leave it in float."
         if reason == _QUANTIZED_INPUTS:
             remedy = "Write the layer as `x @ W + x @ A @ B`, or pass `activation_bits=32`."
+        elif reason == _DROPOUT:
+            remedy = "Pass `activation_bits=32` and omit `release`, or remove the dropout."
         if self.is_required:
             raise ValueError(f"`lora=True` {problem} {remedy}")
         self._keep_separate(name)
@@ -157,8 +170,10 @@ def _is_likely(branch: Branch) -> bool:
 def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
     """Returns the adapter of each weight, on which all calls of some models must agree."""
     chosen: dict[str, Adapter] = {}
-    for name, variants in (item for plan in plans for item in plan.seen.items()):
-        if any(chosen.setdefault(name, adapter) != adapter for adapter in variants):
+    seen = [(name, x) for plan in plans for name, variants in plan.seen.items() for x in variants]
+    # A call without dropout has the exact scale of the served model.
+    for name, adapter in sorted(seen, key=lambda pair: (pair[1].has_dropout, pair[1].scale)):
+        if not chosen.setdefault(name, adapter).is_served_like(adapter):
             raise ValueError(
                 f"{name} was used with different LoRA adapters or scales, so it is unclear which "
                 "adapter to merge. Call `quantize` on the float model again, run the new model "

@@ -4,6 +4,7 @@
 
 The search watches the reader's equations. It describes an array as a sum of terms, each a matmul's
 result that was only scaled, cast or rearranged, and pairs the terms that meet in an addition.
+Dropout of a matmul's inputs counts as a scale; see `lora_dropout`.
 """
 
 import collections
@@ -18,19 +19,17 @@ from jax.extend.core import JaxprEqn
 from ...jax_tools.jaxprs import CALLS, CHECKPOINTS
 from . import views
 from .layouts import Axes, Layout, elements
-from .lora import Adapter
+from .lora import Adapter, is_low_rank
+from .lora_dropout import DropoutSearch, Masking
 from .operands import WeightView, is_tracked
 from .views import View
 
 _MOVES = (*views.IDENTITIES, "convert_element_type", "reshape", "squeeze", "transpose")
 # A residual stream is a sum of all earlier layers; an adapter meets its base among the last few.
 _MAX_TERMS = 8
-_MAX_RANK_SHARE = 0.5  # of a matrix's shorter side; beyond it, two factors would save nothing
 
 # Why an adapter cannot be merged, as users read it.
-_OTHER_INPUTS = (
-    "the adapter and its base layer receive different inputs (for example, with adapter dropout)"
-)
+_OTHER_INPUTS = "the adapter's inputs differ from those of its base layer by more than dropout"
 _NO_PARAMETER = "the adapter's matrices are not among the parameters"
 _VARYING_SCALE = "the adapter's scale is an array instead of a Python number"
 _SCALED_FACTOR = "one of the adapter's matrices is scaled before its matmul"
@@ -45,6 +44,7 @@ class _Term(NamedTuple):
     moves: tuple[JaxprEqn, ...] = ()
     scale: float = 1.0  # NaN if it is not known while tracing
     is_scaled: bool = False  # if only by 1; the reader then sees an array, and no weight
+    masks: tuple[int, ...] = ()  # the ids of the dropout masks that it has passed
 
     def view(self) -> View | None:
         """Returns where its elements lie in the origin."""
@@ -118,6 +118,7 @@ class _Match(NamedTuple):
     scale: float
     is_added_to_weight: bool
     matmuls: tuple[_Matmul, ...]  # whose results must have no other use
+    has_dropout: bool = False
 
 
 class AdapterSearch:
@@ -127,6 +128,7 @@ class AdapterSearch:
         # By the id of an array, which is kept so that no other array gets the id.
         self._sums: dict[int, tuple[Any, list[_Term]]] = {}
         self._aliases: dict[int, tuple[Any, _Term]] = {}
+        self._dropout = DropoutSearch()
         self._matches: dict[str, list[_Match]] = collections.defaultdict(list)
         self._obstacles: dict[_Matmul, tuple[str, str]] = {}  # a base weight and the reason
         self._num_consumers: collections.Counter[_Matmul] = collections.Counter()
@@ -159,7 +161,11 @@ class AdapterSearch:
         name = equation.primitive.name
         if name in CALLS - CHECKPOINTS and any(map(is_tracked, operands)):
             return  # the reader has entered it, and shown its equations
-        if name == "dot_general":
+        if results:
+            self._dropout.add_equation(equation, operands, results[0])
+        if masking := self._dropout.find_masking(equation, operands):
+            self._mask(masking, results[0])
+        elif name == "dot_general":
             self.consume(operands)
             term = _Term(self._describe_matmul(equation, operands))
             self._aliases[id(results[0])] = results[0], term
@@ -194,20 +200,33 @@ class AdapterSearch:
     def _pass_on(self, array: Any, result: Any, moves: tuple[JaxprEqn, ...], scale: float) -> None:
         def change(term: _Term) -> _Term:
             is_scaled = term.is_scaled or not moves
-            return _Term(term.origin, term.moves + moves, term.scale * scale, is_scaled)
+            return _Term(term.origin, term.moves + moves, term.scale * scale, is_scaled, term.masks)
 
         if result is not array and not isinstance(result, WeightView):
             self._aliases[id(result)] = result, change(self._alias(array))
             self._sums[id(result)] = result, [*map(change, self._terms(array))]
+
+    def _mask(self, masking: Masking, result: Any) -> None:
+        self.consume([masking.array])
+        term = self._alias(masking.array)
+        is_weight = is_tracked(term.origin) or (
+            isinstance(term.origin, _Matmul) and term.origin.is_of_weights
+        )
+        if not is_weight and result.shape == masking.array.shape:
+            masks = *term.masks, id(masking.mask)
+            masked = term._replace(scale=term.scale * masking.mean, is_scaled=True, masks=masks)
+            self._aliases[id(result)] = result, masked
 
     def _find_scaling(self, name: str, operands: Sequence[Any]) -> tuple[Any, float] | None:
         """Returns the array that an equation multiplies by a scalar, and that scalar."""
         orders = {"mul": [operands, operands[::-1]], "div": [operands]}
         for array, factor in orders.get(name, ()):
             if isinstance(factor, int | float) or getattr(factor, "shape", None) == ():
-                origin, _, scale, _ = self._alias(factor)
-                is_known = isinstance(origin, int | float | np.ndarray | np.generic)
-                value = float(np.ravel(origin)[0].real) * scale if is_known else math.nan
+                origin, _, scale, *_ = self._alias(factor)
+                if isinstance(origin, int | float | np.ndarray | np.generic):
+                    value = float(np.ravel(origin)[0].real) * scale
+                elif (value := self._dropout.find_constant(factor)) is None:
+                    value = math.nan
                 return array, value if name == "mul" else 1 / (value or math.nan)
         return None
 
@@ -273,8 +292,16 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
         return None
     if last.matrix.sizes[2] != dense.matrix.sizes[2]:
         return None
-    if not multiplies_update and not _is_low_rank(first.matrix.sizes[2], dense.matrix.sizes[1:]):
-        return None
+    match = _match_branches(base, branch, first)
+    # At a high rank, two matmuls in a row are too common to be named as an adapter that fails.
+    is_likely = multiplies_update or is_low_rank(first.matrix.sizes[2], dense.matrix.sizes[1:])
+    return match if is_likely or isinstance(match, _Match) else None
+
+
+def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str | None:
+    """Pairs x W with a branch of the same shapes, whose `first` matmul has the inputs."""
+    dense, last = base.origin, branch.origin
+    multiplies_update = first is last
     has_same_inputs = _is_same_array(first.rows.term.origin, dense.rows.term.origin)
     down, up = first.matrix.weight, last.matrix.weight
     if not multiplies_update and not (down and up):
@@ -285,11 +312,13 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
     if not same_rows or not _are_equal(base.view(), branch.view()):
         return _OTHER_SHAPES
     scale = branch.scale * first.rows.term.scale / (base.scale * dense.rows.term.scale or math.nan)
+    has_dropout = first.rows.term.masks != dense.rows.term.masks
     if multiplies_update:
         if last.matrix.axes != dense.matrix.axes:
             return _OTHER_SHAPES
         update = last.matrix.term._replace(scale=scale * last.matrix.term.scale)
-        return _match_update(dense.matrix.weight, update, (dense, last))
+        match = _match_update(dense.matrix.weight, update, (dense, last))
+        return match._replace(has_dropout=has_dropout) if isinstance(match, _Match) else match
 
     assert down and up  # noqa: PT018
     hidden = last.rows.as_rows()
@@ -300,7 +329,9 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
     if math.isnan(scale := scale * last.rows.term.scale):
         return _VARYING_SCALE
     axes = dense.matrix.axes, first.matrix.axes, last.matrix.axes
-    return _Match((dense.matrix.weight, down, up), axes, scale, False, (dense, first, last))
+    has_dropout |= bool(last.rows.term.masks)
+    weights = dense.matrix.weight, down, up
+    return _Match(weights, axes, scale, False, (dense, first, last), has_dropout)
 
 
 def _match_update(
@@ -308,9 +339,9 @@ def _match_update(
 ) -> _Match | str | None:
     """Pairs a weight with a term s A B of its shape; `branches` multiply the two separately."""
     product: _Matmul = update.origin
-    (_, rank, rows), (_, _, columns) = product.rows.sizes, product.matrix.sizes
+    rows, columns = product.rows.sizes[2], product.matrix.sizes[2]
     down, up = product.rows.weight, product.matrix.weight
-    if not (down and up) or not _is_low_rank(rank, (rows, columns)):
+    if not (down and up):
         return None
     if (view := update.view()) is None or view.shape != base.view.shape:
         return _OTHER_SHAPES
@@ -351,18 +382,14 @@ def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | 
         return None
     _, down, up = match.weights
     all_layouts = of_base, of_down, of_up
-    return Adapter(down.name, up.name, match.scale, all_layouts, match.is_added_to_weight)
+    form = match.is_added_to_weight, match.has_dropout
+    return Adapter(down.name, up.name, match.scale, all_layouts, *form)
 
 
 def _is_same_array(first: Any, second: Any) -> bool:
     # A NumPy input becomes a new constant of the program wherever a layer converts it.
     are_constants = isinstance(first, np.ndarray) and isinstance(second, np.ndarray)
     return first is second or (are_constants and np.array_equal(first, second, equal_nan=True))
-
-
-def _is_low_rank(rank: Any, sides: Sequence[Any]) -> bool:
-    is_static = all(type(size) is int for size in (rank, *sides))
-    return is_static and rank <= _MAX_RANK_SHARE * min(sides)
 
 
 def _are_equal(first: View | None, second: View | None) -> bool:

@@ -3,17 +3,21 @@
 A plan belongs to the model, so that the parameters stay plain arrays. Which axes of a weight are
 inputs shows only in a call. So the first call that uses a weight decides, and all later calls and
 `pack_model` keep to that. If it saw only a shard, the whole weight is rounded as its shards were.
+The shards of training overrule those of earlier calls, such as an evaluation on one device.
 """
 
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
+from jax.interpreters import ad
 
 from ...guards import user_warnings
+from ...replicas.chain_order import callers
 from ..audit import site_of
+from ..formats._runtime_format import RuntimeFormat
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
 from ..tensor import FLOAT
@@ -75,6 +79,9 @@ class Plan(Opaque):
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
     # For each statistic of an NNX module that a call has seen, whether any call has updated it.
     updates_statistic: Mapping[str, bool] = types.MappingProxyType({})
+    merged_factors: Collection[str] = ()  # of a packed model; see `lora_packed`
+    _is_training = False  # the current call is being differentiated,
+    _has_trained = False  # or any so far
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
@@ -134,7 +141,9 @@ class Plan(Opaque):
                 f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
                 "adapters; it merges the adapters that the model already has."
             )
-        self.lora = None if lora is False else LoraPlan(self.policy, is_required=bool(lora))
+        is_for_runtime = any(isinstance(x, RuntimeFormat) for _, x in self.policy.weights)
+        merges = self.edition.merges_lora(is_for_runtime=is_for_runtime) if lora is None else lora
+        self.lora = LoraPlan(self.policy, self.edition, is_required=bool(lora)) if merges else None
 
     @property
     def _lora_argument(self) -> bool | None:
@@ -155,6 +164,12 @@ class Plan(Opaque):
     def merge_adapters(self, params: Mapping[str, Any]) -> dict[str, Any]:
         """Returns the parameters that change when the model's adapters are merged, by path."""
         adapters = {name: x for name, x in self.find_adapters().items() if name in params}
+        if self.lora is not None and (names := sorted(self.lora.switched_off & adapters.keys())):
+            user_warnings.log(
+                f"Some calls used {recipes.abridge(names)} without the LoRA adapter. The merged "
+                "weights serve only calls with it, which is right if the others were those of a "
+                "reference model. To save adapters that can be switched, pass `lora=False`."
+            )
         return lora.merge(adapters, params)
 
     def log_hidden_uses(self, survey: Survey, paths: Mapping[str, str]) -> None:
@@ -207,7 +222,7 @@ class Plan(Opaque):
     def tracks(self, name: str, parameter: Any) -> bool:
         """Tells whether calls must follow a parameter: it is covered, or may be a LoRA matrix."""
         may_be_factor = self.lora is not None and bool(find_matrices({name: parameter}))
-        return may_be_factor or self.covers(name, parameter)
+        return may_be_factor or name in self.merged_factors or self.covers(name, parameter)
 
     def learns(self, name: str, clip: str) -> bool:
         """Tells whether a weight may have a clip, by its key of `name_clips`."""
@@ -276,6 +291,11 @@ class Plan(Opaque):
         outputs = recipe.layout.matrices[-1]
         return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
 
+    def note_call(self) -> None:
+        """Notes whether the call that is beginning is one of training."""
+        self._is_training = _is_differentiating()
+        self._has_trained |= self._is_training
+
     def note_small(self, name: str, parameter: Any) -> None:
         """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
         is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
@@ -284,27 +304,40 @@ class Plan(Opaque):
             self._note_shard(name, parameter.shape, _SMALL_SHARDS)
 
     def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
-        """Lets the decision of a mapped call hold for the whole weight, unless that has its own."""
+        """Lets the decision of a mapped call hold for the whole weight, or warns if it cannot."""
         if not (mesh_sizes := tensor_parallelism.find_mesh_sizes()):
             return
         shard = Shard(shape, decision, mesh_sizes)
         wholes = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
         first = self._shards.get(name)
         of_other_mesh = [(name, first.shape)] if first and shard.is_other_split(first) else []
-        if self.is_provisional or not (first or wholes):
-            overruled = [*wholes, *of_other_mesh]
-            self._decisions = {key: x for key, x in self._decisions.items() if key not in overruled}
+        # Training decides. Until it begins, so does the first call on shards.
+        decides = self._is_training or not (first or self._has_trained)
+        overrules = self.is_provisional or (decides and self.edition.follows_training_shards)
+        if overrules or not (first or wholes):
+            self._forget([*wholes, *of_other_mesh])
             self._shards = {**self._shards, name: shard}
             return
         differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
         if differs or (first and of_other_mesh and not shard.rounds_like(first)):
             user_warnings.warn(
-                f"This call quantizes {name} differently from the model's first call, because its "
-                "sharding has changed. `pack_model` uses the first call's quantization, so the "
-                "saved model would differ from the trained one. Make the first call after "
-                "`quantize` with the sharding that you use for training; a call under "
-                "`jax.eval_shape` is enough."
+                f"This call quantizes {name} differently from an earlier call, because its "
+                "sharding has changed. `pack_model` uses the earlier quantization, so the saved "
+                "model will not give this call's outputs. Shard the weight as in training."
             )
+
+    def _forget(self, keys: list[tuple[str, Shape]]) -> None:
+        """Withdraws some decisions, also from the other plans that would follow them."""
+
+        def without_keys(decisions: Decisions) -> Decisions:
+            return {key: x for key, x in decisions.items() if key not in keys}
+
+        self._decisions = without_keys(self._decisions)
+        if keys and self.kind is not None and self._model in _DECIDED:
+            _DECIDED[self._model] = [
+                (policy, without_keys(decisions) if policy == self.policy else decisions)
+                for policy, decisions in _DECIDED[self._model]
+            ]
 
     def _publish(self) -> None:
         """Shows the decisions to other plans of this process; see `_DECIDED`."""
@@ -361,6 +394,12 @@ class Plan(Opaque):
                 "that you trained before `pack_model`, or add these weights to `keep` to leave "
                 "them in float."
             )
+
+
+def _is_differentiating() -> bool:
+    """Tells whether JAX's autodiff is among the callers; tracers would hide it under `jax.jit`."""
+    autodiff = ad.JVPTracer.__module__
+    return any(frame.f_globals.get("__name__") == autodiff for frame in callers())
 
 
 def _agree(first: Decision | None, second: Decision) -> bool:
@@ -463,7 +502,7 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
 
     LoRA adapters are merged into these, so the result also has zeros for each matrix B.
     """
-    merged = {}
+    merged, packing = {}, {}
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
         own = {x.name: x.value for x in parameters.values() if x.plan is plan}
@@ -471,6 +510,10 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
         plan.examine(own, again=True)
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
         merged |= {keys[name]: value for name, value in plan.merge_adapters(own).items()}
+        adapters = plan.find_adapters()
+        for name in adapters.keys() & keys.keys():
+            if isinstance(recipe := parameters[keys[name]].decision, Recipe):
+                packing[keys[name]] = recipe.merging(name, adapters)
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
     is_rounded = (isinstance(x.decision, Recipe | Grid) for x in parameters.values())
     if reasons and len(parameters) == len(by_path) and not any(is_rounded):
@@ -481,7 +524,7 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
             "it `init` or a regular forward pass."
         )
     return merged | {
-        key: x._replace(value=merged.get(key, x.value)).with_rounding(x.decision)
+        key: x._replace(value=merged.get(key, x.value)).with_rounding(packing.get(key, x.decision))
         for key, x in parameters.items()
         if isinstance(x.decision, Recipe | Grid)
     }

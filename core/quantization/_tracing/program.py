@@ -13,7 +13,7 @@ from ...jax_tools.trees import named_leaves
 from . import all_gathers, sharding, shards
 from .editions import CURRENT_EDITION, Edition
 from .layer_slices import FloatWeights
-from .lora import Adapters, list_factors
+from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView
 from .products import Rounding, Use
 from .reader import Notes, Reader, is_stored, make_planner
@@ -81,7 +81,8 @@ class Program:
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
-        followed = {*stored, *watched, *list_factors(self.adapters)}
+        bypassed = select_bypassed(self.adapters)
+        followed = {*stored, *watched, *list_factors(bypassed)}
         arguments = [
             WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
             if name in followed
@@ -102,7 +103,7 @@ class Program:
             merge,
             survey,
             float_weights or {},
-            self.adapters,
+            bypassed,
         )
         outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
         return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes

@@ -183,7 +183,9 @@ class Reader:
             return self._use_concatenation(equation, operands)
         if self.adapters and (result := self._bypass_adapter(equation, operands)) is not None:
             return [result]
-        if (weight := dropconnect.find_operand(equation, operands)) is not None:
+        weight = dropconnect.find_operand(equation, operands)
+        # A weight that is quantized already is followed whatever its edition.
+        if weight and (weight.floats is None or self._edition(weight).follows_dropconnect):
             (values,) = bind(equation, [*map(self.as_array, operands)])
             return [dropconnect.advance(weight, values)]
         if name in products.KINDS:

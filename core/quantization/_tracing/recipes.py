@@ -73,7 +73,7 @@ def choose(
     if name in survey.factors:
         return candidates.ADAPTER
     edition = survey.find_edition(name)
-    of_inputs = site.quantizer, site.name, edition.in_files
+    of_inputs = site.quantizer, site.name, edition
     if quantizer.chooses_weights:
         if name in survey.routers and not is_named:
             return candidates.ROUTER
@@ -94,7 +94,8 @@ def choose(
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
-        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs, not is_named)
+        balances = edition.balances_inputs and not is_named
+        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs, balances)
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:

@@ -15,16 +15,16 @@ from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions
+from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .sharding import gather_last_axis
-from .stored import Stored, basis_blocks, show_non_finite, to_code_basis
+from .stored import UNUSED_HALVINGS, Stored, basis_blocks, show_non_finite, to_code_basis
 
 _MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
 # Four bits leave an error of a tenth of the typical weight, which the rotation spreads over all
 # inputs. For an input whose weights are this many times smaller, the error exceeds the weights.
 _MAX_UNEVENNESS = 16
-_MIN_OUTPUTS = 8  # with fewer, all weights of an input can be that small by chance
-_MAX_HALVINGS = 30  # of an input; the factor's reciprocal must not overflow the weights
+MIN_WIDE_OUTPUTS = 8  # with fewer, all weights of an input can be that small by chance
 
 
 class Blocks(NamedTuple):
@@ -51,19 +51,24 @@ def draw_signs(number: int) -> np.ndarray:
     return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
 
 
-def find_input_factors(matrices: jax.Array, taps: int = 1) -> jax.Array:
+def find_input_factors(
+    matrices: jax.Array, taps: int = 1, padding: int = 0, edition: Edition = CURRENT_EDITION
+) -> jax.Array:
     """Returns powers of two ``[..., in]`` that multiply the inputs and divide their weights.
 
     An input feature in small units, such as grams among kilograms, is large and has tiny weights.
     In a matrix with such an input, the factors give all inputs weights of about the same size, so
     each input's error is in proportion to its own weights. In other matrices they are exactly 1.
+    An input whose weights are all zero may have any size, so it gets the smallest factor.
 
     Args:
         matrices: ``[..., in, out]``.
         taps: the number of equal parts of the inputs that must get the same factors.
+        padding: the number of last inputs that only fill a group.
+        edition: the rules to follow.
     """
     *stack, inputs, outputs = matrices.shape
-    if outputs < _MIN_OUTPUTS:
+    if outputs < MIN_WIDE_OUTPUTS and not edition.balances_all_inputs:
         return jnp.ones((*stack, inputs), matrices.dtype)
     energies = gather_last_axis(jnp.square(matrices).mean(-1))
     energies = energies.reshape(*stack, taps, -1).mean(-2)
@@ -72,12 +77,17 @@ def find_input_factors(matrices: jax.Array, taps: int = 1) -> jax.Array:
     largest, mean = energies.max(-1, keepdims=True), energies.mean(-1, keepdims=True)
     is_uneven = (smallest * _MAX_UNEVENNESS**2 < mean) & jnp.isfinite(mean)
     halvings = jnp.round(jnp.log2(largest / jnp.maximum(energies, smallest)) / 2)
-    halvings = jnp.where(is_uneven, jnp.minimum(halvings, _MAX_HALVINGS), 0).astype(jnp.int32)
+    halvings = jnp.where(is_uneven, jnp.minimum(halvings, UNUSED_HALVINGS), 0).astype(jnp.int32)
+    if edition.balances_all_inputs:
+        is_input = np.arange(inputs // taps) < inputs // taps - padding
+        is_unused = (energies == 0) & (largest > 0) & jnp.broadcast_to(is_input, energies.shape)
+        halvings = jnp.where(is_unused, UNUSED_HALVINGS, halvings)
     return jnp.tile(1 / (1 << halvings).astype(matrices.dtype), taps)
 
 
 @functools.partial(
-    jax.jit, static_argnames=("quantizer", "layout", "convolution", "balances_inputs", "packs")
+    jax.jit,
+    static_argnames=("quantizer", "layout", "convolution", "balances_inputs", "edition", "packs"),
 )
 def round_rotated(
     parameter: jax.Array,
@@ -85,6 +95,7 @@ def round_rotated(
     layout: Layout,
     convolution: str,
     balances_inputs: bool,
+    edition: Edition,
     packs: bool = True,
 ) -> Stored:
     """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps.
@@ -99,7 +110,7 @@ def round_rotated(
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
     if balances_inputs:
-        factors = find_input_factors(jax.lax.stop_gradient(matrices), taps)
+        factors = find_input_factors(jax.lax.stop_gradient(matrices), taps, padding, edition)
         # Every device needs all factors, for its activations.
         smoothing = gather_last_axis(smoothing * factors)
 

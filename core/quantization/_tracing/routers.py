@@ -7,7 +7,8 @@ A weight with E outputs counts as a router if its scores reach a selection, such
 `argmax`, without passing another matmul, and if the resulting choice then indexes, masks or scales
 
 - a stack of E matrices, or its outputs;
-- E separate matrices, or their outputs; or
+- E separate matrices, or their outputs;
+- one matrix, or its outputs, that the program divides into E equal parts; or
 - the groups of a ragged matmul.
 
 Weights from which the scores were computed do not count as experts. That tells a router from the
@@ -24,6 +25,7 @@ from jax.extend.core import JaxprEqn
 
 from ...jax_tools.jaxprs import called_jaxpr, interpret, open_jaxpr, split_while
 from . import products
+from .editions import CURRENT_EDITION, Edition
 
 _SELECTIONS = ("top_k", "approx_top_k", "argmax", "argmin", "sort")
 _COMPARISONS = ("eq", "ge", "gt", "le", "lt")  # They select too, as in `scores == scores.max()`.
@@ -51,15 +53,17 @@ class _Flow:
         return bool(self.choices) and self.scores <= self.choices
 
 
-def find_routers(jaxpr: Any, names: Sequence[str]) -> list[str]:
+def find_routers(jaxpr: Any, names: Sequence[str], edition: Edition = CURRENT_EDITION) -> list[str]:
     """Lists the routers of a function whose first arguments are the parameters with these names."""
+    if not edition.recognizes_routers:
+        return []
     arguments = open_jaxpr(jaxpr)[0].invars
     shapes = {name: _shape(argument) for name, argument in zip(names, arguments, strict=False)}
     flows = [_Flow()] * len(arguments)
     for place, name in enumerate(names):
         if _is_matrix(shapes[name]):
             flows[place] = _Flow(weights=frozenset([name]), ancestors=frozenset([name]))
-    search = _Search(shapes)
+    search = _Search(shapes, edition)
     search.follow(jaxpr, flows)
     return [name for name in names if name in search.routers]
 
@@ -67,13 +71,16 @@ def find_routers(jaxpr: Any, names: Sequence[str]) -> list[str]:
 class _Search:
     """Follows the arrays of one function, and collects its `routers`."""
 
-    def __init__(self, shapes: dict[str, tuple[int, ...]]):
+    def __init__(self, shapes: dict[str, tuple[int, ...]], edition: Edition):
         self.routers: set[str] = set()
-        self._shapes = shapes
+        self._shapes, self._edition = shapes, edition
         # All by a weight's name, from its first matmul:
         self._num_outputs: dict[str, int] = {}
         self._upstream: dict[str, Names] = {}  # the weights from which its outputs are computed
         self._gated: dict[str, set[str]] = collections.defaultdict(set)  # by a choice among them
+        # By a weight's name: into how many parts it is divided, and to what its gates are repeated.
+        self._num_parts: dict[str, set[int]] = collections.defaultdict(set)
+        self._gate_sizes: dict[str, set[int]] = collections.defaultdict(set)
 
     def follow(self, jaxpr: Any, arguments: Sequence[_Flow]) -> list[_Flow]:
         """Describes the outputs of a jaxpr."""
@@ -94,6 +101,8 @@ class _Search:
             outputs = [_merge(alternatives) for alternatives in zip(*of_branches, strict=True)]
             self._note_gating([index], outputs)
             return outputs
+        if name in ("reshape", "slice", "dynamic_slice", "split"):
+            self._note_parts(equation, operands[0])
         if name in _GATING:
             self._note_gating(operands, operands, is_ragged=name == "ragged_dot_general")
         return [self._describe_result(equation, operands)] * len(equation.outvars)
@@ -137,9 +146,33 @@ class _Search:
             num_experts = self._num_outputs[name]
             has_stack = any(num_experts in self._shapes[expert][:-2] for expert in experts)
             has_all_experts = has_stack or len(experts) >= num_experts > 1
+            if self._edition.recognizes_joined_experts:
+                has_all_experts |= any(self._joins_experts(expert, name) for expert in experts)
             # Under expert parallelism, a ragged matmul sees only some of the experts.
             if has_all_experts or (is_ragged and experts):
                 self.routers.add(name)
+
+    def _note_parts(self, equation: JaxprEqn, flow: _Flow) -> None:
+        """Records how a reshape or a slice divides a matrix or its outputs, or repeats a gate."""
+        before, after = _shape(equation.invars[0]), _shape(equation.outvars[0])
+        if not all(isinstance(size, int) and size for size in (*before, *after)):
+            return
+        if equation.primitive.name != "reshape":
+            pairs = zip(before, after, strict=True)
+            numbers = {whole // part for whole, part in pairs if whole % part == 0}
+        elif len(after) > len(before):  # from [experts * width] to [experts, width]
+            numbers = {*after} - {*before}
+        else:
+            for name in flow.choices if flow.is_gate else ():
+                self._gate_sizes[name] |= {*after} - {*before}
+            return
+        for name in flow.weights | flow.scores:
+            self._num_parts[name] |= numbers - {1}
+
+    def _joins_experts(self, name: str, router: str) -> bool:
+        """Tells whether a matrix holds as many experts as a router has outputs, side by side."""
+        is_divided = self._num_outputs[router] in self._num_parts[name]
+        return is_divided or not self._gate_sizes[router].isdisjoint(self._shapes[name])
 
 
 def _count_outputs(equation: JaxprEqn, place: int) -> int:

@@ -34,7 +34,18 @@ from .layouts import Layout, elements, moving_axes
 from .views import View, fill
 
 BY_ROW = max_abs(8, CHANNEL)  # the usual input quantizer; see `is_fused`
+UNUSED_HALVINGS = 30  # of an input without weights; the reciprocal must not overflow any weight
 _STATIC = {"static": True}
+
+
+@dataclasses.dataclass(frozen=True)
+class MergedAdapter:
+    """The LoRA adapter in a weight W + s A B, by paths below the three matrices' common parent."""
+
+    base: str
+    down: str
+    up: str
+    scale: float
 
 
 @jax.tree_util.register_dataclass
@@ -63,6 +74,8 @@ class Stored:
     """How convolutions take it: "pixels", "patches" or "float"; if empty, XLA gathers patches."""
     edition: Edition = dataclasses.field(default=CURRENT_EDITION.in_files, metadata=_STATIC)
     """The rules by which it was trained, which tell the products whose inputs are rounded."""
+    adapter: MergedAdapter | None = dataclasses.field(default=None, metadata=_STATIC)
+    """The LoRA adapter that was merged into it when it was packed; see `lora_packed`."""
 
 
 @jax.tree_util.register_dataclass
@@ -164,6 +177,13 @@ def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: 
     return rotate(matrices.mT, rotation).mT * smoothing[..., None]
 
 
+def find_unused_inputs(smoothing: jax.Array) -> jax.Array:
+    """Tells which inputs ``[..., in]`` are scaled to nothing, because their weights were zero."""
+    magnitudes = jnp.abs(smoothing)
+    margin = 4  # halvings, for factors that `trainable` has changed since
+    return magnitudes < magnitudes.max(-1, keepdims=True) * 2.0 ** (margin - UNUSED_HALVINGS)
+
+
 def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
     """Makes NaN the scales of outputs whose floats ``[..., rows, out]`` are not all finite.
 
@@ -236,6 +256,8 @@ def fake_quantize_inputs(
         rounded = quantizer.apply(clips, evened)
     if smoothing is not None:
         rounded = rotate(rounded, rotation) / (rotation * smoothing[..., None, :])
+        # Their factors would blow up the rounding errors, and so the gradients of their weights.
+        rounded = jnp.where(find_unused_inputs(smoothing)[..., None, :], wide, rounded)
     if not np.array_equal(rows, np.arange(rounded.shape[-1])):
         rounded = rounded[..., rows]
     return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded

@@ -17,6 +17,7 @@ import jax
 import jax.numpy as jnp
 
 from .layouts import Axes, Layout
+from .rotation import MIN_WIDE_OUTPUTS
 from .trainable import Recipe
 
 Shape = tuple[int, ...]
@@ -87,7 +88,8 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
     before, after = layout.shape[:place], layout.shape[place:]
 
     # An axis of which a device has one element, such as one head, shows no role in its products.
-    independent_axes = (*layout.axes.stack, *(() if blocks == "matrix" else layout.axes.outputs))
+    shares_scales = blocks == "matrix" or _is_balanced_by_chance(recipe)
+    independent_axes = (*layout.axes.stack, *(() if shares_scales else layout.axes.outputs))
     if shape[axis] > 1 and place in independent_axes:
         return Layout((*before, shards * after[0], *after[1:]), layout.axes)
 
@@ -97,6 +99,12 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
         return None
     stack, inputs, outputs = (tuple(n + (n >= place) for n in role) for role in layout.axes)
     return Layout((*before, shards, *after), Axes((*stack, place), inputs, outputs))
+
+
+def _is_balanced_by_chance(recipe: Recipe) -> bool:
+    """Tells whether a shard has so few outputs that it may rescale its inputs unlike the others."""
+    is_narrow = recipe.layout.matrices[-1] < MIN_WIDE_OUTPUTS
+    return is_narrow and recipe.balances_inputs and recipe.edition.balances_all_inputs
 
 
 def _learns_clips(recipe: Recipe) -> bool:

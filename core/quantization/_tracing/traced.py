@@ -22,6 +22,7 @@ from . import (
     candidates,
     closures,
     eager,
+    lora_packed,
     recipes,
     routers,
     sharding,
@@ -122,6 +123,7 @@ class Traced:
             effects.undo()
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
+        lora_packed.check_call(self._program.jaxpr, self._program.names, self._leaves)
         # The weights that the policy names, but for those that are quantized already.
         wanted = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
         wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
@@ -247,9 +249,13 @@ class Traced:
 
     def deploy(self, clips: Clips) -> Any:
         """Returns the parameters with weights replaced by codes."""
-        rounded = {name: self._round(name, clips) for name in self.recipes}
+        adapters = self._program.adapters
+        rounded = {
+            name: self._round(name, recipe.merging(name, adapters), clips)
+            for name, recipe in self.recipes.items()
+        }
         packed = {name: weights.for_inference(x, name) for name, x in rounded.items()}
-        merged = (adapter.up for adapter in self._program.adapters.values())
+        merged = (adapter.up for adapter in adapters.values())
         return self._replace(packed | {name: jnp.zeros_like(self._leaves[name]) for name in merged})
 
     @functools.cached_property
@@ -259,7 +265,7 @@ class Traced:
         leaves = [*self._leaves.values()]
         survey = program.survey(leaves, self._inputs, self._watched, self._edition)
         if self._plan.policy.weights:
-            survey.routers.update(routers.find_routers(program.jaxpr, program.names))
+            survey.routers.update(routers.find_routers(program.jaxpr, program.names, self._edition))
         return survey
 
     def _choose(self, name: str, site: Site) -> Recipe | str:
@@ -323,13 +329,16 @@ class Traced:
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))
 
     def _rounded(self, clips: Clips) -> dict[str, Any]:
-        return self._leaves | {name: self._round(name, clips) for name in self.recipes}
+        return self._leaves | {
+            name: self._float_weight(name).for_training(self._round(name, recipe, clips))
+            for name, recipe in self.recipes.items()
+        }
 
-    def _round(self, name: str, clips: Clips) -> Stored:
-        """Quantizes one weight for training."""
+    def _round(self, name: str, recipe: Recipe, clips: Clips) -> Stored:
+        """Quantizes one weight, with its adapter merged."""
         whole = self._float_weight(name).merge()
         with _named(name):
-            stored = self.recipes[name].round(whole, clips.get(name, {}))
+            stored = recipe.round(whole, clips.get(name, {}))
         if stored.smoothing is None:
             weights.warn_of_ruin(stored, whole, name)
         return stored

@@ -11,7 +11,7 @@ import dataclasses
 import functools
 import hashlib
 import sys
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -25,10 +25,13 @@ from ..tensor import Quantized, dequantize
 from . import convolutions, rotation, sharding, weights
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
+from .lora import Adapters
 from .stored import (
+    MergedAdapter,
     Stored,
     StoredInFormat,
     attach_clips,
+    find_unused_inputs,
     from_code_basis,
     input_clips,
     show_non_finite,
@@ -51,8 +54,14 @@ class Recipe:
     convolution: str  # see `Stored`, as for the next three
     activation: Quantizer | None
     site: str
-    edition: Edition = CURRENT_EDITION.in_files
+    edition: Edition = CURRENT_EDITION
     balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
+    adapter: MergedAdapter | None = None  # only while a model is packed
+
+    def merging(self, name: str, adapters: Adapters) -> "Recipe":
+        """Returns the recipe that packs the weight with this path, and names its merged adapter."""
+        adapter = adapters[name].as_merged(name) if name in adapters else None
+        return dataclasses.replace(self, adapter=adapter)
 
     def round(self, weight: jax.Array, clips: Params, *, for_products: bool = True) -> Stored:
         """Returns the codes, with gradients for the weight and its clips.
@@ -66,6 +75,7 @@ class Recipe:
                 layout=self.layout,
                 convolution=self.convolution,
                 balances_inputs=self.balances_inputs,
+                edition=self.edition,
                 packs=for_products,
             )
             stored = sharding.like_weight(rounder, weight)
@@ -73,8 +83,22 @@ class Recipe:
             packs = self.packs and for_products
             stored = weights.round_weight(weight, clips, self.quantizer, self.layout, packs)
         return dataclasses.replace(
-            stored, activation=self.activation, site=self.site, edition=self.edition
+            stored,
+            activation=self.activation,
+            site=self.site,
+            edition=self.edition.in_files,
+            adapter=self.adapter,
         )
+
+
+class _FixedRows(NamedTuple):
+    """The rows of a rounded weight that hold only rounding errors, and are not trained."""
+
+    padding: jax.Array  # [..., padding, out], which fill the last group
+    # Those of unused inputs, ``[number, out]``, and their indices. Their factors are so small that
+    # the least update would outgrow all other weights.
+    unused: jax.Array | None
+    indices: tuple[np.ndarray, ...]
 
 
 class Grid:
@@ -84,12 +108,12 @@ class Grid:
     them, and two grids are equal if their contents are.
     """
 
-    def __init__(self, stored: Stored, padding_rows: jax.Array):
+    def __init__(self, stored: Stored, fixed_rows: _FixedRows):
         codes = stored.codes.codes
         self._is_packed = isinstance(codes, PackedCodes)
         steps = codes.unpack_steps() if isinstance(codes, PackedCodes) else None
         without_codes = dataclasses.replace(stored, codes=stored.codes.replace(np.zeros(0)))  # pyright: ignore[reportArgumentType]
-        self._arrays = jax.device_get((without_codes, steps, padding_rows))
+        self._arrays = jax.device_get((without_codes, steps, fixed_rows))
         leaves, structure = jax.tree.flatten(self._arrays)
         # `jax.jit` hashes and compares what is static at every call; a digest makes that cheap.
         digest = hashlib.sha256(f"{structure} {self._is_packed}".encode())
@@ -151,8 +175,12 @@ def of_stored(stored: Stored, name: str) -> Trainable:
             f"cannot make {name} trainable, because it was quantized with a zero point or stored "
             "in an older format. Quantize the original float weights again."
         )
-    weight, padding_rows = _dequantize(stored)
-    grid = Grid(stored, padding_rows)
+    indices = ()
+    if stored.smoothing is not None:
+        is_unused = np.asarray(find_unused_inputs(stored.smoothing))
+        indices = is_unused.nonzero() if is_unused.any() else ()
+    weight, fixed_rows = _dequantize(stored, indices)
+    grid = Grid(stored, fixed_rows)
     # Flat, so that no mask for weight decay takes them for matrices.
     gains = {key: x.ravel() for key, x in no_gains(stored).items()}
     return Trainable(weight, gains, input_clips(stored), grid)
@@ -216,12 +244,13 @@ def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) 
 
 
 @jax.jit
-def _dequantize(stored: Stored) -> tuple[jax.Array, jax.Array]:
-    """Returns the parameter in float32, and the rows that only fill the last group."""
+def _dequantize(stored: Stored, unused: tuple[np.ndarray, ...]) -> tuple[jax.Array, _FixedRows]:
+    """Returns the parameter in float32, and its fixed rows; `unused` are indices of inputs."""
     assert stored.layout is not None
     matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
     own_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
-    return stored.layout.restore(own_rows).reshape(stored.shape), padding_rows
+    fixed_rows = _FixedRows(padding_rows, matrices[unused] if unused else None, unused)
+    return stored.layout.restore(own_rows).reshape(stored.shape), fixed_rows
 
 
 @functools.partial(jax.jit, static_argnames="packs")
@@ -230,12 +259,14 @@ def _round_to_grid(
     gains: Params,
     start: Stored,
     steps: jax.Array | None,
-    padding_rows: jax.Array,
+    fixed_rows: _FixedRows,
     packs: bool,
 ) -> Stored:
     assert start.layout is not None
     own_rows = mark_matrices(start.layout.arrange(weight))
-    matrices = jnp.concatenate([own_rows, padding_rows], axis=-2)
+    matrices = jnp.concatenate([own_rows, fixed_rows.padding], axis=-2)
+    if fixed_rows.unused is not None:
+        matrices = matrices.at[fixed_rows.indices].set(fixed_rows.unused)
     # The distance of two levels at each element, [..., in, out]: its group's step times its scale.
     units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)

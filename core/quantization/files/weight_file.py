@@ -30,7 +30,7 @@ from .._tracing import convolutions
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.reader import is_stored
-from .._tracing.stored import Stored, StoredInFormat
+from .._tracing.stored import MergedAdapter, Stored, StoredInFormat
 from ..formats._runtime_format import RuntimeFormat
 from ..native.packed_codes import PackedCodes
 from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
@@ -132,6 +132,8 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
         fields["convolution"] = stored.convolution
     if isinstance(stored, StoredInFormat):  # A reader that ignores this still multiplies correctly.
         fields["quantizer"] = encode_quantizer(stored.quantizer)
+    if stored.adapter is not None:
+        fields["adapter"] = dataclasses.asdict(stored.adapter)
     if stored.edition != UNNAMED_EDITION:
         fields["edition"] = int(stored.edition)
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
@@ -167,6 +169,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         fields["rotation"],
         convolution=method,
         edition=Edition(fields.get("edition", UNNAMED_EDITION)),
+        adapter=MergedAdapter(**fields["adapter"]) if "adapter" in fields else None,
     )
     quantizer = decode_quantizer(fields.get("quantizer"))
     if isinstance(quantizer, RuntimeFormat):

@@ -25,8 +25,8 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
 
     That release stored ``kernel`` as ``kernel/weight``, also in the optimizer state. It also
     quantized other weights in some models, so create the model with
-    ``quantize(..., release="0.5.0", activation_bits=4)``, or with the bit widths that you trained
-    with; a warning reminds you. Checkpoints of NNX modules and functions need only those arguments.
+    ``quantize(..., release="0.5.0")``; a warning reminds you. Checkpoints of NNX modules and
+    functions need only that argument.
 
     Args:
         stored: the checkpoint as orbax or flax restore it without a target; or the path of a file
@@ -67,7 +67,7 @@ def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
         )
     user_warnings.warn(
         'This checkpoint needs `quantize(..., release="0.5.0")` whenever you train or restore it, '
-        "because that release quantized other weights. Its default for `activation_bits` was 4."
+        "because that release quantized other weights."
     )
     return jax.tree.structure(like).unflatten(values.get(name, x) for name, x in leaves)
 

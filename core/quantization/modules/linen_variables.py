@@ -13,6 +13,7 @@ import jax
 
 from ...jax_tools.trees import join
 from .._tracing.arguments import is_array
+from .._tracing.lora_packed import list_merged_factors
 from .._tracing.plan import Parameter, Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
@@ -51,9 +52,11 @@ def take_params(variables: Any) -> dict[str, Any]:
 
 
 def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dict[str, Any]:
-    """Returns the weights of a call; where some are quantized already, only these."""
-    if quantized := {name: x for name, x in _name_leaves(variables).items() if is_weight(x)}:
-        return quantized
+    """Returns the weights of a call; if some are packed, these and their adapters."""
+    leaves = _name_leaves(variables)
+    if quantized := {name: x for name, x in leaves.items() if is_weight(x)}:
+        factors = sorted(list_merged_factors(quantized) & leaves.keys())
+        return {name: Parameter(leaves[name], Plan(), name, {}) for name in factors} | quantized
     params = take_params(variables)
     if params:  # a method may need none
         plan.check(params)

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import jax
 
 from ...guards import user_warnings
-from .._tracing import candidates
+from .._tracing import candidates, lora_packed
 from .._tracing.arguments import is_array
 from .._tracing.call import Call, run_call
 from .._tracing.effects import Effects
@@ -161,6 +161,7 @@ def put_arrays(library: Library, module: Any, arrays: Mapping[str, Any]) -> Any:
     trained = {name: x for name, x in arrays.items() if is_trainable(x)}
     copy = library.copy_in_float(module, {**arrays, **{n: x.weight for n, x in trained.items()}})
     plan = Plan(fixed={(name, x.shape): x.rounding for name, x in trained.items()})
+    plan.merged_factors = lora_packed.list_merged_factors(arrays)
     clips = {name: name_clips(x.weight_clips, x.input_clips) for name, x in trained.items()}
     return library.mark(copy, plan, clips, is_new=False)
 

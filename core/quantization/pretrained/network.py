@@ -184,9 +184,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
                 "computes in float. Pass `pack_model(model, variables).params`, or call the model "
                 "that `quantize` returned."
             )
-        # Weights of the first format get their layout from the whole program.
-        has_layouts = all(x.layout for x in weights.values() if is_stored(x))
-        can_run_eagerly = bool(weights) and has_layouts and eager.is_eager()
+        # Only the whole program shows merged adapters, and the layouts of the first format.
+        needs_program = any(x.adapter or not x.layout for x in weights.values() if is_stored(x))
+        can_run_eagerly = bool(weights) and not needs_program and eager.is_eager()
         if not (is_of_module and can_run_eagerly and native_attention):
             try:
                 traced = Traced(function, params, inputs, keywords)

@@ -169,12 +169,14 @@ def quantize_pretrained(
             "quantized model (the last tenth). Check those batches for NaN or infinite values."
         )
 
-    small = tree.unflatten(
-        _join_layers(rounded, name, leaf, candidates[name])
-        if name in candidates
-        else cut.read(Part(name))
-        for name, leaf in leaves.items()
-    )
+    def finish(name: str, leaf: Any) -> Any:
+        if name not in candidates:
+            return cut.read(Part(name))
+        stored = _join_layers(rounded, name, leaf, candidates[name])
+        adapter = target.adapters.get(name)
+        return dataclasses.replace(stored, adapter=adapter and adapter.as_merged(name))
+
+    small = tree.unflatten(finish(name, leaf) for name, leaf in leaves.items())
     float_bytes = count_bytes(jax.eval_shape(lambda params: params, params))
     report = make_report(small, float_bytes, divergence, logits=are_logits)
     console.out(visible(report), highlight=False)

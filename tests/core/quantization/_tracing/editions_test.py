@@ -8,7 +8,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.quantization import CHANNEL, max_abs
+from gossamer.core.quantization import CHANNEL, max_abs, qat
 from gossamer.core.quantization._tracing.program import Program
 
 from .... import logs
@@ -53,6 +53,22 @@ def test_every_entry_point_quantizes_the_same_weights_alike(policy):
     assert calibrated.report.divergence < 0.05
 
 
+def test_a_release_changes_only_the_defaults_that_no_argument_names():
+    def find_policy(*policy, **options):
+        network = gossamer.quantize(gated, *policy, release="0.10.0", **options)
+        return qat.find_function(network).policy
+
+    for bits in 3, 8:
+        assert find_policy(weight_bits=bits) == gossamer.low_bits(bits, 4)
+        assert find_policy(gossamer.low_bits(bits)) == gossamer.low_bits(bits, 4)
+    assert find_policy(activation_bits=8) == gossamer.low_bits(4, 8)
+    assert find_policy(gossamer.low_bits(4, 8)) == gossamer.low_bits(4, 8)
+    assert find_policy(gossamer.nvfp4()) == gossamer.nvfp4(max_weight=None)
+    assert find_policy(gossamer.nvfp4(max_weight="auto")) == gossamer.nvfp4()
+    extended = gossamer.Policy((("gate", None), *gossamer.nvfp4().weights))
+    assert find_policy(extended).weight("value").max_weight is None
+
+
 def test_repeated_calls_need_no_further_survey(monkeypatch):
     network = gossamer.quantize(lambda params, x: x @ params["value"] @ params["gate"])
     network.init(PARAMS, X)
@@ -66,7 +82,7 @@ def test_a_whole_weight_follows_its_shards_only_since_0_7_0(is_module):
     variables = {"params": {"kernel": draw(64, 32)}}
 
     def call_whole(after_shards, **options):
-        model = gossamer.quantize(dense if is_module else dense.apply, **options)
+        model = gossamer.quantize(dense if is_module else dense.apply, activation_bits=8, **options)
         apply = model.apply if is_module else model
         if not is_module:
             model.init(variables, x)

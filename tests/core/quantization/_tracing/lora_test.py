@@ -111,6 +111,16 @@ def test_calibration_exports_the_fine_tuning():
     assert np.linalg.norm(exported - merged) < 0.12 * np.linalg.norm(merged)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["beside", "summed"])
+@pytest.mark.parametrize("rank", [48, 96])
+def test_an_adapter_of_any_rank_is_merged(name, rank):
+    params = PARAMS | {"a": draw(64, rank, seed=1) / 8, "b": draw(rank, 64, seed=2) / 8}
+    network, served = quantize(FORMS[name]), by_gguf(params["w"] + params["a"] @ params["b"] / 2)
+    assert_close(jax.jit(network)(params, X), X @ served)
+    assert_close(gossamer.round_weights(network, params)["w"], served)
+
+
 def test_other_models_and_separate_adapters_on_request_are_quiet():
     with logs_nothing():
         jax.eval_shape(quantize(FORMS["beside"], lora=False), PARAMS, X)
@@ -121,7 +131,7 @@ def test_other_models_and_separate_adapters_on_request_are_quiet():
 @pytest.mark.parametrize(
     ("form", "reason"),
     [
-        (lambda x, w, a, b: x @ w + jnp.where(x > 0, x, 0) @ a @ b, "dropout"),
+        (lambda x, w, a, b: x @ w + jnp.where(x > 0, x, 0) @ a @ b, "more than dropout"),
         (lambda x, w, a, b: x @ w + x.sum() * (x @ a @ b), "scale is an array"),
         (lambda x, w, a, b: x @ w + x @ PARAMS["a"] @ PARAMS["b"], "not among the parameters"),
         (lambda x, w, a, b: x @ w + x @ a @ (1.0 * b), "scaled before"),
@@ -139,14 +149,14 @@ def test_an_adapter_that_merging_would_change_is_refused(form, reason):
 
 @pytest.mark.slow
 def test_by_default_such_an_adapter_is_named_and_saved_separately():
-    def with_dropout(x, w, a, b):
+    def rectified(x, w, a, b):
         return x @ w + jnp.where(x > 0, x, 0) @ a @ b
 
-    network = quantize(with_dropout, gossamer.q4_0(keep="a|b"))
-    with logs(match="cannot merge the adapter of w, because .*dropout"):
+    network = quantize(rectified, gossamer.q4_0(keep="a|b"))
+    with logs(match="cannot merge the adapter of w, because .*inputs differ"):
         outputs = jax.jit(network)(PARAMS, X)
     served = PARAMS | {"w": by_gguf(PARAMS["w"])}
-    assert_close(outputs, with_dropout(X, **served))
+    assert_close(outputs, rectified(X, **served))
     assert_close(gossamer.round_weights(network, PARAMS), served)
 
 
@@ -219,7 +229,7 @@ def test_lora_linear_of_nnx_with_quantized_inputs(tmp_path):
     dense = gossamer.quantize(lambda w, x: x @ w["w"])
     expected = dense({"w": PARAMS["w"] + PARAMS["a"] @ PARAMS["b"]}, X)
 
-    model = gossamer.quantize(layer)
+    model = gossamer.quantize(layer, lora=True)
     assert_close(model(X), expected)
     only_adapters = nnx.DiffState(0, nnx.LoRAParam)
     gradients = nnx.jit(nnx.grad(lambda model: model(X).sum(), argnums=only_adapters))(model)

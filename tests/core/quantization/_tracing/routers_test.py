@@ -119,6 +119,28 @@ def test_each_way_to_apply_experts_is_found(function):
     assert find(function) == ["router"]
 
 
+JOINED = {
+    "reshaped weights": lambda gates, x, experts: jnp.einsum(
+        "te,ti,eio->to", gates, x, experts.reshape(EXPERTS, WIDTH, WIDTH)
+    ),
+    "reshaped outputs": lambda gates, x, experts: (
+        gates[..., None] * (x @ experts.T).reshape(-1, EXPERTS, WIDTH)
+    ),
+    "sliced weights": lambda gates, x, experts: sum(
+        gates[:, n, None] * (x @ part) for n, part in enumerate(jnp.split(experts, EXPERTS))
+    ),
+    "repeated gates": lambda gates, x, experts: jnp.repeat(gates, WIDTH, 1) * (x @ experts.T),
+}
+
+
+@pytest.mark.parametrize("name", JOINED)
+def test_experts_in_one_matrix_reveal_their_router(name):
+    def function(params, x):
+        return JOINED[name](top_k_first(x @ params["router"]), x, params["experts"])
+
+    assert find(function, SHAPES | {"experts": (EXPERTS * WIDTH, WIDTH)}) == ["router"]
+
+
 def test_scanned_layers_with_attention_name_only_their_router():
     @jax.checkpoint
     def layer(x, params):

@@ -74,6 +74,47 @@ def test_inputs_in_different_units_have_the_usual_error_and_exact_gradients(name
     np.testing.assert_allclose(gossamer.load_pretrained(path, dense)(x), outputs, atol=1e-4)
 
 
+@pytest.mark.parametrize("outputs", [1, 7])
+@pytest.mark.parametrize("size", [1, 1000], ids=["even", "one large"])
+def test_a_narrow_layer_has_the_usual_error(outputs, size):
+    units = np.float32(np.where(np.arange(1024) == 5, size, 1))
+    x, kernel = draw(256, 1024), draw(1024, outputs, seed=1)
+    found = jax.jit(gossamer.quantize(dense))({"kernel": kernel / units[:, None]}, x * units)
+    assert find_error(found, x @ kernel) < 0.12
+
+
+IS_USED = np.arange(32) != 5
+WITH_UNUSED = {"kernel": WIDE * IS_USED[:, None]}
+
+
+@pytest.mark.parametrize("size", [1, 1e6])
+def test_an_unused_input_changes_nothing_and_can_be_learned(size):
+    x, network = X * np.float32(np.where(IS_USED, 1, size)), gossamer.quantize(dense)
+    outputs = jax.jit(network)(WITH_UNUSED, x)
+    assert find_error(outputs, X @ WITH_UNUSED["kernel"]) < 0.12
+    np.testing.assert_allclose(gossamer.pack_model(network, WITH_UNUSED)(x), outputs, atol=1e-4)
+    gradients = jax.jit(jax.grad(lambda params: network(params, x).sum()))(WITH_UNUSED)
+    np.testing.assert_allclose(gradients["kernel"][5], x[:, 5].sum(), rtol=1e-5)  # sums of 8 terms
+
+
+def test_an_unused_input_has_its_gradient_behind_dropconnect():
+    def loss(params):
+        return (X @ jnp.where(np.ones(WIDE.shape, bool), params["kernel"] / 0.5, 0)).sum()
+
+    gradients = jax.jit(jax.grad(gossamer.quantize(loss)))(WITH_UNUSED)
+    np.testing.assert_allclose(gradients["kernel"][5], 2 * X[:, 5].sum(), rtol=1e-5)
+
+
+def test_fine_tuning_a_packed_weight_survives_its_unused_input():
+    network = gossamer.quantize(dense)
+    network.init(WITH_UNUSED, X)
+    small = gossamer.pack_model(network, WITH_UNUSED)
+    apply, params = jax.jit(small.apply), gossamer.trainable(small.params)
+    np.testing.assert_allclose(apply(params, X), small(X), atol=1e-4)
+    nudged = jax.tree.map(lambda x: x + 1e-3, params)
+    assert find_error(apply(nudged, X), small(X)) < 0.01
+
+
 @pytest.mark.parametrize("channels", [32, 20], ids=["by pixels", "by patches"])
 def test_channels_in_different_units_have_the_usual_error(channels):
     units, layer = np.float32(UNITS["one large"][:channels]), nn.Conv(32, (3,), use_bias=False)

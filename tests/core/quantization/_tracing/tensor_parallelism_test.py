@@ -1,5 +1,6 @@
 """A weight that is trained in shards keeps their codes, in later calls and in the file."""
 
+import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -21,6 +22,10 @@ LAYERS = {  # the function, and each weight's shape and spec
     "one head each": (
         lambda w, x: jnp.einsum("rhk,hko->ro", jnp.einsum("ri,ihk->rhk", x, w["q"]), w["o"]),
         {"q": ((64, 2, 32), jax.P(None, "model")), "o": ((2, 32, 32), jax.P("model"))},
+    ),
+    "one output each": (
+        lambda w, x: jnp.tile(x, (1, 16)) @ w["up"] @ w["down"],
+        {"up": ((1024, 2), jax.P(None, "model")), "down": ((2, 4), jax.P("model"))},
     ),
     "small shards": (
         lambda w, x: x @ w["first"] @ w["up"] @ w["down"].T,
@@ -89,13 +94,44 @@ def test_a_module_is_packed_as_its_shards_were_rounded(nnx):
     np.testing.assert_allclose(gossamer.pack_model(model).module(X), trained, atol=ATOL)
 
 
+def train(model, params):
+    """Returns the outputs of a call that is differentiated."""
+    return jax.jit(lambda params: jax.vjp(jax.jit(model), params, X)[0])(params)
+
+
 @pytest.mark.slow
-def test_shards_that_come_after_the_whole_are_told_of():
+@pytest.mark.parametrize("earlier_devices", [None, 4])
+def test_a_call_before_training_decides_nothing(earlier_devices):
     function, weights = LAYERS["columns and rows"]
     params, network = draw_params(weights), gossamer.quantize(function)
-    jax.eval_shape(network, params, X)
+    earlier = divide(network, weights, earlier_devices) if earlier_devices else network
+    jax.eval_shape(earlier, params, X)
+    trained = train(divide(network, weights), params)
+    np.testing.assert_allclose(gossamer.pack_model(network, params)(X), trained, atol=ATOL)
+
+
+@pytest.mark.slow
+def test_init_of_linen_decides_nothing():
+    model = gossamer.quantize(nn.Dense(32, use_bias=False))
+    variables = jax.jit(model.init)(jax.random.key(0), X)
+    divided = jax.shard_map(
+        lambda variables, x: jax.lax.psum(model.apply(variables, x), "model"),
+        mesh=gossamer.make_mesh((2,), ("model",)),
+        in_specs=(jax.P("model"), jax.P(None, "model")),
+        out_specs=jax.P(),
+    )
+    trained = train(divided, variables)
+    np.testing.assert_allclose(gossamer.pack_model(model, variables)(X), trained, atol=ATOL)
+
+
+@pytest.mark.newest
+def test_an_evaluation_in_shards_leaves_the_trained_model_as_it_is():
+    function, weights = LAYERS["columns and rows"]
+    params, network = draw_params(weights), gossamer.quantize(function)
+    trained = train(network, params)
     with pytest.warns(UserWarning, match="This call quantizes down differently"):
         jax.eval_shape(divide(network, weights), params, X)
+    np.testing.assert_allclose(gossamer.pack_model(network, params)(X), trained, atol=ATOL)
 
 
 @pytest.mark.slow

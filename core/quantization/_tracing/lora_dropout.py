@@ -1,0 +1,94 @@
+"""Recognizes dropout among the equations that the search for LoRA adapters sees.
+
+Dropout multiplies an array by a random mask, and divides it by the probability of keeping an
+element. On average, and in a served model, it is the identity. So the search replaces each mask by
+its mean, and finds the adapter and the scale that the model has without dropout.
+"""
+
+import operator
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from jax.extend.core import JaxprEqn
+
+from . import views
+
+_MOVES = (*views.IDENTITIES, "convert_element_type", "broadcast_in_dim", "reshape", "transpose")
+_ARITHMETIC = {"sub": operator.sub, "mul": operator.mul, "div": operator.truediv}
+
+
+class Masking(NamedTuple):
+    """An array that is multiplied by a random mask."""
+
+    array: Any
+    mask: Any
+    mean: float  # of the mask
+
+
+class _Known(NamedTuple):
+    """An array whose elements all have one mean."""
+
+    mean: float
+    is_random: bool
+
+
+class DropoutSearch:
+    """The constants and random masks that one pass of the reader has shown."""
+
+    def __init__(self) -> None:
+        # By the id of an array, which is kept so that no other array gets the id.
+        self._known: dict[int, tuple[Any, _Known]] = {}
+
+    def add_equation(self, equation: JaxprEqn, operands: Sequence[Any], result: Any) -> None:
+        """Follows one equation, of which `result` is the first result."""
+        if (known := self._evaluate(equation, [*map(self._describe, operands)])) is not None:
+            self._known[id(result)] = result, known
+
+    def find_constant(self, array: Any) -> float | None:
+        """Returns the value of all elements of an array, if it is known while tracing."""
+        known = self._describe(array)
+        return None if known is None or known.is_random else known.mean
+
+    def find_masking(self, equation: JaxprEqn, operands: Sequence[Any]) -> Masking | None:
+        """Describes an equation that zeroes random elements of an array; None for any other."""
+        name = _name_operation(equation)
+        if name == "mul":
+            pairs = [operands, operands[::-1]]
+        elif name in ("select_n", "_where") and len(operands) == 3:
+            mask, kept, dropped = operands if name == "_where" else (operands[n] for n in (0, 2, 1))
+            pairs = [(mask, kept)] if self.find_constant(dropped) == 0 else []
+        else:
+            return None
+        for mask, array in pairs:
+            known = self._describe(mask)
+            if known is not None and known.is_random and self._describe(array) is None:
+                return Masking(array, mask, known.mean)
+        return None
+
+    def _describe(self, array: Any) -> _Known | None:
+        if isinstance(array, int | float | np.ndarray | np.generic) and np.ndim(array) == 0:
+            return _Known(float(np.real(array)), is_random=False)
+        return self._known.get(id(array), (None, None))[1]
+
+    def _evaluate(self, equation: JaxprEqn, operands: list[_Known | None]) -> _Known | None:
+        name = _name_operation(equation)
+        if name == "_bernoulli":
+            probability = operands[-1]
+            return probability and _Known(probability.mean, is_random=True)
+        if name in _MOVES:
+            return operands[0]
+        if name not in _ARITHMETIC:
+            return None
+        left, right = operands
+        if left is None or right is None or (left.is_random and right.is_random):
+            return None
+        if name == "div" and (right.is_random or right.mean == 0):
+            return None
+        return _Known(_ARITHMETIC[name](left.mean, right.mean), left.is_random or right.is_random)
+
+
+def _name_operation(equation: JaxprEqn) -> str:
+    """Returns the name of a primitive; for `jax.random.bernoulli` or `jnp.where`, of their call."""
+    name = equation.primitive.name
+    return equation.params["name"] if name == "jit" else name

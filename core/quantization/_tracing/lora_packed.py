@@ -1,0 +1,88 @@
+"""Refuses the calls that a packed model with merged LoRA adapters cannot serve.
+
+A merged weight holds W + s A B, and its matrix B is zero. A call that switches the adapter off,
+scales it otherwise or uses another one would silently get the adapted outputs. So a merged weight
+names its adapter, and each call is searched for it. Parameters without B are those of a model that
+has no adapter, which is what merging is for.
+"""
+
+import dataclasses
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import jax
+
+from ...jax_tools.jaxprs import open_jaxpr
+from .lora import Adapter, have_same_scale
+from .operands import WeightView
+from .reader import Reader, is_stored
+from .stored import MergedAdapter
+from .survey import Survey
+from .views import View
+
+
+def find_merged(weights: Mapping[str, Any]) -> dict[str, MergedAdapter]:
+    """Returns the adapter of each merged weight among some, with paths like these weights'."""
+    merged = {}
+    for key, weight in weights.items():
+        if not is_stored(weight) or weight.adapter is None or not key.endswith(weight.adapter.base):
+            continue
+        adapter, parent = weight.adapter, key.removesuffix(weight.adapter.base)
+        merged[key] = dataclasses.replace(
+            adapter, base=key, down=parent + adapter.down, up=parent + adapter.up
+        )
+    return merged
+
+
+def list_merged_factors(weights: Mapping[str, Any]) -> set[str]:
+    """Lists the paths of the matrices A and B whose product is merged into some weights."""
+    return {name for x in find_merged(weights).values() for name in (x.down, x.up)}
+
+
+def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) -> None:
+    """Raises if a program multiplies a merged weight, but does not add its adapter as trained.
+
+    Args:
+        program: a jaxpr of the call.
+        keys: the paths of its first arguments.
+        weights: the packed weights and the model's matrices A and B, by path; others are ignored.
+    """
+    merged = {key: x for key, x in find_merged(weights).items() if {x.down, x.up} <= {*weights}}
+    if not merged:
+        return
+    types = [variable.aval for variable in open_jaxpr(program)[0].invars]
+    followed = {*merged, *list_merged_factors(weights)}
+    shapes = {key: like.shape for key, like in zip(keys, types, strict=False) if key in followed}
+    survey = Survey()
+
+    def search(*arrays: Any) -> None:
+        operands = [*arrays]
+        for place, key in enumerate(keys):
+            if key in followed:
+                view = View.whole(shapes[key])
+                operands[place] = WeightView(key, view, types[place], arrays[place])
+        Reader({}, watch=survey.add_use, survey=survey).arrays_of(program, operands)
+
+    with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
+        jax.make_jaxpr(search)(*types)
+    for key, adapter in merged.items():
+        if not _is_served(adapter, survey, shapes):
+            raise ValueError(
+                f"the LoRA adapter {adapter.up} is merged into {key} with the scale "
+                f"{adapter.scale:g}, but this call leaves it out or scales it otherwise. For a "
+                "model that switches its adapters, pass `lora=False` to `quantize`. To run the "
+                "merged weights in a model without adapters, remove the adapters from `params`."
+            )
+
+
+def _is_served(adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]) -> bool:
+    uses = survey.uses.get(adapter.base, [])
+    found = None
+    if adapter.base in survey.adapter_search.list_adapted():
+        found = survey.adapter_search.describe(adapter.base, shapes, len(uses))
+    if isinstance(found, Adapter):
+        return have_same_scale(found.scale, adapter.scale)
+    # An adapter that the search cannot describe, as in other shards, may be applied as trained.
+    if found is not None and survey.uses.get(adapter.up):
+        return True
+    return not uses
