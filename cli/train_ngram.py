@@ -69,7 +69,7 @@ def main(words: list[str]) -> int:
     the held-out perplexity.
     """
     arguments = parse(Arguments, words, "train ngram", DESCRIPTION, common=_COMMON)
-    from ..speech.graphs import arpa, mixing, ngram, pruning
+    from ..speech.graphs import arpa, mixing, ngram, pruning, respelling
 
     whole_file.check_not_input([arguments.output], arguments.text)
     own_files.check([arguments.output], overwrite=arguments.overwrite)
@@ -90,7 +90,9 @@ def main(words: list[str]) -> int:
         for part in (texts.train, all_sentences)
     )
     if arguments.mix:
-        parts = [tuning_model, *map(arpa.read_arpa, arguments.mix)]
+        # Tokens have their own capitals, and words have none.
+        read_model = respelling.read_words if arguments.labels_of is None else arpa.read_arpa
+        parts = [tuning_model, *map(read_model, arguments.mix)]
         shares = (
             [1 - sum(mix_weights), *mix_weights] if mix_weights else mixing.weigh(parts, texts.dev)
         )

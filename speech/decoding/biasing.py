@@ -25,7 +25,7 @@ import numpy as np
 
 from ...core.files import table_file
 from ..config import bundled
-from ..graphs import arpa, ngram, spelling
+from ..graphs import arpa, ngram, respelling, spelling
 from ..graphs.ngram import SPECIAL, NGram
 from ..transcript import Word
 from . import _word_lists
@@ -198,11 +198,11 @@ def read_domain(path: str | Path | None) -> NGram | None:
         return None
     if not spelling.is_arpa(path):
         return ngram.train([_key(line) for line in read_sentences(path)], order=3)
-    model = arpa.read_arpa(path)
+    model = respelling.read_words(path)
     num_folded = sum(fold(word) == word for word in model.words)
     if num_folded < len(model.words) / 2 - len(SPECIAL):
         raise ValueError(
-            f"{path}: its words must be in lower case; `gossamer train ngram` makes such."
+            f"{path}: must hold plain words, not tokens; `gossamer train ngram` makes such."
         )
     return model
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from ..graphs import arpa, decoding_graph, mixing, ngram, pronunciations
+from ..graphs import decoding_graph, mixing, ngram, pronunciations, respelling
 from ..graphs.automaton import NOTHING, Automaton
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.lexicon import Lexicon
@@ -31,7 +31,8 @@ def add_to_graph(search: WordSearch, folder: Path, bias: Bias) -> WordSearch:
         bias: the hotwords and the domain.
     """
     graph = search.graph
-    for model, is_list in _ngram_models(bias, search.model.data.text_language):
+    for written, is_list in _ngram_models(bias, search.model.data.text_language):
+        model = written if is_list else pronunciations.keep_pronounceable_in_run(written, folder)
         words = model.words[len(SPECIAL) :]
         lexicon = pronunciations.of_run(folder, None, words)
         added = decoding_graph.build(lexicon, model, search.model.tying)
@@ -52,7 +53,7 @@ def mix_ngrams(path: Path, bias: Bias, language: str) -> NGram:
     for model, is_list in _ngram_models(bias, language):
         models.append(model)
         odds.append(bias.boost * (_LIST_ODDS if is_list else _DOMAIN_ODDS))
-    return mixing.mix([arpa.read_arpa(path), *models], np.array(odds) / np.sum(odds))
+    return mixing.mix([respelling.read_words(path), *models], np.array(odds) / np.sum(odds))
 
 
 def _ngram_models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:

@@ -136,10 +136,10 @@ class GraphOptions:
         Raises:
             ValueError: if there is none, or an option is out of range.
         """
-        from ..graphs.arpa import read_arpa
+        from ..graphs.respelling import read_words
         from . import word_search
 
-        rescorer = None if self.rescore is None else read_arpa(self.rescore)
+        rescorer = None if self.rescore is None else read_words(self.rescore)
         search = word_search.open_run(folder, language_model=self.arpa, model=model)
         options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
         given = {name: value for name, value in options.items() if value is not None}

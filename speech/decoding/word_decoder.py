@@ -9,7 +9,7 @@ import os
 import numpy as np
 from jax.typing import ArrayLike
 
-from ..graphs import arpa, decoding_graph, graph_decoding, ngram, pronunciations
+from ..graphs import decoding_graph, graph_decoding, ngram, pronunciations, respelling
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..graphs.lexicon import Lexicon
@@ -53,7 +53,12 @@ class WordDecoder:
         if language_model is None:
             ngrams = ngram.train(alignment.texts)
         else:
-            ngrams = arpa.read_arpa(language_model)
+            ngrams = pronunciations.keep_pronounceable(
+                respelling.read_words(language_model),
+                alignment.lexicon,
+                alignment.lexicon_name,
+                alignment.language,
+            )
         graph = decoding_graph.build(_extend_lexicon(alignment, ngrams), ngrams, alignment.tying)
         self.alignment = alignment
         self.graph = dataclasses.replace(graph, acoustic_scale=acoustic_scale)

@@ -15,7 +15,7 @@ from ...core.files.data_folder import cache_dir
 from ..audio import pauses
 from ..config.hybrid_folder import GRAPH, LEXICON, WORDS
 from ..config.run import DataConfig
-from ..graphs import arpa, decoding_graph, graph_decoding, pronunciations
+from ..graphs import decoding_graph, graph_decoding, pronunciations, respelling
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.graph_decoding import Decoded
 from ..graphs.hmm.tying import Tying
@@ -89,7 +89,7 @@ class WordSearch:
             ):
                 raise ValueError(
                     f"`rescorer` (`--graph.rescore`) must spell words as the graph does, but has "
-                    f"only {shared} of them; take the n-grams of normalized text in lower case, "
+                    f"only {shared} of them; take the n-grams of normalized text, "
                     "as by `gossamer train ngram`."
                 )
 
@@ -110,8 +110,8 @@ def open_run(
         model: the run's acoustic model; by default loaded to run in JAX.
 
     Raises:
-        ValueError: if the folder holds no finished run, the language model cannot be read, or a
-            word of it has no pronunciation.
+        ValueError: if the folder holds no finished run, the language model cannot be read, or no
+            word of it has a pronunciation.
     """
     if model is None:
         from . import hybrid
@@ -144,7 +144,7 @@ def _build(model: AcousticModel, folder: Path, source: Path) -> DecodingGraph:
 
     from ...core.runs.progress import Amount
 
-    words = arpa.read_arpa(source)
+    words = pronunciations.keep_pronounceable_in_run(respelling.read_words(source), folder)
     names = words.words[len(SPECIAL) :]
     console = Console(stderr=True, quiet=len(names) < MANY)
     with Amount(2, "parts of the decoding graph", console=console) as amount:

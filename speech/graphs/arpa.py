@@ -18,6 +18,8 @@ r"""Back-off language models in ARPA format.
 
 Each line has a log10 probability, the words, and, below the highest order, a log10 back-off weight.
 Files may be gzipped. As in KenLM, only spaces and tabs separate words, and ``<UNK>`` is ``<unk>``.
+``<S>`` and ``</S>`` may be in capitals too. Other words stay as they are written, which tokens
+need; `respelling.read_words` folds their case.
 
 References:
     A. Stolcke, ngram-format(5), SRI Language Modeling Toolkit.
@@ -84,6 +86,12 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
         itertools.count().__next__
     )  # words by their place in the file
     unigrams = _read_section(lines, 1, sizes[0], len(sizes), file_ids)
+    for mark in (BEGIN, END):
+        if mark not in file_ids and mark.upper() in file_ids:
+            # The ids are the keys' places, so the key is renamed where it stands.
+            renamed = {mark if word == mark.upper() else word: i for word, i in file_ids.items()}
+            file_ids.clear()
+            file_ids.update(renamed)
     if missing := {BEGIN, END} - file_ids.keys():
         raise ValueError(f"{lines.path}: must hold the word {' and '.join(sorted(missing))}.")
     if _CAPITAL in file_ids and UNKNOWN in file_ids:  # the later one wins
@@ -100,7 +108,7 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
     none, zeros = np.zeros(1, np.int64), np.zeros(1)
     model = NGram(words, none, none, none, zeros, zeros, (0, 1))
     model = _extend(model, unigrams._replace(words=numbers[unigrams.words]), lines)
-    known = collections.defaultdict(lambda: -1, ids)
+    known = collections.defaultdict(lambda: -1, {mark.upper(): ids[mark] for mark in SPECIAL} | ids)
     for length, size in enumerate(sizes[1:], start=2):
         lines.expect(f"\\{length}-grams:")
         model = _extend(model, _read_section(lines, length, size, len(sizes), known), lines)

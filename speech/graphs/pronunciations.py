@@ -6,13 +6,18 @@ most often alternates with in variants of the same words, as JH for ZH in "garag
 
 import collections
 import itertools
+import json
+import string
 from collections.abc import Collection, Sequence
 from pathlib import Path
+from typing import Any
 
+from ...core.guards import texts, user_warnings
 from ..config import stored_paths
 from ..config.hybrid_folder import LEXICON
-from . import letter_to_sound, lexicon
+from . import letter_to_sound, lexicon, respelling
 from .lexicon import Lexicon
+from .ngram import SPECIAL, NGram
 
 _LARGE = 50_000  # words of a lexicon that letter-to-sound conversion can learn from as well
 
@@ -78,12 +83,64 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
     from ...core.runs import run_folder  # imports JAX
 
     config = run_folder.read_config(folder)
-    language = config.get("data", {}).get("language", "en")
+    language = _read_language(config)
     if name is None and config["lexicon"] == "cmu" and len(known) > _LARGE:
         return letter_to_sound.cover(known, missing).of(words)
     name = name or stored_paths.find(config["lexicon"], folder)
     others = load(name, missing, phones=known.phones, language=language)
     return Lexicon({**known.pronunciations, **others.pronunciations}).of(words)
+
+
+def keep_pronounceable(model: NGram, known: Lexicon, name: str, language: str) -> NGram:
+    """Leaves out, with a notice, the words of n-grams that no letters' sounds give, such as "0".
+
+    Args:
+        model: n-grams of words in lower case.
+        known: the recognizer's own pronunciations.
+        name: of the lexicon that pronounces other words, see `HybridRun.lexicon`.
+        language: of the words, see `text.normalize`.
+
+    Raises:
+        ValueError: if no word is left.
+    """
+    words = model.words[len(SPECIAL) :]
+    letters = set().union(*known.pronunciations, "'")
+    if name == "cmu":
+        letters.update(string.ascii_lowercase)
+
+    def find_others() -> set[str]:
+        unknown = (word for word in words if word not in known)
+        return {word for word in unknown if not (letters.issuperset(word) and word.strip("'"))}
+
+    if name not in ("cmu", "graphemic") and find_others():
+        letters.update(*lexicon.read(name, language=language).pronunciations)
+    if not (others := find_others()):
+        return model
+    examples = texts.one_line(", ".join(f"{word!r:.40}" for word in sorted(others)[:3]))
+    if len(others) == len(words):
+        raise ValueError(
+            f"the language model must have words in the recognizer's letters, got {examples}; "
+            "take n-grams of its language, as by `gossamer train ngram`."
+        )
+    user_warnings.log(
+        f"{len(others)} of the language model's {len(words)} words have no pronunciation, and are "
+        f"left out, such as {examples}."
+    )
+    return respelling.respell(model, lambda word: None if word in others else word)
+
+
+def keep_pronounceable_in_run(model: NGram, folder: str | Path) -> NGram:
+    """Applies `keep_pronounceable` for the recognizer of a run."""
+    known = lexicon.read(Path(folder) / LEXICON, language=None)
+    if all(word in known for word in model.words[len(SPECIAL) :]):
+        return model
+    config = json.loads(Path(folder, "config.json").read_bytes())
+    name, language = stored_paths.find(config["lexicon"], folder), _read_language(config)
+    return keep_pronounceable(model, known, name, language)
+
+
+def _read_language(config: dict[str, Any]) -> str:
+    return config.get("data", {}).get("language", "en")
 
 
 def _find_substitutes(whole: Lexicon, phones: Collection[str]) -> dict[str, str]:

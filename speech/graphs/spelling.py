@@ -22,8 +22,8 @@ from pathlib import Path
 import numpy as np
 
 from ..text import BLANK_ID, Vocabulary
-from .arpa import read_arpa
 from .ngram import SPECIAL, UNKNOWN, NGram
+from .respelling import read_words
 
 ESCAPE = 1e-4
 STATE = 4  # integers below 2**24, exact in float32: context (two), first word, letters
@@ -39,7 +39,7 @@ class Spelling:
     """Predicts the next character.
 
     Args:
-        model: of words, all lowercase or all uppercase.
+        model: of words in lower case.
         vocabulary: the labels, with the space.
 
     Raises:
@@ -49,10 +49,6 @@ class Spelling:
     def __init__(self, model: NGram, vocabulary: Vocabulary):
         """Indexes the words by their prefixes, and accumulates the n-grams' probabilities."""
         words = list(model.words[len(SPECIAL) :])
-        # Lower case is used only if the words stay sorted and distinct: those with a common prefix
-        # must be contiguous.
-        if (lowered := [word.lower() for word in words]) == sorted(set(lowered)):
-            words = lowered
         letters = set(vocabulary.characters)
         unigram_probs = np.exp(model.log_probs[1 + len(SPECIAL) : model.offsets[2]])
         spellable_mass = unigram_probs[[letters.issuperset(word) for word in words]].sum()
@@ -144,12 +140,12 @@ def is_arpa(path: str | os.PathLike[str]) -> bool:
 
 
 def read(path: str | os.PathLike[str], vocabulary: Vocabulary) -> Spelling:
-    """The `Spelling` of an ARPA file.
+    """The `Spelling` of an ARPA file in any letter case.
 
     Raises:
         ValueError: if the file is malformed, or its words do not fit the labels.
     """
-    model = read_arpa(path)
+    model = read_words(path)
     try:
         return Spelling(model, vocabulary)
     except ValueError as error:

@@ -47,10 +47,12 @@ def test_an_unknown_word_can_be_spelled_to_any_length():
     np.testing.assert_allclose(after(speller, 40 * "c")[0, 1:], 1 / 7, rtol=1e-5)
 
 
-def test_capitals_are_read_as_small_letters():
+def test_capitals_are_read_as_small_letters(tmp_path):
     capitals = dataclasses.replace(MODEL, words=(*ngram.SPECIAL, *map(str.upper, MODEL.words[3:])))
-    found, expected = (after(spelling.Spelling(x, LETTERS), "a ca") for x in (capitals, MODEL))
-    np.testing.assert_array_equal(found, expected)
+    arpa.write_arpa(tmp_path / "capitals.arpa", capitals)
+    spellers = spelling.read(tmp_path / "capitals.arpa", LETTERS), spelling.Spelling(MODEL, LETTERS)
+    found, expected = (after(speller, "a ca") for speller in spellers)
+    np.testing.assert_allclose(found, expected, rtol=1e-6)  # the file has eight digits
 
 
 def test_words_of_other_letters_are_refused(tmp_path):
