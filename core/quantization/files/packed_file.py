@@ -110,7 +110,9 @@ class Coded(NamedTuple):
 
     def matrix(self, index: int) -> "Coded":
         """One matrix of a stack ``[number, in, out]``."""
-        scale = self.scale if self.scale.ndim < self.codes.ndim else self.scale[index]
+        scale = self.scale
+        if scale.ndim == self.codes.ndim:  # one for each matrix, or one for all
+            scale = scale[index if len(scale) > 1 else 0]
         return Coded(self.codes[index], scale, self.bits)
 
 
