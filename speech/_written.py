@@ -1,67 +1,368 @@
-"""Texts as they are written, for alignment: how their numbers may be spoken."""
+"""Texts as they are written: how their numerals may be spoken.
 
+Training takes the likeliest reading of each numeral, and scoring and alignment accept any. The
+words of a number come from num2words; this module knows what surrounds them, as in prices, dates
+and times. Outside English it reads only plain numbers, prices and percentages, and only in
+languages whose cardinals hardly inflect. Other numerals keep their digits.
+"""
+
+import dataclasses
+import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from ..core.guards import extras
-from .text import normalize
+from .text import INVISIBLE, normalize
 
 with extras.needed("speech"):
     from num2words import num2words
 
-_NUMBER = re.compile(
-    r"(?<!\w)(?P<currency>[$\u00a3\u20ac])?(?P<whole>[0-9]{1,3}(?:,[0-9]{3}){1,4}|[0-9]{1,15})"
-    r"(?:\.(?P<fraction>[0-9]+))?(?P<suffix>%|st|nd|rd|th)?(?!\w)"
-)
-_UNITS = {"$": ("dollar", "cents"), "\u00a3": ("pound", "pence"), "\u20ac": ("euro", "cents")}
-
 Unit = tuple[str, list[str]]
-"""A word or a number, and its readings as normalized texts, the likeliest first."""
+"""A word or a numeral, and its readings as normalized texts, the likeliest first."""
+
+_MAX_DIGITS = 15  # a longer number is read digit by digit
+_CONTEXT = 24  # characters before or after a numeral, in which a month or a cue is looked for
+_FRACTIONS = dict(zip("¼½¾⅓⅔⅛", ((1, 4), (1, 2), (3, 4), (1, 3), (2, 3), (1, 8)), strict=True))
+_HAS_NUMERAL = re.compile(f"[0-9{''.join(_FRACTIONS)}]")
+
+
+def has_numerals(text: str) -> bool:
+    """Tells whether a text has a digit, or a fraction such as ½."""
+    return _HAS_NUMERAL.search(text) is not None
+
+
+def spell(text: str, language: str) -> str:
+    """Normalizes a text, with each numeral in its likeliest reading.
+
+    Example:
+        >>> from gossamer.speech._written import spell
+        >>> spell("It costs $25.", "en")
+        'it costs twenty five dollars'
+    """
+    if not has_numerals(text):
+        return normalize(text, language=language)
+    return " ".join(readings[0] for _, readings in split(text, language))
 
 
 def split(text: str, language: str) -> list[Unit]:
-    """Returns the normalized words of a text, and in English its numbers as they are written."""
+    """Returns the normalized words of a text, and its numerals as they are written."""
+    text = INVISIBLE.sub("", text)
     units, position = [], 0
 
     def add_words(passage: str) -> None:
         units.extend((word, [word]) for word in normalize(passage, language=language).split())
 
-    for number in _NUMBER.finditer(text) if language == "en" else ():
-        add_words(text[position : number.start()])
-        units.append((number[0], list(dict.fromkeys(map(normalize, _read(number))))))
-        position = number.end()
+    for numeral, readings in _find_numerals(text, language):
+        add_words(text[position : numeral.start()])
+        normalized = (normalize(reading, language=language) for reading in readings)
+        units.append((numeral[0], list(dict.fromkeys(normalized))))
+        position = numeral.end()
     add_words(text[position:])
     return units
 
 
-def _read(number: re.Match[str]) -> Iterator[str]:
-    """Lists the ways to say a number, the likeliest first; `normalize` spells remaining digits."""
-    currency, whole, fraction, suffix = number.group("currency", "whole", "fraction", "suffix")
-    value = int(whole.replace(",", ""))
-    spelled = num2words(value, to="cardinal" if suffix in (None, "%") else "ordinal")
-    # 105: "one hundred five", "one hundred and five", "a hundred and five"
-    readings = [
-        spelled.replace(" and ", " "),
-        spelled,
-        re.sub("^one (?=hun|tho|mil)", "a ", spelled),
-    ]
-    if 1100 <= value <= 9999 and "," not in whole and not suffix:
-        # In pairs, as "nineteen eighty"; that comes first where it may be a year.
-        readings.insert(0 if value < 2100 else len(readings), num2words(value, to="year"))
+def _find_numerals(text: str, language: str) -> Iterator[tuple[re.Match[str], Iterable[str]]]:
+    if language == "en":
+        return ((numeral, _read_english(numeral)) for numeral in _ENGLISH.finditer(text))
+    if language in _LANGUAGES:
+        numerals = (x for x in _OTHER.finditer(text) if not _may_be_ordinal(x, language))
+        return ((numeral, _read_other(numeral, language)) for numeral in numerals)
+    return iter(())
 
-    if number[0].isdecimal():
-        digit_by_digit = [whole, whole.replace("0", " oh ")]
-        is_code = whole[0] == "0" or len(whole) > 4  # such as a telephone number
-        yield from digit_by_digit + readings if is_code else readings + digit_by_digit
-        return
 
-    unit, subunit = _UNITS.get(currency, ("percent" if suffix == "%" else "", ""))
-    if currency and value != 1:
-        unit += "s"
-    for reading in readings:
-        if currency and len(fraction or "") == 2:  # a price
-            cents = num2words(int(fraction)) if int(fraction) else ""
-            yield f"{reading} {unit} and {cents} {subunit}" if cents else f"{reading} {unit}"
-            yield f"{reading} {cents}"
-        else:
-            yield f"{reading} point {fraction} {unit}" if fraction else f"{reading} {unit}"
+def _combine(*parts: Iterable[str]) -> list[str]:
+    """Joins one reading of each part, in all combinations; the first has each part's first."""
+    return [" ".join(combination) for combination in itertools.product(*parts)]
+
+
+# English.
+
+_WHOLE = r"(?:[0-9]{1,3}(?:,[0-9]{3}){1,4}(?![0-9])|[0-9]+)"
+_AMOUNT = rf"(?:{_WHOLE}(?:\.[0-9]+)?|(?<![\w.])\.[0-9]+)"
+_ENGLISH = re.compile(
+    rf"""
+      (?P<hour>2[0-3]|[01]?[0-9]):(?P<minute>[0-5][0-9])(?![0-9]|:[0-9])
+    | (?P<telephone>
+          \+?(?:[0-9]{{1,3}}[-.])?(?:\([0-9]{{3}}\)\ ?|[0-9]{{3}}[-.])[0-9]{{3}}[-.][0-9]{{4}}
+        | [0-9]{{3}}-(?!1000)[0-9]{{4}} | \+[0-9]{{7,}})(?![0-9])
+    | (?P<version>[0-9]+(?:\.[0-9]+){{2,}})
+    | (?:(?P<integer>[0-9]+)\ ?)?(?P<glyph>[{"".join(_FRACTIONS)}])
+    | (?<!/)(?:(?P<mixed>[0-9]+)\ )?(?P<above>1(?=/[2-8])|2(?=/[35])|3(?=/[458])|[57](?=/8))
+        /(?P<below>[2-8])(?![0-9/])
+    | (?P<ordinal>{_WHOLE})(?:st|nd|rd|th)\b
+    | (?:(?<!\w)['\u2019])?(?P<plural>[0-9]*0(?=s)|[0-9]+(?=['\u2019]))['\u2019]?s\b
+    | (?P<sign>(?<![^\s(])[-\u2212+])? (?P<currency>[$£€¥])? (?P<amount>{_AMOUNT})
+        (?:(?<![-/][0-9])[-\u2013](?P=currency)?(?P<upper>{_AMOUNT})(?![-/]?[0-9]))?
+        (?:\ ?(?P<scale>thousand|million|billion|trillion|(?(currency)(?<!\ )(?:k|m|bn?)|(?!)))\b)?
+        (?:\ ?(?P<unit>[%¢]|°(?:[CF]\b)?|(?(currency)(?!)|[£€](?![0-9]))))?
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
+# Of each symbol: one, several, one hundredth, and several hundredths.
+_CURRENCIES = {
+    "$": ("dollar", "dollars", "cent", "cents"),
+    "£": ("pound", "pounds", "penny", "pence"),
+    "€": ("euro", "euros", "cent", "cents"),
+    "¥": ("yen", "yen", "sen", "sen"),
+}
+_UNITS = {
+    "%": ("percent", "percent"),
+    "¢": ("cent", "cents"),
+    "°": ("degree", "degrees"),
+    "°c": ("degree celsius", "degrees celsius"),
+    "°f": ("degree fahrenheit", "degrees fahrenheit"),
+}
+_SCALES = {"k": "thousand", "m": "million", "b": "billion", "bn": "billion"}
+_SIGNS = {"": [""], "+": ["plus"], "-": ["minus", "negative"], "\u2212": ["minus", "negative"]}
+# "May" and "March" are verbs too, so they count only with their capital.
+_MONTH = (
+    r"\b(?:May|March|(?i:january|february|april|june|july|august|september|october|november"
+    r"|december))\b"
+)
+# Words after which several digits are keys to press, or a code.
+_CODE_CUE = re.compile(
+    r"\b(?:dial|press|enter|extension|ext|pin|code|password|mailbox|zip)\b(?: number| is)*\W*$",
+    re.IGNORECASE,
+)
+
+
+def _read_english(numeral: re.Match[str]) -> list[str]:
+    """Lists the ways to say a numeral, the likeliest first; `normalize` spells remaining digits."""
+    before = numeral.string[max(0, numeral.start() - _CONTEXT) : numeral.start()]
+    after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
+    if numeral["hour"]:
+        return _read_time(int(numeral["hour"]), int(numeral["minute"]), after)
+    if telephone := numeral["telephone"]:
+        spoken = telephone.replace("+", "plus ")
+        return [*_read_digits(spoken), spoken.replace("800", " eight hundred ", 1)]
+    if version := numeral["version"]:
+        parts = [_read_integer(part)[0] for part in version.split(".")]
+        return [f" {separator} ".join(parts) for separator in ("point", "dot", "")]
+    if numeral["glyph"]:
+        return _read_fraction(numeral["integer"], *_FRACTIONS[numeral["glyph"]])
+    if numeral["above"]:
+        return _read_fraction(numeral["mixed"], int(numeral["above"]), int(numeral["below"]))
+    if ordinal := numeral["ordinal"]:
+        return _read_integer(ordinal, "ordinal")
+    if plural := numeral["plural"]:
+        readings = _read_in_context(plural, "", "")
+        return [_pluralize(x) for x in readings if not x[0].isdigit() or plural[0] == "0"]
+    if numeral[0] == numeral["amount"] and numeral[0].isdigit():
+        return _read_in_context(numeral[0], before, after)
+    return _read_quantity(numeral)
+
+
+def _read_in_context(digits: str, before: str, after: str) -> list[str]:
+    """Reads bare digits, which may be a count, a year, a day of a month or a code."""
+    by_digit = _read_digits(digits)
+    if len(digits) > _MAX_DIGITS:
+        return by_digit
+    value, readings = int(digits), _read_integer(digits)
+    if 100 < value < 1000 and value % 100 >= 10:  # as "room one twenty"
+        readings.append(f"{num2words(value // 100)} {num2words(value % 100)}")
+    if 1000 < value < 10_000 and value % 1000:
+        in_pairs = [num2words(value, to="year")]
+        if value % 100 in range(1, 10):
+            in_pairs.append(f"{num2words(value // 100)} oh {value % 100}")
+        is_year = 1100 <= value < 2000 or 2010 <= value < 2100
+        readings = in_pairs + readings if is_year else readings + in_pairs
+    if len(digits) <= 2 and 1 <= value <= 31:
+        day = num2words(value, to="ordinal")
+        if re.search(f"{_MONTH} $", before):
+            return [day, f"the {day}", *readings]
+        if re.match(f" {_MONTH}", after):
+            return [f"{day} of", f"the {day} of", day, *readings]
+    if value == 0 and len(digits) == 1:
+        return by_digit
+    # A quantity of five digits is written with a comma, unless it is round.
+    is_long = len(digits) > 4 and value % 1000 != 0
+    is_code = digits[0] == "0" or is_long or (len(digits) > 2 and _CODE_CUE.search(before))
+    return by_digit + readings if is_code else readings + by_digit
+
+
+def _read_quantity(numeral: re.Match[str]) -> list[str]:
+    """Reads a number or a range with its sign, scale and unit, as "-3.5%" or "$5-10 million"."""
+    amount, upper, scale = numeral["amount"], numeral["upper"], (numeral["scale"] or "").lower()
+    symbol = numeral["currency"] or (numeral["unit"] or "").lower()
+    signs = _SIGNS[numeral["sign"] or ""]
+    singular, plural, *_ = _CURRENCIES.get(symbol) or _UNITS.get(symbol) or ("", "")
+    if symbol in _CURRENCIES and re.search(r"\.[0-9]{2}$", amount) and not (upper or scale):
+        return _combine(signs, _read_price(amount, *_CURRENCIES[symbol]))
+
+    def read(number: str) -> list[str]:
+        is_bare = number.isdigit() and not (symbol or scale or numeral["sign"])
+        return _read_in_context(number, "", "") if is_bare else _read_decimal(number)
+
+    numbers = read(amount)
+    if upper:
+        # A hyphen between falling or padded numbers, as in a score or a code, is often silent.
+        is_range = float(amount.replace(",", "")) < float(upper.replace(",", ""))
+        links = ("to", "", "through") if is_range and amount[0] != "0" else ("", "to")
+        numbers = _combine(numbers, links, read(upper))
+    elif amount == "1" and (scale or symbol in _CURRENCIES):
+        numbers.append("a")
+    # Before a noun the unit is singular, as in "a $5 bill".
+    units = [singular] if amount == "1" and not (upper or scale) else [plural, singular]
+    if symbol == "%":
+        units.append("per cent")
+    return _combine(signs, numbers, [_SCALES.get(scale, scale)], units)
+
+
+def _read_price(amount: str, unit: str, units: str, cent: str, cents: str) -> list[str]:
+    """Reads an amount with two decimals, given the currency's words."""
+    whole, _, hundredths = amount.partition(".")
+    wholes, value = _read_integer(whole or "0"), int(hundredths)
+    names = [unit if whole == "1" else units]
+    if whole == "1":
+        wholes.append("a")
+    if not value:
+        return _combine(wholes, names)
+    number, name = num2words(value), cent if value == 1 else cents
+    if not whole.strip("0"):
+        return [f"{number} {name}"]
+    in_full = _combine(wholes, names, [f"and {number} {name}", f"{number} {name}", number])
+    return in_full + _combine(_read_integer(whole), [number if value >= 10 else f"oh {number}"])
+
+
+def _read_decimal(number: str) -> list[str]:
+    whole, _, fraction = number.partition(".")
+    if not fraction:
+        return _read_integer(whole)
+    wholes = {"": [""], "0": ["zero", "", "oh", "nought"]}.get(whole) or _read_integer(whole)
+    readings = _combine(wholes, ["point"], _read_digits(fraction))
+    if len(fraction) == 2 and fraction[0] != "0":
+        readings += _combine(wholes, ["point"], [num2words(int(fraction))])
+    if fraction == "5" and whole.strip("0"):
+        readings += _combine(wholes, ["and a half"])
+    return readings
+
+
+def _read_integer(digits: str, kind: str = "cardinal") -> list[str]:
+    """Reads 105 as "one hundred five", "one hundred and five" and "a hundred and five"."""
+    digits = digits.replace(",", "")
+    if len(digits) > _MAX_DIGITS:
+        return [digits]
+    value = int(digits)
+    spelled = num2words(value, to=kind)
+    readings = [spelled.replace(" and ", " "), spelled]
+    readings += [re.sub("^one (?=hundred|thousand|.illion)", "a ", x) for x in readings]
+    if kind == "ordinal":
+        readings.append(re.sub("^one (?=hundred|thousand|.illion)", "", spelled))
+    elif 1000 < value < 10_000 and value % 1000 and not value % 100:
+        readings.append(f"{num2words(value // 100)} hundred")
+    return readings
+
+
+def _read_digits(digits: str) -> list[str]:
+    return [digits, digits.replace("0", " oh ")]
+
+
+def _read_time(hour: int, minute: int, after: str) -> list[str]:
+    hours = [num2words(hour)]
+    if hour > 12:
+        hours.append(num2words(hour - 12))
+    if not minute:
+        # Nobody says "o'clock" before "a.m.", or after "fourteen".
+        is_bare = hour > 12 or re.match(r" ?(?:[ap]\.?m\b|o.clock)", after, re.IGNORECASE)
+        return _combine(hours, ["", "o'clock", "hundred"] if is_bare else ["o'clock", ""])
+    minutes = num2words(minute)
+    readings = _combine(hours, [minutes] if minute >= 10 else [f"oh {minutes}", f"zero {minutes}"])
+    if minute <= 30:
+        parts = {15: ["quarter", "a quarter"], 30: ["half"]}.get(minute, [minutes])
+        return readings + _combine(parts, ["past"], hours)
+    parts = ["quarter", "a quarter"] if minute == 45 else [num2words(60 - minute)]
+    return readings + _combine(parts, ["to"], [num2words(hour % 12 + 1)])
+
+
+def _read_fraction(whole: str | None, above: int, below: int) -> list[str]:
+    names = {2: ["half"], 4: ["quarter", "fourth"]}.get(below) or [num2words(below, to="ordinal")]
+    if above > 1:
+        readings = _combine([num2words(above)], map(_pluralize, names))
+    else:
+        article = "an" if below == 8 else "a"
+        readings = _combine([article, "one"] if whole else ["one", article, ""], names)
+    return _combine(_read_integer(whole), ["and"], readings) if whole else readings
+
+
+def _pluralize(words: str) -> str:
+    words = normalize(words)
+    return re.sub("y$", "ie", words) + ("es" if words.endswith("x") else "s")
+
+
+# Other languages.
+
+
+@dataclasses.dataclass(frozen=True)
+class _Language:
+    """The words that a language puts around its cardinals; alternatives are divided by "|"."""
+
+    comma: str
+    minus: str
+    percent: str
+    euros: str
+    dollars: str
+    one: str  # before a unit, then its other forms
+    has_dotted_ordinals: bool = False  # whether "21." is the twenty-first
+
+
+_LANGUAGES = {
+    "de": _Language(
+        "komma", "minus", "prozent", "euro", "dollar", "ein|eine|einen|einem|einer", True
+    ),
+    "es": _Language("coma", "menos", "por ciento", "euros|euro", "dólares|dólar", "un|una"),
+    "fr": _Language("virgule", "moins", "pour cent", "euros|euro", "dollars|dollar", "un|une"),
+    "it": _Language("virgola", "meno", "per cento|percento", "euro", "dollari|dollaro", "un|una"),
+    "nl": _Language("komma", "min", "procent", "euro", "dollar", "een"),
+    "pt": _Language("vírgula", "menos", "por cento", "euros|euro", "dólares|dólar", "um|uma"),
+}
+# A number that stands alone: no part of a word, a time, a date or a range.
+_OTHER = re.compile(
+    r"""
+    (?<![^\s(\["\u201c\u201e«¿¡]) (?P<sign>[-\u2212])? (?:(?P<currency>[$€])\ ?)?
+    (?P<whole>[1-9][0-9]{0,2}(?:[.\xa0\u202f\ ][0-9]{3}){1,4}|[0-9]{1,15})
+    (?:,(?P<fraction>[0-9]{1,15}))? (?:\s?(?P<unit>[%$€]))?
+    (?![\w°£]|[-\u2013.,:/][^\s"\u201c\u201d»)])
+    """,
+    re.VERBOSE,
+)
+
+
+def _may_be_ordinal(numeral: re.Match[str], language: str) -> bool:
+    """Whether a numeral is like the German "am 21. Mai", whose ending depends on the grammar."""
+    after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
+    is_short = numeral[0].isdigit() and len(numeral[0]) <= 3
+    return _LANGUAGES[language].has_dotted_ordinals and is_short and bool(re.match(r"\. \w", after))
+
+
+def _read_other(numeral: re.Match[str], language: str) -> list[str]:
+    """Lists the ways to say a plain number, the likeliest first."""
+    words, symbol = _LANGUAGES[language], numeral["currency"] or numeral["unit"]
+    digits, fraction = re.sub("[^0-9]", "", numeral["whole"]), numeral["fraction"]
+
+    def say(number: str, kind: str = "cardinal") -> str:
+        return num2words(int(number), lang=language, to=kind)
+
+    units = {"%": words.percent, "€": words.euros, "$": words.dollars}.get(symbol, "").split("|")
+    numbers = [say(digits)]
+    if digits == "1" and not fraction:
+        forms = words.one.split("|")
+        numbers = forms + numbers if symbol else numbers + forms
+        units = units if symbol == "%" else units[::-1]  # the singular
+    if numeral[0] == digits:
+        if language == "de" and 1100 <= int(digits) < 2000:
+            numbers.insert(0, say(digits, "year"))
+        by_digit = " ".join(map(say, digits))
+        is_code = digits[0] == "0" or (len(digits) > 4 and int(digits) % 1000 != 0)
+        numbers.insert(0 if is_code else len(numbers), by_digit)
+
+    if not fraction:
+        readings = _combine(numbers, units)
+    elif symbol in ("€", "$") and len(fraction) == 2:  # a price, as "drei Euro fünfzig"
+        readings = _combine(numbers, units, [say(fraction) if int(fraction) else ""])
+    else:
+        decimals = [" ".join(map(say, fraction))]
+        if fraction[0] != "0":  # the Romance languages mostly read two decimals as one number
+            is_first = len(fraction) == 2 and language != "de"
+            decimals.insert(0 if is_first else 1, say(fraction))
+        readings = _combine(numbers, [words.comma], decimals, units)
+    return _combine([words.minus if numeral["sign"] else ""], readings)

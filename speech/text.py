@@ -2,8 +2,9 @@
 
 English becomes lower-case letters, apostrophe and space; digits are spelled one by one, as in
 telephone prompts ("1234" is "one two three four"). Other languages keep their letters, combining
-marks and digits in Unicode NFC, so that spelling does not depend on the editor. A ``Vocabulary``
-maps characters to labels; 0 is the transducer's blank.
+marks and digits in Unicode NFC, so that spelling does not depend on the editor. For transcripts,
+`_written.spell` first reads numerals as a speaker would. A ``Vocabulary`` maps characters to
+labels; 0 is the transducer's blank.
 """
 
 import dataclasses

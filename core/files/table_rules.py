@@ -39,6 +39,7 @@ class TableRules(enum.IntEnum):
     V0_3 = 3
     V0_4 = 4
     V0_11 = 5
+    V0_12 = 6
 
     @property
     def reads_quotes(self) -> bool:
@@ -96,6 +97,11 @@ class TableRules(enum.IntEnum):
         """
         return self >= TableRules.V0_11
 
+    @property
+    def reads_numerals(self) -> bool:
+        """Whether a transcript's "$25" is "twenty five dollars"; otherwise it is "two five"."""
+        return self >= TableRules.V0_12
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text
@@ -108,4 +114,4 @@ class TableRules(enum.IntEnum):
         return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)
 
 
-CURRENT_RULES = TableRules.V0_11
+CURRENT_RULES = TableRules.V0_12

@@ -12,8 +12,8 @@ import numpy as np
 
 from ...core.audio import reading
 from ..config.run import DataConfig
-from ..text import Vocabulary, normalize, remove_marks
-from . import records
+from ..text import Vocabulary, remove_marks
+from . import manifest_file, records
 from .corpus import Corpus, Utterance, Utterances
 
 
@@ -72,7 +72,8 @@ class _Reader:
             )
         samples, text = (example[column] for column in self.columns)
         text = text.decode() if isinstance(text, bytes) else str(text)
-        text = normalize(remove_marks(text), language=self.config.text_language)
+        language, rules = self.config.text_language, self.config.table_rules
+        text = manifest_file.normalize_by_rules(remove_marks(text), language, rules)
         waveform = _to_waveform(np.asarray(samples), self.source_rate, self.config.sample_rate)
         return Utterance(f"{self.split}/{position}", text, waveform, self.config.sample_rate)
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from ...core.files.text_file import name_lines
 from ...core.guards import texts, user_warnings
+from .. import _written
 from ..text import normalize
 
 REMEDY = (
@@ -33,6 +34,6 @@ def log_changes(path: str | os.PathLike[str], changed: Mapping[int, str]) -> Non
     example = " ".join(filter(loses_letters, first.split())) or first
     message = (
         f"{path}: English rules change the text of {name_lines(list(changed))}, such as "
-        f"{example!r:.80} to {normalize(example)!r:.80}; {REMEDY}."
+        f"{example!r:.80} to {_written.spell(example, 'en')!r:.80}; {REMEDY}."
     )
     user_warnings.log(texts.one_line(message))

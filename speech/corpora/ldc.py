@@ -15,7 +15,7 @@ import pathlib
 from collections.abc import Iterable, Sequence
 
 from ...core.files import whole_file
-from ..text import normalize
+from .._written import spell
 from . import conversations, fisher, hub5, sclite, switchboard
 from .conversations import Gathered
 
@@ -85,7 +85,7 @@ def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
         sentences += [row.segment.text for row in from_fisher.rows]
     else:
         sentences += [
-            text for text in (normalize(segment.text) for segment in fisher_segments) if text
+            text for text in (spell(segment.text, "en") for segment in fisher_segments) if text
         ]
     folder = pathlib.Path(folder)
     folder.mkdir(parents=True, exist_ok=True)

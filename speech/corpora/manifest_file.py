@@ -22,6 +22,7 @@ from typing import Any, Literal
 
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.files.text_file import NAMED, name_lines, tell
+from .. import _written
 from ..languages import find_code
 from ..text import INVISIBLE, Vocabulary, normalize, remove_marks
 from . import english_rules
@@ -88,8 +89,7 @@ def read(
                 raise columns
             if audio_suffix is not None:
                 columns.setdefault("audio", f"{columns['name']}{audio_suffix}")
-            stated_language = read_language(columns)
-            row_language = (stated_language or language) if language == MIXED else language
+            row_language = choose_language(columns, language)
             row = make_row(path, number, columns, row_language, rules)
             if vocabulary is not None and (unknown := vocabulary.unknown(row.text)):
                 raise ValueError(
@@ -99,7 +99,7 @@ def read(
         except ValueError as error:
             faults.append(f"line {number}: {error}")
             continue
-        if row_language == "en" and _may_be_damaged(columns["text"], stated_language):
+        if row_language == "en" and _may_be_damaged(columns["text"], read_language(columns)):
             changed[number] = remove_marks(columns["text"])
         if row.name in names and row.start is not None:
             row = row._replace(name=f"{row.name}@{row.start:g}")
@@ -154,6 +154,11 @@ def find_language(path: str | os.PathLike[str], rules: TableRules = CURRENT_RULE
 def read_language(columns: Columns) -> str:
     """Returns the code of the language that a line states; empty if it states none."""
     return find_code(str(columns.get("language") or ""))
+
+
+def choose_language(columns: Columns, language: str) -> str:
+    """Returns the language of a line in a manifest that is read as `language`."""
+    return (read_language(columns) or language) if language == MIXED else language
 
 
 def _may_be_damaged(text: str, stated_language: str) -> bool:
@@ -241,6 +246,8 @@ def normalize_by_rules(text: str, language: str, rules: TableRules) -> str:
     """Normalizes a text as the release did that began a run on it."""
     if not rules.ignores_soft_hyphens:
         text = INVISIBLE.sub(" ", text)
+    if rules.reads_numerals:
+        return _written.spell(text, language)
     return normalize(text, language=language)
 
 

@@ -35,7 +35,7 @@ def open_data(
               ``tfds.data_source``. Integer samples are read as 16-bit audio.
         sample_rate: rate in Hz to which all recordings are resampled.
         language: language code of all texts; by default a manifest's column ``language``, or else
-            "en", which spells out digits and keeps the letters a to z. Others keep all letters.
+            "en", which keeps the letters a to z and spells numerals. Others keep all letters.
         vocabulary: the labels of a trained model; by default all characters of the texts.
         on_error: whether an unusable recording or text is an error, or is skipped with a warning.
         columns: for data sources, the keys of an example's samples and of its text.

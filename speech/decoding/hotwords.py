@@ -5,12 +5,12 @@ from pathlib import Path
 
 import numpy as np
 
+from .._written import spell
 from ..graphs import decoding_graph, mixing, ngram, pronunciations, respelling
 from ..graphs.automaton import NOTHING, Automaton
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.lexicon import Lexicon
 from ..graphs.ngram import SPECIAL, NGram
-from ..text import normalize
 from .biasing import Bias
 from .word_search import WordSearch
 
@@ -58,7 +58,7 @@ def mix_ngrams(path: Path, bias: Bias, language: str) -> NGram:
 
 def _ngram_models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:
     """Returns n-grams of the hotwords and of the domain, each with whether it is the former."""
-    entries = [*filter(None, (normalize(entry, language=language) for entry in bias.entries))]
+    entries = [*filter(None, (spell(entry, language) for entry in bias.entries))]
     if bias.entries and not entries:
         raise ValueError(f"`words` must be in the recognizer's language, {language}, but none is.")
     models = [(ngram.train(entries, order=3), True)] if entries else []

@@ -1,4 +1,4 @@
-"""References in which English numbers are written as numerals, for models that write words.
+"""References in which numbers are written as numerals, for models that write words.
 
 "20" may have been read as "twenty" or as "two zero". As with sclite's alternatives, the reading
 that is closest to the hypothesis counts, so a reference scores alike in numerals and in words.
@@ -6,20 +6,33 @@ that is closest to the hypothesis counts, so a reference scores alike in numeral
 
 from ...core.guards import extras
 from .. import _written
-from ..text import normalize
 
 with extras.needed("speech"):
     import kaldialign
 
 
+class Reference(str):
+    """A text as it is written, which knows the language of its numerals."""
+
+    language: str
+
+    def __new__(cls, text: str, language: str = "en") -> "Reference":
+        """Takes the text and the code of its language."""
+        reference = super().__new__(cls, text)
+        reference.language = language
+        return reference
+
+
 def spell_as_heard(written: str, hypothesis: str) -> str:
-    """Normalizes an English reference, and spells its numbers in the way that gives fewest errors.
+    """Normalizes a reference, and spells its numbers in the way that gives fewest errors.
 
     Args:
-        written: the reference, with capitals, punctuation and numerals.
+        written: the reference, with capitals, punctuation and numerals. It is English, unless it is
+            a `Reference` in another language.
         hypothesis: a normalized transcript. Where it does not decide, the likeliest reading counts.
     """
-    units = _written.split(written, "en")
+    language = written.language if isinstance(written, Reference) else "en"
+    units = _written.split(written, language)
     chosen, heard = [readings[0] for _, readings in units], hypothesis.split()
 
     def count_errors(position: int, reading: str) -> int:
@@ -27,8 +40,9 @@ def spell_as_heard(written: str, hypothesis: str) -> str:
         return int(kaldialign.edit_distance(reference.split(), heard)["total"])
 
     for position, (label, readings) in enumerate(units):
-        # Training spells every digit, so a model may have learned that for prices too.
-        candidates = list(dict.fromkeys([*readings, normalize(label)]))
+        # Outside English, a model may have digits among its letters.
+        keeps_digits = language != "en" and label.isdigit()
+        candidates = list(dict.fromkeys([*readings, label])) if keeps_digits else readings
         if len(candidates) > 1:
             errors = [count_errors(position, reading) for reading in candidates]
             chosen[position] = candidates[errors.index(min(errors))]

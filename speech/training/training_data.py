@@ -9,16 +9,16 @@ import dataclasses
 import functools
 import io
 import math
-import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import cattrs
 
-from ...core.files.table_rules import CURRENT_RULES
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.runs import data_digest, run_folder
 from ...core.training.readers import count_readers
+from .. import _written
 from ..config import private_paths
 from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
@@ -28,7 +28,8 @@ from ..corpora.list_formats import Columns
 from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
-from ..text import Vocabulary, normalize, remove_marks
+from ..scoring.numerals import Reference
+from ..text import Vocabulary, remove_marks
 from . import loader, older_lengths, sides
 from .batch_reading import Encode
 
@@ -100,21 +101,24 @@ def load_rows(config: SpeechConfig, written: dict[str, Columns] | None = None) -
 
 
 def find_numerals(config: SpeechConfig, utterances: Utterances) -> dict[int, str]:
-    """Finds the English texts whose digits were spelled one by one, which the speaker may not have.
+    """Finds the texts with numerals, which the speaker may have read in another way.
 
     Returns:
         Those texts as the run's manifest has them, by their index in `utterances`.
     """
     written: dict[str, Columns] = {}
     with contextlib.redirect_stderr(io.StringIO()):  # loading the corpus gave its notices already
-        rows = load_rows(config, written)
-    by_name = {}
-    for row in rows if written else ():
-        text = remove_marks(str(written[row.name]["text"]))
-        if re.search("[0-9]", text) and normalize(text, language="en") == row.text:
-            by_name[row.name] = text
-    if not by_name:  # then no audio needs to be loaded for the names
+        load_rows(config, written)
+    texts = {name: remove_marks(str(columns["text"])) for name, columns in written.items()}
+    names = [name for name, text in texts.items() if _written.has_numerals(text)]
+    if not names:  # then no audio needs to be loaded for the names
         return {}
+    data = config.data
+    language = data.language or manifest_file.find_language(data.corpus, data.table_rules) or "en"
+    by_name = {
+        name: Reference(texts[name], manifest_file.choose_language(written[name], language))
+        for name in names
+    }
     return {i: by_name[x.name] for i, x in enumerate(utterances) if x.name in by_name}
 
 
@@ -128,6 +132,9 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
             that no training data is tested on.
     """
     kept = source if source is not None and is_same_list(source.corpus, data.corpus) else None
+    if kept is not None and kept.table_rules == TableRules.V0_11 and kept.split_by != "texts":
+        # The next edition only reads numerals better, which moves no speaker to another split.
+        kept = dataclasses.replace(kept, table_rules=TableRules.V0_12)
     if (Path(folder) / "config.json").exists():
         stored = upgrade_config(run_folder.read_config(folder)).get("data")
         if not isinstance(stored, dict) or "buckets" not in stored:

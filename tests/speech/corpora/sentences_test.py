@@ -18,7 +18,7 @@ def test_a_text_is_normalized_without_repetitions_and_split(tmp_path):
     assert len(found.train) + len(found.dev) == 50
     assert len(found.dev) == 3
     assert not set(found.train) & set(found.dev)
-    assert "sentence number one two of one two" in found.train + found.dev
+    assert "sentence number twelve of twelve" in found.train + found.dev
     zipped = tmp_path / "text.gz"
     zipped.write_bytes(gzip.compress(path.read_bytes()))
     assert sentences.read_sentences([str(zipped)]) == found
