@@ -102,6 +102,14 @@ class TableRules(enum.IntEnum):
         """Whether a transcript's "$25" is "twenty five dollars"; otherwise it is "two five"."""
         return self >= TableRules.V0_12
 
+    @property
+    def follows_timestamps(self) -> bool:
+        """Whether the videos that a list names were first decoded with their overlaps dropped.
+
+        Otherwise clips that were joined without re-encoding may have been longer than they play.
+        """
+        return self >= TableRules.V0_12
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

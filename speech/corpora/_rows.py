@@ -41,6 +41,8 @@ class Reading:
     whole: bool = dataclasses.field(default=True, repr=False)
     # False ends with the first of joined M4A, WebM, WMA or FLV files, as releases up to 0.10.0 did.
     whole_media: bool = dataclasses.field(default=True, repr=False)
+    # False keeps the data that releases up to 0.11.0 prepared, in which joined clips may drift.
+    follows_timestamps: bool = dataclasses.field(default=True, repr=False)
 
 
 def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
@@ -114,6 +116,8 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"whole")
     if reading.whole_media and any(map(joined_files.is_media_container, paths)):
         digest.update(b"whole media")
+    if reading.follows_timestamps and any(map(containers.needs_ffmpeg, paths)):
+        digest.update(b"timestamps")
     for row in rows:
         digest.update(repr(row).encode())
         if row.path.is_file():

@@ -299,7 +299,14 @@ def manifest(
         rules=rules,
     )
     reading = records.Reading(
-        sample_rate, channel, min_seconds, max_seconds, on_error, whole, rules.decodes_with_pyav
+        sample_rate,
+        channel,
+        min_seconds,
+        max_seconds,
+        on_error,
+        whole,
+        whole_media=rules.decodes_with_pyav,
+        follows_timestamps=rules.follows_timestamps,
     )
     name = pathlib.Path(path).stem
     corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)

@@ -29,7 +29,7 @@ def accept(
         rules: by which the run reads its list; they tell the release that began it.
         list_rows: gives the rows of that list; it is called only if a digest differs.
     """
-    if rules.decodes_with_pyav or not data_digest.changes(folder, found):
+    if rules.follows_timestamps or not data_digest.changes(folder, found):
         return found
     splits = {row.split for row in list_rows() if joined_files.is_media_container(row.path)}
     names = {f"{split} recordings" for split in splits}

@@ -133,7 +133,7 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
     """
     kept = source if source is not None and is_same_list(source.corpus, data.corpus) else None
     if kept is not None and kept.table_rules == TableRules.V0_11 and kept.split_by != "texts":
-        # The next edition only reads numerals better, which moves no speaker to another split.
+        # The next edition reads numerals and videos better, but moves no speaker to another split.
         kept = dataclasses.replace(kept, table_rules=TableRules.V0_12)
     if (Path(folder) / "config.json").exists():
         stored = upgrade_config(run_folder.read_config(folder)).get("data")

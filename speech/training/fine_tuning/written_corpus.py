@@ -94,6 +94,7 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
         on_error=data.on_error,
         whole=data.whole_recordings,
         whole_media=data.table_rules.decodes_with_pyav,
+        follows_timestamps=data.table_rules.follows_timestamps,
     )
     recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
