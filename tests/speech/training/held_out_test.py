@@ -96,6 +96,15 @@ def test_a_run_inherits_the_record_of_its_origin_and_keeps_it(saved, config):
     assert sorted(list_numbers([*divided.dev, *divided.test])) == [8, 9]
 
 
+def test_a_script_passes_on_the_record_of_its_origin(saved):
+    write_manifest(GROWN)
+    trained = speech.load_trainable(saved[0])
+    corpus, path = speech.open_data("calls.tsv", vocabulary=trained.vocabulary), "next.safetensors"
+    speech.save(path, trained.model, trained.variables, corpus, start_from=saved[0])
+    divided = held_out.load(recognizer.load(path).config, "calls.tsv", path)
+    assert sorted(list_numbers([*divided.dev, *divided.test])) == [8, 9]
+
+
 def test_a_test_split_of_learned_rows_is_refused(saved):
     Path("again.tsv").write_text("audio\ttext\tsplit\n0.wav\tyes\ttest\n")
     with pytest.raises(ValueError, match=r"has learned.*other speakers"):
