@@ -20,7 +20,8 @@ PLAIN_CALLS = frozenset({"jit", "closed_call", "eval_jaxpr"})  # only the shardi
 CHECKPOINTS = frozenset({"remat2", "remat_opt"})  # what the derivative saves and recomputes
 CUSTOM_DERIVATIVES = frozenset({"custom_jvp_call", "custom_vjp_call"})
 CUSTOM_VMAP = "custom_vmap_call"
-CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP}
+DERIVATIVE_OF = "derivative_of"  # the primitive of `lasting_derivatives`
+CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP, DERIVATIVE_OF}
 # Their names for that jaxpr.
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
 KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
@@ -143,9 +144,22 @@ def called_jaxpr(equation: JaxprEqn) -> Any:
     """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
     if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
         return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
+    if equation.primitive.name == DERIVATIVE_OF:
+        return identity_jaxpr(equation)
     if equation.primitive.name not in CALLS:
         return None
     return next(equation.params[key] for key in _BODIES if key in equation.params)
+
+
+def identity_jaxpr(equation: JaxprEqn) -> Any:
+    """Returns a body for an equation whose results are its first operands."""
+    return _trace_first_operands(len(equation.outvars), *(x.aval for x in equation.invars))
+
+
+@functools.lru_cache(maxsize=1024)  # Layers of one shape share it.
+def _trace_first_operands(number: int, *types: Any) -> Any:
+    """Returns the jaxpr of a function that returns the first `number` of its operands."""
+    return jax.make_jaxpr(lambda *operands: operands[:number])(*types)
 
 
 def open_jaxpr(jaxpr: Any) -> tuple[Any, list[Any]]:

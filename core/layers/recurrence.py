@@ -30,6 +30,7 @@ import jax.numpy as jnp
 
 from ..jax_tools import varying
 from ..jax_tools.jaxprs import REFERENCE
+from ..jax_tools.lasting_derivatives import lasting_vjp
 from ..jax_tools.unrolling import unrolled_scan
 from ..kernels.integers import MAX_IN_BFLOAT16
 from ..quantization.native.packed_codes import PackedCodes
@@ -98,7 +99,7 @@ def flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
     return flipped
 
 
-@jax.custom_vjp
+@lasting_vjp
 def _flip_second(frames, lengths):
     """One gather. So is its gradient, for which automatic differentiation would scatter."""
     _, times, directions = jnp.indices((1, *frames.shape[1:3]), sparse=True)

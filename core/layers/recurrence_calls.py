@@ -12,6 +12,7 @@ import jax
 import jax.numpy as jnp
 from jax.tree_util import Partial
 
+from ..jax_tools.lasting_derivatives import lasting_jvp
 from ..kernels import calls
 from ..kernels.choice import native_on_cpu
 from .recurrence import LSTMState, advance_cell, backpropagate_cell, flip_second, linearize_cell
@@ -38,6 +39,7 @@ def forward(
     weights: Weights, lengths: jax.Array, projected: jax.Array, state: LSTMState
 ) -> tuple[Frames, LSTMState]:
     """Runs the recurrence; returns all frames, and the state after the last one."""
+    projected = _refuse_derivative(projected, (weights, state))
     branches = Partial(_forward_in_kernel, weights), Partial(_forward_in_xla, weights)
     frames, last = native_on_cpu(*branches, lengths, projected, _swap((*state,)), batch_rank=1)
     return frames, _swap(last)
@@ -64,10 +66,26 @@ def backward(
         The gradients of the gates' inputs, of the rounded hidden states, and of the first state.
     """
     of_hidden, of_last = gradients
+    of_hidden = _refuse_derivative(of_hidden, of_last)
     branches = Partial(_backward_in_kernel, matrices), Partial(_backward_in_xla, matrices)
     arrays = lengths, _swap(first_cell), *saved, of_hidden, _swap(of_last)
     dz, drounded, of_first = native_on_cpu(*branches, *arrays, batch_rank=1)
     return dz, drounded, _swap(of_first)
+
+
+@lasting_jvp
+def _refuse_derivative(x: jax.Array, others: Any) -> jax.Array:
+    """Returns `x`. The kernels are the first derivative, so only a second one reaches the rule."""
+    del others
+    return x
+
+
+@_refuse_derivative.defjvp
+def _refuse_derivative_jvp(primals: Any, tangents: Any) -> Any:
+    raise NotImplementedError(
+        "the LSTM's training kernel has no second derivative. For a gradient penalty or a Hessian, "
+        "call the model with `deterministic=True`, which runs the recurrence in XLA."
+    )
 
 
 def _swap(states: Any) -> Any:

@@ -19,6 +19,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ..jax_tools.lasting_derivatives import lasting_vjp
 from ..kernels import depthwise
 from ..kernels.integers import max_contraction
 from .cpu_convolution import cpu_convolution
@@ -83,7 +84,7 @@ def convolve_by(
         return _exact(x, kernel, run, dtype)
 
 
-@functools.partial(jax.custom_vjp, nondiff_argnums=(2, 3))
+@functools.partial(lasting_vjp, nondiff_argnums=(2, 3))
 def _exact(x: Quantized, kernel: Quantized, run: Callable[..., jax.Array], dtype: Any) -> jax.Array:
     del dtype  # of the gradients; a convolution in bfloat16 would round the sums
     # As in `tensor.matmul`, the residuals for the gradient are the operands, not the sums.

@@ -29,11 +29,12 @@ from jax.typing import ArrayLike
 
 from ..jax_tools import varying
 from ..jax_tools.accelerators import unfused
+from ..jax_tools.lasting_derivatives import lasting_jvp
 from .granularity import TENSOR, Granularity, Kind
 from .tensor import Quantized, dequantize
 
 
-@partial(jax.custom_jvp, nondiff_argnums=(4, 5))
+@partial(lasting_jvp, nondiff_argnums=(4, 5))
 def round_clip(
     x: jax.Array, scale: jax.Array, low: ArrayLike, high: ArrayLike, passes: bool, residual: bool
 ) -> jax.Array:
@@ -58,7 +59,7 @@ def _round_clip_jvp(passes, residual, primals, tangents):
     x, scale, low, high = primals
     dx, dscale, dlow, dhigh = map(_dense, tangents)
     u = _quotient(x, scale)
-    codes = jnp.clip(jnp.round(u), low, high)
+    codes = round_clip(x, scale, low, high, passes, residual)
     by_x = _quotient(dx, scale)
     if passes:
         return codes, by_x
@@ -70,7 +71,7 @@ def _round_clip_jvp(passes, residual, primals, tangents):
     return codes, by_x + by_scale + by_ends
 
 
-@jax.custom_jvp
+@lasting_jvp
 def with_gradients_of(values: jax.Array, source: jax.Array) -> jax.Array:
     """Returns exactly `values`, with the derivatives of `source`: a straight-through estimator."""
     # This gives the result the sharding of `source`. The compiler removes it, and `source` too.
@@ -83,7 +84,7 @@ def _with_gradients_of_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.
     return values, varying.over(tangents[1].astype(values.dtype), varying.axes_of(values))
 
 
-@jax.custom_jvp
+@lasting_jvp
 def round_through(x: jax.Array) -> jax.Array:
     """Rounds to the nearest integer, with a derivative of 1."""
     return jnp.round(x)
@@ -91,10 +92,10 @@ def round_through(x: jax.Array) -> jax.Array:
 
 @round_through.defjvp
 def _round_through_jvp(primals, tangents):
-    return jnp.round(primals[0]), tangents[0]
+    return round_through(primals[0]), tangents[0]
 
 
-@partial(jax.custom_jvp, nondiff_argnums=(1,))
+@partial(lasting_jvp, nondiff_argnums=(1,))
 def scale_gradient(x, factor: float):
     """Returns `x` unchanged, but multiplies its gradient by `factor`."""
     del factor
@@ -103,10 +104,10 @@ def scale_gradient(x, factor: float):
 
 @scale_gradient.defjvp
 def _scale_gradient_jvp(factor, primals, tangents):
-    return primals[0], factor * tangents[0]
+    return scale_gradient(primals[0], factor), factor * tangents[0]
 
 
-@jax.custom_jvp
+@lasting_jvp
 def positive(scale: jax.Array) -> jax.Array:
     """Floors a scale at 2^-60, so that its square and inverse square stay within float32.
 

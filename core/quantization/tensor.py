@@ -19,6 +19,7 @@ import jax
 import jax.numpy as jnp
 from jax.tree_util import Partial
 
+from ..jax_tools.lasting_derivatives import lasting_jvp, lasting_vjp
 from ..kernels import library
 from ..kernels.integers import exact_sums
 from .native.packed_codes import PackedCodes
@@ -200,7 +201,7 @@ def _is_packed_matrix(weight: Quantized) -> bool:
     return isinstance(weight.codes, PackedCodes) and weight.ndim == 2
 
 
-@functools.partial(jax.custom_jvp, nondiff_argnums=(2,))
+@functools.partial(lasting_jvp, nondiff_argnums=(2,))
 def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
     def plain(weight: Quantized, x: jax.Array) -> jax.Array:
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
@@ -238,7 +239,7 @@ _half_product.defvjp(
 
 # Plain autodiff would keep the sums, as large as the result, for the gradients of the scales, and
 # multiply group by group once more.
-@functools.partial(jax.custom_vjp, nondiff_argnums=(2,))
+@functools.partial(lasting_vjp, nondiff_argnums=(2,))
 def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     del dtype  # of the gradients
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1

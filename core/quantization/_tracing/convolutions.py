@@ -25,6 +25,7 @@ import numpy as np
 from jax.lax import ConvDimensionNumbers
 from jax.tree_util import Partial
 
+from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
 from ..granularity import TENSOR
@@ -217,7 +218,7 @@ def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, Any, Any]:
     )
 
 
-@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
+@functools.partial(lasting_jvp, nondiff_argnums=(0,))
 def _convolve(
     plan: _Plan, inputs: Quantized, codes: Quantized, smoothing: jax.Array, numbers: Any
 ) -> jax.Array:

@@ -18,6 +18,7 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
 from ...jax_tools.jaxprs import bind
+from ...jax_tools.lasting_derivatives import lasting_jvp
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Quantizer
 from .operands import WeightView, is_tracked, list_views, map_views
@@ -108,7 +109,8 @@ def differentiate_once(
         of_rule = Products()
         outputs = evaluate(traced, arguments, given.stored, of_rule.record(round_as_body))
         if of_rule.kinds != of_body.kinds:
-            return given.results, linearize(*given.operands)[1]
+            # The body's results, with the rule's derivative in case of a second one.
+            return function(given), linearize(*given.operands)[1]
         return jax.tree.unflatten(jax.tree.structure(shapes), outputs)
 
     def push_forward(primals: tuple[Arrays], tangents: tuple[Arrays]) -> tuple[Any, Any]:
@@ -125,7 +127,7 @@ def differentiate_once(
         function: Any = jax.custom_vjp(take_results)
         function.defvjp(run_forward_rule, pull_back)
     else:
-        function = jax.custom_jvp(take_results)
+        function = lasting_jvp(take_results)
         function.defjvp(push_forward)
     return function(Arrays([*map(jnp.asarray, arrays)], results, stored, of_views))
 

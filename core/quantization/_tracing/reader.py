@@ -32,6 +32,7 @@ from ...jax_tools.jaxprs import (
     split_scan,
     split_while,
 )
+from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import depthwise
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Params
@@ -718,7 +719,7 @@ def _with_unpacked_copy(weight: Stored) -> Stored:
     return dataclasses.replace(weight, codes=weight.codes.replace(codes))
 
 
-@jax.custom_jvp
+@lasting_jvp
 def _with_derivative_of(value: Any, source: Any) -> Any:
     """Returns `value`; where nothing is differentiated, the compiler drops `source`."""
     del source

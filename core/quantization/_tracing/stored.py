@@ -18,6 +18,7 @@ import numpy as np
 from jax.tree_util import Partial
 
 from ...jax_tools.jaxprs import WEIGHT_BASIS
+from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import library
 from ..formats._runtime_format import RuntimeFormat
 from ..formats._stepped import Stepped
@@ -447,7 +448,7 @@ def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
     return unmarked_matmul(x, matrix.codes, dtype)
 
 
-@functools.partial(jax.custom_jvp, nondiff_argnums=(0, 1, 2))
+@functools.partial(lasting_jvp, nondiff_argnums=(0, 1, 2))
 def _deployed(
     quantizer: Quantizer | None, rotation: int, dtype: Any, x: Any, matrix: _Matrix
 ) -> jax.Array:

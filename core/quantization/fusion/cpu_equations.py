@@ -5,7 +5,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from ...jax_tools.jaxprs import called_jaxpr
+from ...jax_tools.jaxprs import called_jaxpr, identity_jaxpr
 from ...kernels.choice import native_branch
 from .._tracing.cpu_rewrites.inlining import FlatProgram, inline_calls
 
@@ -19,6 +19,8 @@ def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
     """Returns the jaxpr that an equation runs on a CPU, and its arguments."""
     if (body := native_branch(equation) or called_jaxpr(equation)) is not None:
         return body, equation.invars
+    if equation.primitive.name == "stop_gradient":  # It would part a kernel from its epilogue.
+        return identity_jaxpr(equation), equation.invars
     if platforms := equation.params.get("branches_platforms"):
         # The default branch has no names, and comes last.
         index = next(n for n, names in enumerate(platforms) if names is None or "cpu" in names)

@@ -1,0 +1,135 @@
+"""Custom derivatives that also hold in second derivatives through `jax.lax.scan`.
+
+When JAX differentiates a scan, it moves what is constant out of the loop, and in doing so replaces
+each `jax.custom_jvp` function by its body. A second derivative then differentiates that body. This
+is harmless if the rule is only a faster form of the body's derivative, but the body of a
+straight-through estimator rounds, and has the derivative zero.
+
+So `lasting_jvp` ends the body with a primitive, which JAX does not replace:
+
+    f(x) = derivative_of(body(stop_gradient(x)), x)
+
+The primitive returns the body's values, and has the derivative of f at x. It compiles to nothing.
+To readers of jaxprs, `jaxprs.called_jaxpr` shows it as a call that returns its first operands.
+
+A `jax.custom_vjp` function keeps its rules. But constants that JAX (0.10.2) moves out of its body
+become its first operands, and the backward rule then gets the wrong operands as its residuals.
+`lasting_vjp` keeps all constants inside.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import jax
+from jax.extend.core import Primitive
+from jax.interpreters import ad, batching, mlir
+
+from .jaxprs import DERIVATIVE_OF
+
+_Static = tuple[tuple[int, Any], ...]  # arguments that are no arrays, with their positions
+
+
+def lasting_jvp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ()) -> Any:
+    """Like `jax.custom_jvp`, for a function whose body does not have the derivative of its rule.
+
+    Define the rule with `defjvp`. It must not take its primal result from `body`.
+
+    Args:
+        body: returns a pytree of arrays. It is never differentiated.
+        nondiff_argnums: the positions of the arguments that are hashable values, and not arrays.
+    """
+
+    @functools.partial(jax.custom_jvp, nondiff_argnums=nondiff_argnums)
+    @functools.wraps(body)
+    def function(*arguments: Any) -> Any:
+        static = tuple((position, arguments[position]) for position in nondiff_argnums)
+        operands = [x for position, x in enumerate(arguments) if position not in nondiff_argnums]
+        outputs = body(*_insert(static, jax.lax.stop_gradient(operands)))
+        values, of_values = jax.tree.flatten(outputs)
+        arrays, structure = jax.tree.flatten(operands)
+        call = _Call(function, static, structure)
+        results = _derivative_of.bind(*values, *arrays, call=call, num_values=len(values))
+        return of_values.unflatten(results)
+
+    return function
+
+
+def lasting_vjp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ()) -> Any:
+    """Like `jax.custom_vjp`, for a function whose operands are among its residuals."""
+
+    @functools.partial(jax.custom_vjp, nondiff_argnums=nondiff_argnums)
+    @functools.wraps(body)
+    def function(*arguments: Any) -> Any:
+        # JAX moves nothing out of a checkpoint. It recomputes nothing, as the rules replace it.
+        return jax.checkpoint(lambda: body(*arguments), prevent_cse=False)()
+
+    return function
+
+
+@dataclasses.dataclass(frozen=True, repr=False)
+class _Call:
+    """A function of flat arrays, with its static arguments. Equal calls share compiled code."""
+
+    function: Any
+    static: _Static
+    structure: Any  # of the other arguments
+    maps: tuple[tuple[Any, Any], ...] = ()  # the axes of each `vmap`, the innermost first
+
+    def __call__(self, *arrays: Any) -> tuple[jax.Array, ...]:
+        def call(*arrays: Any) -> tuple[jax.Array, ...]:
+            arguments = _insert(self.static, self.structure.unflatten(arrays))
+            return tuple(jax.tree.leaves(self.function(*arguments)))
+
+        for in_axes, out_axes in self.maps:
+            call = jax.vmap(call, in_axes, out_axes)
+        return call(*arrays)
+
+    def __repr__(self) -> str:
+        return self.function.__name__
+
+
+def _insert(static: _Static, operands: Sequence[Any]) -> list[Any]:
+    """Returns all arguments of a function, in their order."""
+    arguments = [*operands]
+    for position, value in sorted(static):
+        arguments.insert(position, value)
+    return arguments
+
+
+def _differentiate(
+    primals: Sequence[Any], tangents: Sequence[Any], *, call: _Call, num_values: int
+) -> tuple[Any, Any]:
+    """Applies the function's own rule; the compiler drops the values that it computes again."""
+    of_operands = [*map(ad.instantiate_zeros, tangents[num_values:])]
+    _, of_values = jax.jvp(call, [*primals[num_values:]], of_operands)
+    return _derivative_of.bind(*primals, call=call, num_values=num_values), of_values
+
+
+def _map(
+    arrays: Sequence[Any], axes: Sequence[int | None], *, call: _Call, num_values: int
+) -> tuple[Any, Any]:
+    """Notes the mapped axes, along which the derivative must map the function."""
+    # A value lacks the axis if only operands that serve its derivative have it.
+    out_axes = tuple(0 if axis is None else axis for axis in axes[:num_values])
+    values = jax.vmap(lambda *arrays: arrays[:num_values], tuple(axes), out_axes)(*arrays)
+    mapped = dataclasses.replace(call, maps=(*call.maps, (tuple(axes[num_values:]), out_axes)))
+    results = _derivative_of.bind(*values, *arrays[num_values:], call=mapped, num_values=num_values)
+    return results, out_axes
+
+
+def _take_values(*operands: Any, call: _Call, num_values: int) -> Sequence[Any]:
+    del call
+    return operands[:num_values]
+
+
+_derivative_of = Primitive(DERIVATIVE_OF)
+_derivative_of.multiple_results = True
+_derivative_of.def_impl(_take_values)
+_derivative_of.def_abstract_eval(_take_values)
+ad.primitive_jvps[_derivative_of] = _differentiate
+batching.primitive_batchers[_derivative_of] = _map
+mlir.register_lowering(
+    _derivative_of, lambda context, *operands, **options: _take_values(*operands, **options)
+)
