@@ -75,6 +75,8 @@ class DataConfig:
     image_rules: tyro.conf.Suppress[ImageRules] = CURRENT_RULES
     """Version of the image loading rules. A run and its model keep the version they started
     with."""
+    pixel_bits: tyro.conf.Suppress[int | None] = None
+    """Number of bits that the 16-bit image files use. A new run measures and records it."""
     location: tyro.conf.Suppress[str | None] = None
     """Absolute path of the image folder. A new run records this field and the next three."""
     held_out: tyro.conf.Suppress[tuple[str, ...] | None] = None
@@ -83,9 +85,15 @@ class DataConfig:
     """Held-out files that are duplicates or near duplicates of training images."""
     groups: tyro.conf.Suppress[tuple[tuple[str, ...], ...] | None] = None
     """Hashes of held-out images that are duplicates or near duplicates of each other, in groups."""
-    whole_images: bool = True
-    """Resize the entire image to the model's square input. Otherwise, training takes random crops
-    and evaluation the center. Off by default for the five built-in datasets."""
+    whole_images: tyro.conf.DisallowNone[bool | None] = None
+    """Resize the entire image to the model's square input; `--data.no-whole-images` crops it. By
+    default, the five built-in datasets are cropped. For others, fine-tuning chooses by
+    cross-validation, and training from scratch takes whole images."""
+
+    @property
+    def crops(self) -> bool:
+        """Whether images are cropped; they are whole until a run has chosen."""
+        return self.whole_images is False
 
     def with_flips_and_crops(self) -> "DataConfig":
         """Returns these options with the augmentation of the papers, for CIFAR and ImageNet."""
@@ -203,10 +211,6 @@ class VisionConfig:
                 f"`optimizer.label_smoothing` must be in [0, 1), got "
                 f"{self.optimizer.label_smoothing}."
             )
-
-    def with_image_rules(self, rules: ImageRules) -> "VisionConfig":
-        """Returns this configuration with another edition of the rules for images."""
-        return replace(self, data=replace(self.data, image_rules=rules))
 
     def _check_pretrained(self) -> None:
         """Refuses options that a run would ignore, with or without pretrained weights."""

@@ -77,7 +77,9 @@ def describe(files: Sequence[Path], embed: Embed | None = None) -> Looks:
         thumbnails.append(_normalize(thumbnail - thumbnail.mean((0, 1))))
         if embed is not None:
             squares.append(augmentation.fill(np.asarray(image), _EMBEDDED))
-    features = _embed_all(embed, squares) if embed is not None and len(squares) > 1 else None
+    features = None
+    if embed is not None and len(squares) > 1:
+        features = np.stack([_normalize(row) for row in embed_all(embed, squares)])
     return Looks(readable, np.reshape(thumbnails, (-1, _THUMBNAIL, _THUMBNAIL, 3)), features)
 
 
@@ -157,7 +159,9 @@ def word_warning(number: int, total: int, example: str | Path) -> str:
 
 
 def _read(file: Path) -> Image.Image:
-    return images.decode(file.read_bytes(), least_side=2 * _EMBEDDED)
+    """Decodes an image by the bits that it uses itself, since copies may differ in brightness."""
+    content = file.read_bytes()
+    return images.decode(content, least_side=2 * _EMBEDDED, pixel_bits=images.count_bits(content))
 
 
 def _make_verifier(files: Sequence[Path]) -> Callable[[int, int], bool]:
@@ -203,12 +207,11 @@ def _choose_limit(features: np.ndarray) -> float:
     return min(_FEATURE_DISTANCE, _SHARE_OF_MEDIAN * float(np.median(distances)))
 
 
-def _embed_all(embed: Embed, squares: list[np.ndarray]) -> np.ndarray:
-    """Computes unit features ``[images, channels]``, in batches of one shape."""
+def embed_all(embed: Embed, squares: list[np.ndarray]) -> np.ndarray:
+    """Computes features ``[images, channels]``, in batches of one shape."""
     padded = squares + [squares[-1]] * (-len(squares) % _BATCH)
     batches = (np.stack(padded[start : start + _BATCH]) for start in range(0, len(padded), _BATCH))
-    features = np.concatenate([embed(batch) for batch in batches])[: len(squares)]
-    return np.stack([_normalize(row) for row in features])
+    return np.concatenate([embed(batch) for batch in batches])[: len(squares)]
 
 
 def _normalize(vector: np.ndarray) -> np.ndarray:

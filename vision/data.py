@@ -92,9 +92,14 @@ class Images:
         """Number of images."""
         return len(self.labels)
 
-    def with_rules(self, rules: ImageRules) -> "Images":
-        """Returns the same images, whose files are decoded by an edition of the rules."""
-        return replace(self, read=records.with_rules(self.read, rules))
+    @property
+    def pixel_bits(self) -> int:
+        """The bits by which 16-bit files are scaled; see `open_data`."""
+        return records.get_pixel_bits(self.read)
+
+    def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "Images":
+        """Returns the same images, decoded by an edition of the rules, and by a run's bits."""
+        return replace(self, read=records.with_rules(self.read, rules, pixel_bits))
 
 
 @dataclass(frozen=True)
@@ -113,9 +118,10 @@ class ImageData:
         """1 for gray images, 3 for those in color."""
         return len(self.scale.mean)
 
-    def with_rules(self, rules: ImageRules) -> "ImageData":
-        """Returns the same splits, whose files are decoded by an edition of the rules."""
-        return replace(self, train=self.train.with_rules(rules), test=self.test.with_rules(rules))
+    def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "ImageData":
+        """Returns the same splits, decoded by an edition of the rules, and by a run's bits."""
+        train, test = (split.with_rules(rules, pixel_bits) for split in (self.train, self.test))
+        return replace(self, train=train, test=test)
 
     def with_split_of(self, options: DataConfig) -> "ImageData":
         """Splits the data as a run did, so that its training images are not scored."""
@@ -140,7 +146,7 @@ class ImageData:
             return self
         if own.test.paths == draw.files:  # Whatever the caller has changed in the splits stays.
             return replace(self, test=replace(self.test, draw=own.test.draw))
-        return replace(own, scale=self.scale)
+        return replace(own, scale=self.scale).with_rules(rules, options.pixel_bits)
 
 
 def open_data(
@@ -150,13 +156,15 @@ def open_data(
     on_error: Literal["raise", "skip"] = "raise",
     rules: ImageRules = CURRENT_RULES,
     held_out: Sequence[str] | None = None,
+    pixel_bits: int | None = None,
 ) -> ImageData:
     """Opens a data set by its name, or a folder of images.
 
     A folder may hold JPEG (also ``.jfif``), JPEG 2000, PNG, TIFF, WebP, BMP, GIF, AVIF, TGA and
     Netpbm files. They are read as a viewer shows them: upright, CMYK by its color profile, and
     transparent parts on white. Only the first page of a file is read. Signed and 32-bit pixels
-    raise an error; HEIC and raw files are skipped with a warning.
+    raise an error; HEIC and raw files are skipped with a warning. All 16-bit files are scaled to 8
+    bits alike, by the 8, 10, 12, 14 or 16 bits that the brightest of them uses.
 
     The training split of a prepared dataset is "train" or "training". Its test set is the first
     labeled split among "test", "validation", "val", "valid", "dev", "testing", "eval" and
@@ -175,6 +183,8 @@ def open_data(
             its ``config.data.image_rules``.
         held_out: for the split of a trained model, its ``config.data.held_out``. By default a
             tenth of each class is drawn from a folder without a test set.
+        pixel_bits: the bits that the 16-bit files of a folder use, from 8 to 16; by default they
+            are measured. For a trained model, give its ``config.data.pixel_bits``.
 
     Raises:
         ValueError: if there is none of that name, or it is damaged, or cannot be prepared.
@@ -185,6 +195,8 @@ def open_data(
         >>> data.train.read(0).shape, len(data.train), data.class_names[data.train.labels[0]]
         ((28, 28, 1), 6000, 'ankle boot')
     """
+    if pixel_bits not in (None, *range(8, 17)):
+        raise ValueError(f"`pixel_bits` must be in [8, 16], got {pixel_bits!r}; or leave it out.")
     if name == "fashion":
         return fashion()
     if name in NAMED:
@@ -196,7 +208,8 @@ def open_data(
             opened = records.open_named(name, splits, data_dir or default_data_dir(), rules)
         return _gather(name, opened, scale)
     if pathlib.Path(name).is_dir():
-        return folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
+        data = folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
+        return data.with_rules(rules, pixel_bits)
     if found := prepared_sets.find(name, data_dir):
         return _open_prepared(name, found, rules)
     searched = " or ".join(map(str, prepared_sets.list_data_dirs(data_dir)))
@@ -221,6 +234,7 @@ def open_configured(options: DataConfig) -> ImageData:
         on_error=options.on_error,
         rules=options.image_rules,
         held_out=options.held_out,
+        pixel_bits=options.pixel_bits,
     )
 
 
@@ -278,7 +292,7 @@ def folder(
 
 
 def for_scoring(
-    path: pathlib.Path, class_names: Sequence[str], num_channels: int, rules: ImageRules
+    path: pathlib.Path, class_names: Sequence[str], num_channels: int, options: DataConfig
 ) -> Images:
     """Opens the held-out images of a folder, or all if it has no splits, for a trained model.
 
@@ -293,7 +307,8 @@ def for_scoring(
         )
 
     def read(index: int) -> np.ndarray:
-        return images.to_pixels(images.read(rows[index].path, rules), num_channels)
+        image = images.read(rows[index].path, options.image_rules, options.pixel_bits)
+        return images.to_pixels(image, num_channels)
 
     labels = np.array([class_names.index(row.label) for row in rows], np.int32)
     return Images(read, labels, [row.path for row in rows])

@@ -22,7 +22,6 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..core.files.image_rules import ImageRules
 from ..core.quantization.sites import CLIPS, deploy_variables
 from ..core.runs import data_digest, data_paths, folder_lock, metrics, run_folder
 from ..core.training import engines, loop, runner
@@ -35,6 +34,7 @@ from . import (
     copies,
     figures,
     fine_tuning,
+    framing,
     loader,
     pretrained,
     recipe,
@@ -86,7 +86,6 @@ def train(
         variables = pretrained.read_variables(checkpoint, config.network.name)
         embed = functools.partial(pretrained.embed, checkpoint, variables)
         config, data = _open_images(config, folder, data, embed)
-        _check_classes(data)
         recorded = as_recorded(config, folder)
         folder = runner.open_run(recorded, folder, digest(data), upgrade=upgrade_config)
         pretrained.note_revision(checkpoint, folder)
@@ -142,10 +141,22 @@ def _open_images(
         name = run_data.locate(config.data, folder).name
     if data is None:
         data = open_configured(replace(config.data, name=name))
-    data = data.with_split_of(config.data).with_rules(config.data.image_rules)
-    if names_folder(config.data):
+    options = config.data
+    data = data.with_split_of(options).with_rules(options.image_rules, options.pixel_bits)
+    if names_folder(options):
         run_data.tell(run_data.describe_classes(data))
-    return config, data
+    if embed is not None:
+        _check_classes(data)
+    options = replace(options, pixel_bits=options.pixel_bits or data.train.pixel_bits)
+    if options.whole_images is None:
+        crops = embed is not None and framing.prefers_crops(data.train, options.size, embed)
+        options = replace(options, whole_images=not crops)
+        if crops:
+            run_data.tell(
+                "The central square of each image is used, which cross-validates better than the "
+                "whole image. `--data.whole-images` keeps the edges."
+            )
+    return replace(config, data=options), data
 
 
 def as_recorded(config: VisionConfig, folder: str | Path) -> VisionConfig:
@@ -154,8 +165,7 @@ def as_recorded(config: VisionConfig, folder: str | Path) -> VisionConfig:
     if not (Path(folder) / "config.json").exists():
         return config
     stored = upgrade_config(run_folder.read_config(folder))["data"]
-    config = replace(config, data=run_data.restore(config.data, stored, folder))
-    return config.with_image_rules(ImageRules(stored["image_rules"]))
+    return replace(config, data=run_data.restore(config.data, stored, folder))
 
 
 def _check_classes(data: ImageData) -> None:
@@ -180,7 +190,7 @@ def training_batches(config: VisionConfig, data: ImageData) -> Any:
         num_learners=config.learners.number,
         changes=config.data.changes,
         seed=config.seed,
-        whole_images=config.data.whole_images,
+        whole_images=not config.data.crops,
     )
 
 
@@ -325,7 +335,7 @@ def score_model(path: Path, folder: Path | None = None) -> Score:
         caveats = run_data.list_caveats(options, data)
     else:
         assert folder is not None
-        images = for_scoring(folder, model.class_names, len(model.scale.mean), options.image_rules)
+        images = for_scoring(folder, model.class_names, len(model.scale.mean), options)
         logits = classifier.compute_test_logits(model, images)
         name, score = str(folder), classifier.score(logits, images.labels)
         group_sizes, caveats = run_data.inspect_other(options, in_run, images, model.class_names)

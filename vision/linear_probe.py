@@ -36,8 +36,14 @@ def fit(features: np.ndarray, labels: np.ndarray, num_classes: int) -> dict[str,
     """
     features = features.astype(np.float64)
     kernel, bias = _discriminate(features, labels, num_classes)
-    factor = _choose_factor(features, labels, num_classes)
+    factor, _ = _choose_factor(features, labels, num_classes)
     return {"kernel": (factor * kernel).astype("f4"), "bias": (factor * bias).astype("f4")}
+
+
+def cross_validate(features: np.ndarray, labels: np.ndarray, num_classes: int) -> np.ndarray:
+    """Computes each image's cross entropy ``[images]`` under a `fit` that has not seen it."""
+    _, losses = _choose_factor(features.astype(np.float64), labels, num_classes)
+    return losses
 
 
 def _discriminate(
@@ -58,8 +64,14 @@ def _discriminate(
     return kernel, -np.sum((means + center).T * kernel, axis=0) / 2
 
 
-def _choose_factor(features: np.ndarray, labels: np.ndarray, num_classes: int) -> float:
-    """Finds the factor of logits with the least cross entropy on images that are left out."""
+def _choose_factor(
+    features: np.ndarray, labels: np.ndarray, num_classes: int
+) -> tuple[float, np.ndarray]:
+    """Finds the factor of logits with the least cross entropy on images that are left out.
+
+    Returns:
+        The factor, and the cross entropy of each image with it.
+    """
     folds = np.full(len(labels), -1)  # The only image of a class is never left out.
     for label in np.flatnonzero(np.bincount(labels) > 1):
         members = np.flatnonzero(labels == label)
@@ -72,5 +84,7 @@ def _choose_factor(features: np.ndarray, labels: np.ndarray, num_classes: int) -
         # Of the first view, which is not mirrored.
         logits[is_out] = features[is_out, 0] @ kernel + bias
     targets = (1 - _SMOOTHING) * np.eye(num_classes)[labels] + _SMOOTHING / num_classes
-    losses = [-np.sum(targets * special.log_softmax(x * logits, axis=-1)) for x in _FACTORS]
-    return float(_FACTORS[np.argmin(losses)])
+    # [factors, images]
+    losses = [-np.sum(targets * special.log_softmax(x * logits, axis=-1), -1) for x in _FACTORS]
+    best = int(np.argmin(np.sum(losses, axis=1)))
+    return float(_FACTORS[best]), losses[best]

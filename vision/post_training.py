@@ -60,8 +60,8 @@ def _read_batches(model: Classifier, file: Path, samples: Path | None) -> list[n
         pixels = map(train.read, _choose(len(train)))
     elif samples.is_dir():
         files = prediction.expand_folders([samples])
-        rules = model.config.data.image_rules
-        chosen = (images.read(files[i], rules) for i in _choose(len(files)))
+        rules, bits = model.config.data.image_rules, model.config.data.pixel_bits
+        chosen = (images.read(files[i], rules, bits) for i in _choose(len(files)))
         pixels = (images.to_pixels(image, len(model.scale.mean)) for image in chosen)
     else:
         raise ValueError(f"{samples}: the samples of this model must be a folder of images.")

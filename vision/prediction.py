@@ -92,10 +92,11 @@ def _read_all(
     model: Classifier, sources: Sequence[decoder.Source], on_error: Literal["raise", "skip"]
 ) -> Iterator[tuple[str | None, np.ndarray]]:
     """Yields the name of each readable image, and the network's input."""
+    options = model.config.data
     for source in sources:
         file = os.fspath(source) if isinstance(source, str | os.PathLike) else None
         try:
-            image = decoder.read(source, model.config.data.image_rules)
+            image = decoder.read(source, options.image_rules, options.pixel_bits)
         except (OSError, ValueError) as error:
             if on_error == "raise":
                 raise

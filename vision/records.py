@@ -11,13 +11,14 @@ import hashlib
 import json
 import os
 import pathlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from PIL import Image
 
 from ..core.files import data_folder, images, record_folder, whole_file
+from ..core.files.deep_pixels import STORED_BITS
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.guards import paths, user_warnings
 from . import prepared_sets
@@ -38,11 +39,24 @@ class Opened(NamedTuple):
     class_names: tuple[str, ...]
 
 
-def with_rules(read: Callable[[int], np.ndarray], rules: ImageRules) -> Callable[[int], np.ndarray]:
-    """Makes a reader of records decode by `rules`; any other gives pixels, and stays as it is."""
-    if isinstance(read, _Reader) and read.rules != rules:
-        return read._replace(rules=rules, kept={})
-    return read
+def with_rules(
+    read: Callable[[int], np.ndarray], rules: ImageRules, pixel_bits: int | None = None
+) -> Callable[[int], np.ndarray]:
+    """Makes a reader of records decode by `rules`; any other gives pixels, and stays as it is.
+
+    Without `pixel_bits`, it keeps its own, if the rules have any.
+    """
+    if not isinstance(read, _Reader):
+        return read
+    pixel_bits = pixel_bits or (read.pixel_bits if rules >= ImageRules.V0_12 else STORED_BITS)
+    if (read.rules, read.pixel_bits) == (rules, pixel_bits):
+        return read
+    return read._replace(rules=rules, pixel_bits=pixel_bits, kept={})
+
+
+def get_pixel_bits(read: Callable[[int], np.ndarray]) -> int:
+    """Returns the bits by which a reader scales 16-bit files."""
+    return read.pixel_bits if isinstance(read, _Reader) else STORED_BITS
 
 
 def for_cropping(read: Callable[[int], np.ndarray]) -> Callable[[int], np.ndarray | Image.Image]:
@@ -76,10 +90,12 @@ def open_with_rows(
         reasons = "".join(f"\n  {message}" for message in skipped[:3])
         user_warnings.warn(f"Left out {len(skipped)} of {len(rows)} images:{reasons}")
     kept = [row for row in rows if not any(x.startswith(f"{row.path}: ") for x in skipped)]
-    opened = {}
-    for split in SPLITS:
-        source = stored.open(split)
-        opened[split] = (_Reader(source, 3, {}, rules), _labels(stored.path, split, source))
+    sources = {split: stored.open(split) for split in SPLITS}
+    bits = STORED_BITS if rules < ImageRules.V0_12 else _count_bits(stored.path, sources.values())
+    opened = {
+        split: (_Reader(source, 3, {}, rules, bits), _labels(stored.path, split, source))
+        for split, source in sources.items()
+    }
     return Opened(opened, class_names(rows)), kept
 
 
@@ -156,6 +172,7 @@ class _Reader(NamedTuple):
     num_channels: int
     kept: dict[int, np.ndarray]
     rules: ImageRules
+    pixel_bits: int = STORED_BITS  # that the 16-bit files of a folder use
     chosen: np.ndarray | None = None  # the records of this split, if not all
 
     def __call__(self, index: int) -> np.ndarray:
@@ -171,7 +188,8 @@ class _Reader(NamedTuple):
         if isinstance(self.source, prepared_sets.Examples):
             picture = self.source.decode(index, self.rules)
         else:
-            picture = images.decode(self.source[index]["image"], self.rules)
+            content = self.source[index]["image"]
+            picture = images.decode(content, self.rules, pixel_bits=self.pixel_bits)
         # Cached only if a whole split of such images would fit into `KEPT_BYTES`.
         if picture.width * picture.height * self.num_channels * len(self.source) <= KEPT_BYTES:
             self.kept[index] = images.to_pixels(picture, self.num_channels)
@@ -184,14 +202,32 @@ class _Reader(NamedTuple):
 
 def _labels(folder: pathlib.Path, split: str, source: Sequence[dict[str, Any]]) -> np.ndarray:
     """All labels ``[len]``. The first time they take a pass over the split, and are then kept."""
-    index = folder / f"labels-{split}.json"
+
+    def read() -> list[int]:
+        return [int(source[i]["label"]) for i in range(len(source))]
+
+    return np.asarray(_remember(folder / f"labels-{split}.json", read), np.int32)
+
+
+def _count_bits(folder: pathlib.Path, sources: Iterable[Sequence[dict[str, Any]]]) -> int:
+    """The most bits that a 16-bit file uses, in any split, so that all splits are scaled alike."""
+
+    def count() -> int:
+        contents = (source[i]["image"] for source in sources for i in range(len(source)))
+        return max(filter(None, map(images.count_bits, contents)), default=STORED_BITS)
+
+    return _remember(folder / "pixel-bits.json", count)
+
+
+def _remember(file: pathlib.Path, compute: Callable[[], Any]) -> Any:
+    """Returns the JSON value in a file, which is computed and written if it is missing."""
     try:
-        labels = json.loads(index.read_text(encoding="utf-8"))
+        return json.loads(file.read_text(encoding="utf-8"))
     except (OSError, ValueError):
-        labels = [int(source[i]["label"]) for i in range(len(source))]
-        with contextlib.suppress(OSError):  # a folder that others prepared
-            whole_file.write_text(index, json.dumps(labels))
-    return np.asarray(labels, np.int32)
+        value = compute()
+    with contextlib.suppress(OSError):  # a folder that others prepared
+        whole_file.write_text(file, json.dumps(value))
+    return value
 
 
 def _digest(rows: Sequence[Row], on_error: str, rules: ImageRules) -> str:
@@ -200,7 +236,7 @@ def _digest(rows: Sequence[Row], on_error: str, rules: ImageRules) -> str:
     # Records hold the files' bytes, so the rules decide only which files are skipped. Those of
     # 0.5.0 add nothing, so that the folders which it prepared stay in use.
     if on_error == "skip" and rules != ImageRules.V0_5:
-        edition = ImageRules.V0_7 if rules == ImageRules.V0_8 else rules  # They skip alike.
+        edition = min(rules, ImageRules.V0_7)  # Later ones skip alike.
         digest.update(edition.name.encode())
     for row in rows:
         state = row.path.stat()

@@ -49,10 +49,13 @@ def survey(options: DataConfig, embed: copies.Embed | None) -> DataConfig:
 
 
 def restore(options: DataConfig, stored: dict[str, Any], run: str | Path) -> DataConfig:
-    """Takes over a run's survey from its `stored` options, and their name for the same folder."""
+    """Takes over a run's choices from its `stored` options, and their name for the same folder."""
     keys, groups = stored.get("held_out"), stored.get("groups")
     options = replace(
         options,
+        image_rules=ImageRules(stored["image_rules"]),
+        pixel_bits=stored["pixel_bits"],
+        whole_images=stored["whole_images"] if options.whole_images is None else not options.crops,
         location=stored.get("location"),
         held_out=None if keys is None else tuple(keys),
         copies=tuple(stored.get("copies", ())),

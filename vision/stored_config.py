@@ -18,7 +18,8 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     """
     # Release 0.5.0 brought both its rules and the field `pretrained`; 0.6.0 began to store them.
     rules = ImageRules.V0_5 if "pretrained" in stored.get("network", {}) else ImageRules.V0_1
-    data = {"image_rules": rules, "whole_images": False} | stored.get("data", {})
+    data = {"image_rules": rules, "pixel_bits": 16, "whole_images": False}
+    data |= stored.get("data", {})
     if data["image_rules"] not in list(ImageRules):
         raise ValueError("it reads images by the rules of a later release of gossamer; upgrade it.")
     return stored | {"data": data}

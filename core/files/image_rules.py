@@ -24,6 +24,8 @@ class ImageRules(enum.IntEnum):
     """The same pixels. Splits may be named `Training` and `Testing`, in any case."""
     V0_8 = 6
     """The same for files. Prepared sets give their stored pixels, and have more split names."""
+    V0_12 = 7
+    """The 16-bit files of a folder are scaled by the bits that they use, see `deep_pixels`."""
 
 
-CURRENT_RULES = ImageRules.V0_8
+CURRENT_RULES = ImageRules.V0_12

@@ -11,11 +11,12 @@ import contextlib
 import io
 import os
 from collections.abc import Iterator
-from typing import Any
 
 import numpy as np
-from PIL import ExifTags, Image, ImageCms, ImageOps, TiffImagePlugin
+from PIL import ExifTags, Image, ImageCms, ImageOps
 
+from . import deep_pixels
+from .deep_pixels import STORED_BITS
 from .image_rules import CURRENT_RULES, ImageRules
 
 SUFFIXES = (
@@ -23,17 +24,21 @@ SUFFIXES = (
     *(".jfif", ".jpe", ".jif", ".pjpeg", ".pjp", ".mpo"),  # JPEG under its other names
     *(".apng", ".jp2", ".ppm", ".pgm", ".pbm", ".pnm", ".tga"),
 )
-_WHITE_IS_ZERO = 0  # a value of TIFF's PhotometricInterpretation
 
 Source = str | os.PathLike[str] | Image.Image | np.ndarray
 
 
 def decode(
-    content: bytes, rules: ImageRules = CURRENT_RULES, *, least_side: int | None = None
+    content: bytes,
+    rules: ImageRules = CURRENT_RULES,
+    *,
+    least_side: int | None = None,
+    pixel_bits: int | None = None,
 ) -> Image.Image:
     """Decodes the bytes of a file to an RGB image; raises a ValueError if it cannot.
 
     With `least_side`, a large JPEG may come out smaller, down to so many pixels, which is quicker.
+    `pixel_bits` are the bits that a 16-bit file uses, see `count_bits`; by default all.
     """
     with _open(content) as image:
         if least_side is not None:
@@ -43,7 +48,13 @@ def decode(
         if rules >= ImageRules.V0_4 and _is_shown_as_stored(image):  # It spares two copies.
             image.load()
             return image
-        return _to_rgb(image, rules)
+        return _to_rgb(image, rules, pixel_bits)
+
+
+def count_bits(content: bytes) -> int | None:
+    """Counts the bits that a 16-bit file uses: 8, 10, 12, 14 or 16; None for any other image."""
+    with _open(content) as image:
+        return deep_pixels.count_bits(image)
 
 
 def decode_as_stored(content: bytes) -> tuple[Image.Image, bool]:
@@ -74,8 +85,10 @@ def _open(content: bytes) -> Iterator[Image.Image]:
         raise ValueError(f"not a readable image ({reason})") from None
 
 
-def read(source: Source, rules: ImageRules = CURRENT_RULES) -> Image.Image:
-    """Reads a path, an image of Pillow, or uint8 pixels as an RGB image.
+def read(
+    source: Source, rules: ImageRules = CURRENT_RULES, pixel_bits: int | None = None
+) -> Image.Image:
+    """Reads a path, an image of Pillow, or uint8 pixels as an RGB image; see `decode`.
 
     Raises:
         ValueError: if a file is no readable image; the message names it.
@@ -84,14 +97,14 @@ def read(source: Source, rules: ImageRules = CURRENT_RULES) -> Image.Image:
     if isinstance(source, np.ndarray) and source.dtype == np.uint8:
         return _to_rgb(_from_pixels(source), rules)
     if isinstance(source, Image.Image):
-        return _to_rgb(source, rules)
+        return _to_rgb(source, rules, pixel_bits)
     if not isinstance(source, str | os.PathLike):
         kind = f"{source.dtype} array" if isinstance(source, np.ndarray) else type(source).__name__
         raise TypeError(f"this model takes paths, images of Pillow or uint8 arrays, got {kind}.")
     with open(source, "rb") as file:
         content = file.read()
     try:
-        return decode(content, rules)
+        return decode(content, rules, pixel_bits=pixel_bits)
     except ValueError as error:
         raise ValueError(
             f"{os.fspath(source)}: {error}; save it as JPEG or PNG, or leave it out."
@@ -118,9 +131,9 @@ def _is_shown_as_stored(image: Image.Image) -> bool:
     return is_plain and image.getexif().get(ExifTags.Base.Orientation, 1) == 1
 
 
-def _to_rgb(image: Image.Image, rules: ImageRules) -> Image.Image:
+def _to_rgb(image: Image.Image, rules: ImageRules, pixel_bits: int | None = None) -> Image.Image:
     if rules >= ImageRules.V0_5:
-        return _as_shown(image)
+        return _as_shown(image, pixel_bits or STORED_BITS)
     if rules == ImageRules.V0_4 and image.mode.startswith("I;16"):
         image = Image.fromarray((np.asarray(image) >> 8).astype(np.uint8))
     if image.mode == "P":  # The colors are the same, and Pillow does not warn of transparency.
@@ -128,13 +141,14 @@ def _to_rgb(image: Image.Image, rules: ImageRules) -> Image.Image:
     return image.convert("RGB")
 
 
-def _as_shown(original: Image.Image) -> Image.Image:
+def _as_shown(original: Image.Image, pixel_bits: int) -> Image.Image:
     """Turns an image upright, and into RGB on white."""
+    if pixel_bits < STORED_BITS and deep_pixels.has_colors(original):
+        original = deep_pixels.scale_colors(original, pixel_bits)
     image = ImageOps.exif_transpose(original)  # by the orientation that a camera notes
     assert image is not None  # as it is only in place
-    # Pillow stretches the deep pixels of a PGM file to 16 bits, and holds them in 32.
-    if image.mode.startswith("I;16") or (image.mode, original.format) == ("I", "PPM"):
-        image = _to_eight_bits(image, getattr(original, "tag_v2", {}))
+    if deep_pixels.is_gray(original):
+        image = deep_pixels.scale_gray(image, original, pixel_bits)
     elif image.mode in ("I", "F"):
         raise ValueError("its pixels are signed or have 32 bits, so that white is not defined")
     elif image.mode == "CMYK":
@@ -143,18 +157,6 @@ def _as_shown(original: Image.Image) -> Image.Image:
         paper = Image.new("RGBA", image.size, "white")
         image = Image.alpha_composite(paper, image.convert("RGBA"))
     return image.convert("RGB")
-
-
-def _to_eight_bits(image: Image.Image, tiff_tags: Any) -> Image.Image:
-    """Keeps the upper bits of deep gray pixels, as Pillow itself does of those in color."""
-    pixels = np.asarray(image)
-    bits, *_ = tiff_tags.get(TiffImagePlugin.BITSPERSAMPLE, (16,))  # a TIFF may have 12
-    gray = (pixels >> (bits - 8)).astype(np.uint8)
-    if tiff_tags.get(TiffImagePlugin.PHOTOMETRIC_INTERPRETATION) == _WHITE_IS_ZERO:
-        gray = 255 - gray
-    if "transparency" in image.info:  # the one value that is transparent
-        gray[pixels == image.info["transparency"]] = 255
-    return Image.fromarray(gray)
 
 
 def _from_inks(image: Image.Image) -> Image.Image:

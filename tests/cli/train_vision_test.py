@@ -43,8 +43,8 @@ def test_options_reach_the_run(trained, tmp_path):
 @pytest.mark.parametrize(
     ("words", "flip", "whole_images"),
     [
-        ("--data my/images", False, True),
-        ("--data mnist", False, True),
+        ("--data my/images", False, None),
+        ("--data mnist", False, None),
         ("--data imagenet2012", True, False),
         ("--data my/images --data.changes.flip --data.no-whole-images", True, False),
         ("--data cifar10 --data.changes.no-flip --data.whole-images", False, True),

@@ -18,7 +18,7 @@ from gossamer.core.files.image_rules import ImageRules
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization.files import packing
 from gossamer.core.runs import metrics
-from gossamer.vision import classifier, experiment, fine_tuning, pretrained
+from gossamer.vision import classifier, experiment, fine_tuning, framing, pretrained
 from gossamer.vision.models import catalog, torch_weights
 
 from . import photos
@@ -166,7 +166,8 @@ def test_a_run_scores_its_held_out_images_from_anywhere(rules, home, tmp_path, m
     monkeypatch.chdir(tmp_path)
     photos.write(tmp_path / "pets", {"猫": 20, "пёс": 20, "lynx": 1})
     shutil.copytree(home / "timm", "timm")
-    config = vision.load(home / "run").config.with_image_rules(rules)
+    config = vision.load(home / "run").config
+    config = dataclasses.replace(config, data=dataclasses.replace(config.data, image_rules=rules))
     score = experiment.train(config, "runs/pets")
     first = capsys.readouterr()
     assert "in 3 classes: lynx (1 + 0), пёс (" in first.err
@@ -248,6 +249,18 @@ def test_the_ends_of_wide_images_are_seen_by_default(tmp_path):
     assert main(f"{command}whole".split()) == 0
     middle, whole = (experiment.score_model(tmp_path / run) for run in ("middle", "whole"))
     assert whole.loss < 0.2 < 0.6 < middle.loss  # Guessing has a loss of log 2.
+
+
+def test_the_chosen_framing_is_stored_and_a_flag_wins(home, tmp_path, monkeypatch):
+    def train(run, options=""):
+        assert main(f"{TRAIN} --run {tmp_path / run} {options}".split()) == 0
+        return vision.load(tmp_path / run).config.data.whole_images
+
+    monkeypatch.setattr(framing, "prefers_crops", lambda *_: True)
+    assert train("chosen") is False
+    assert train("flag", "--data.whole-images") is True
+    monkeypatch.setattr(framing, "prefers_crops", lambda *_: False)
+    assert train("chosen") is False
 
 
 @pytest.mark.release

@@ -29,6 +29,28 @@ def test_the_share_of_an_image_that_is_seen(width, height, is_whole, pretrained)
     assert extents.prod() / (width * height) == pytest.approx(expected, abs=2 / 64)
 
 
+def embed(pixels):
+    """Stands in for a network: the brightness of 4 x 4 blocks."""
+    return pixels.reshape(-1, 4, 4, 4, 4, 3).mean((2, 4, 5)).reshape(-1, 16)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mark", "expected"), [("center", True), ("edge", False)])
+def test_crops_are_chosen_only_where_they_are_better(mark, expected):
+    labels = np.arange(200) % 2
+    # The noise is in stripes, so that a wide block has as much of it as a narrow one.
+    pixels = np.random.default_rng(0).integers(40, 140, (200, 4, 4, 1)).repeat(4, 1).repeat(16, 2)
+    columns = slice(28, 32) if mark == "center" else slice(0, 12)
+    pixels[labels == 1, :, columns] += 100
+    images = Images(pixels.astype("u1").__getitem__, labels)
+    assert framing.prefers_crops(images, 16, embed) is expected
+
+
+def test_square_images_do_not_pass_the_network():
+    images = Images(lambda _: np.zeros((20, 20, 3), "u1"), np.arange(4) % 2)
+    assert not framing.prefers_crops(images, 16, lambda _: pytest.fail("it was called"))
+
+
 def test_a_training_from_scratch_sees_both_ends_of_whole_images():
     strip = np.zeros((32, 96, 1), "u1")
     strip[:, :12] = strip[:, -12:] = 255

@@ -18,7 +18,8 @@ def test_a_configuration_of_today_stays():
 )
 def test_early_runs_keep_their_rules_and_crops(network, rules):
     upgraded = upgrade_config({"data": {"size": 8}, "network": network})
-    assert upgraded["data"] == {"size": 8, "image_rules": rules, "whole_images": False}
+    earlier = {"image_rules": rules, "pixel_bits": 16, "whole_images": False}
+    assert upgraded["data"] == {"size": 8, **earlier}
 
 
 def test_rules_of_a_later_release_are_refused():
