@@ -4,8 +4,10 @@
 
 The sets have square images, so each is brought to 4:3 in two ways. "cut" drops rows: the object
 reaches the ends of the image, which favors whole images. "padded" mirrors columns at both ends:
-the middle square has all of the object, which favors crops. No image is flipped. The validation
-images are drawn from the training split, and the test split is not read.
+the middle square has all of the object, which favors crops. "marked" is padded, and has two
+classes: with and without a white square near one end. No image is flipped. The validation images
+are drawn from the training split, and the test split is not read. For a fine-tuning, it also prints
+which of the two the default chooses.
 """
 
 import argparse
@@ -20,7 +22,7 @@ from PIL import Image
 
 from gossamer.benchmarks._harness.results import Results
 from gossamer.core.learners_config import LearnersConfig
-from gossamer.vision import classifier, experiment, open_data, pretrained
+from gossamer.vision import classifier, experiment, framing, open_data, pretrained
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
 from gossamer.vision.data import ImageData, Images
 
@@ -28,6 +30,7 @@ RESULTS = Path(__file__).with_suffix(".json")
 PRETRAINED = "timm/resnet18.a1_in1k"
 PRETRAINED_SIZE = 96  # pixels; a third of the default's cost, and still thrice the originals' side
 WIDTH, HEIGHT = 64, 48  # pixels; larger than the input from scratch, or nothing would be cropped
+MARK = 6  # pixels of a side; the ends outside the middle square have 8
 # The numbers of training images and of validation images.
 SETTINGS = {"scratch": (1000, 3000), "pretrained": (300, 1000)}
 
@@ -46,12 +49,21 @@ def widen(image: np.ndarray, shape: str) -> np.ndarray:
 
 def draw(data: ImageData, shape: str, num_train: int, num_validation: int) -> ImageData:
     """Draws training images, and validation images in place of the test split."""
-    order = np.random.default_rng(0).permutation(len(data.train))
+    generator = np.random.default_rng(0)
+    order = generator.permutation(len(data.train))
 
     def take(indices: np.ndarray) -> Images:
         pixels = np.stack([widen(data.train.read(index), shape) for index in indices])
-        return Images(pixels.__getitem__, data.train.labels[indices])
+        if shape != "marked":
+            return Images(pixels.__getitem__, data.train.labels[indices])
+        labels = np.arange(len(indices), dtype=np.int32) % 2
+        for row in np.flatnonzero(labels):
+            top, left = generator.integers(HEIGHT - MARK), generator.choice([0, WIDTH - MARK])
+            pixels[row, top : top + MARK, left : left + MARK] = 255
+        return Images(pixels.__getitem__, labels)
 
+    if shape == "marked":
+        data = replace(data, class_names=("plain", "marked"))
     return replace(data, train=take(order[:num_train]), test=take(order[-num_validation:]))
 
 
@@ -91,13 +103,23 @@ def compare(data: ImageData, start: str, shape: str) -> dict[str, float]:
     return {"crops": crops.mean(), "whole": whole.mean(), "error": error}
 
 
+def choose(data: ImageData, shape: str) -> dict[str, bool]:
+    """What a fine-tuning chooses on the training images of `compare`."""
+    checkpoint = pretrained.open_checkpoint(PRETRAINED)
+    variables = pretrained.read_variables(checkpoint, checkpoint.network)
+    embed = functools.partial(pretrained.embed, checkpoint, variables)
+    images = draw(data, shape, *SETTINGS["pretrained"]).train
+    return {"crops": framing.prefers_crops(images, PRETRAINED_SIZE, embed)}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Whole images against crops.")
     parser.add_argument("--data", nargs="+", default=["cifar", "fashion"])
     parser.add_argument("--results", type=Path, default=RESULTS)
     options = parser.parse_args()
     open_once = functools.cache(open_data)
-    for start, name, shape in itertools.product(SETTINGS, options.data, ("cut", "padded")):
+    settings = [*itertools.product(SETTINGS, ("cut", "padded")), ("pretrained", "marked")]
+    for (start, shape), name in itertools.product(settings, options.data):
         results = Results(options.results, Path(name).name, measures=True)
         if results.is_missing(setting := f"{start}, {shape}"):
             results.store(setting, compare(open_once(name), start, shape))
@@ -106,6 +128,10 @@ def main() -> None:
             f"{name}, {setting}: crops {found['crops']:.1f}%, whole {found['whole']:.1f}%, "
             f"difference {found['whole'] - found['crops']:+.1f} ± {found['error']:.1f}"
         )
+        if start == "pretrained":
+            if results.is_missing(choice := f"choice, {shape}"):
+                results.store(choice, choose(open_once(name), shape))
+            print("  chosen:", "crops" if results.look_up(choice, dict)["crops"] else "whole")
 
 
 if __name__ == "__main__":
