@@ -3,6 +3,7 @@
 Besides the usual files (see `core.runs.run_folder`), the run folder holds
 
     vocabulary.json          pieces of the training text, learned once
+    test_sources.json        see `held_out`
     translator.safetensors   the averaged model at the end, packed
     result.json              its scores on the test pairs
 
@@ -23,10 +24,10 @@ from ...core import processes
 from ...core.files import whole_file
 from ...core.files.table_rules import TableRules
 from ...core.guards.texts import show
-from ...core.runs import data_digest, data_paths, folder_lock, run_folder
+from ...core.runs import data_paths, folder_lock, run_folder
 from ...core.training import loop, runner
 from ...core.training.runner import Task
-from . import batches, byte_pairs, recipe, translator
+from . import batches, byte_pairs, held_out, recipe, translator
 from .byte_pairs import BytePairs
 from .config import DataConfig, TranslationConfig
 from .parallel import WMT14, ParallelText, load_parallel
@@ -64,8 +65,9 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
     config = runner.as_begun(_as_begun(config, folder), folder)
     runner.check_run(config, folder, upgrade=upgrade_config)
     text = _load(config.data)
-    folder = runner.open_run(config, folder, digest(text), upgrade=upgrade_config)
+    folder = runner.open_run(config, folder, held_out.digest(text), upgrade=upgrade_config)
     data_paths.note(folder, config.data.name, config.data.targets)
+    runner.write_once(lambda: held_out.record(folder, text))
     tokenizer = find_vocabulary(config, text, folder)
     model = Transformer(config.network.sizes, len(tokenizer))
     encoded = batches.encode(text.train, tokenizer, config.data.max_length)
@@ -75,7 +77,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
             f"{config.data.max_length} tokens and are left out; see `--data.max-length`.",
             file=sys.stderr,
         )
-    held_out = batches.encode(text.dev[:VALIDATION], tokenizer, config.data.max_length)
+    validation = batches.encode(text.dev[:VALIDATION], tokenizer, config.data.max_length)
     task = Task(
         loss=recipe.loss_function(model, config.optimizer.label_smoothing),
         params=initial_params(model, config.seed),
@@ -84,20 +86,13 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
         batches=training_batches(config, encoded),
         num_steps=config.optimizer.steps,
         num_parts=config.optimizer.microbatches,
-        validate=lambda mean: translator.score_tokens(model, mean.params, held_out)._asdict(),
+        validate=lambda mean: translator.score_tokens(model, mean.params, validation)._asdict(),
         validate_every=config.validate_every,
     )
     trained = runner.train(task, config, folder, show_progress=show_progress)
     packed = Translator(model.config, tokenizer, config.data.max_length, trained.model.params)
     runner.write_once(lambda: translator.save(folder / PACKED, packed))
     return score_run(folder, text, beam=config.beam, seconds=trained.seconds)
-
-
-def digest(text: ParallelText) -> data_digest.Digests:
-    """Digests of a run's pairs."""
-    return data_digest.digest(
-        {"training pairs": text.train, "pairs for dev": text.dev, "pairs for tests": text.test}
-    )
 
 
 def training_batches(config: TranslationConfig, encoded: batches.Encoded) -> batches.TokenBatches:
@@ -154,7 +149,7 @@ def score_run(
         seconds: how long training took, where known.
 
     Raises:
-        ValueError: if the folder holds no packed translator.
+        ValueError: if the folder holds no packed translator, or no test pair is new to it.
     """
     folder = Path(folder)
     if not (folder / PACKED).exists():
@@ -166,9 +161,11 @@ def score_run(
     if text is None:
         stored = upgrade_config(run_folder.read_config(folder))
         text = _load(_locate(cattrs.structure(stored["data"], DataConfig), folder))
-        data_digest.tell(folder, digest(text))
+        test_pairs = held_out.select_test_pairs(folder, text)
+    else:
+        test_pairs = text.test
     pairs = [
-        pair for pair in text.test if len(model.tokenizer.encode(pair.source)) <= model.max_length
+        pair for pair in test_pairs if len(model.tokenizer.encode(pair.source)) <= model.max_length
     ]
     tokens = translator.score_tokens(model.model, model.params, translator.encode_for(model, pairs))
     greedy, searched = (translator.score_texts(model, pairs, beam=size) for size in (1, beam))

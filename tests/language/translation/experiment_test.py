@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import chex
 import jax
@@ -10,8 +11,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.runs import metrics
-from gossamer.language.translation import experiment, translator
+from gossamer.language.translation import experiment, held_out, translator
 from gossamer.language.translation.config import OptimizerConfig
+from gossamer.language.translation.parallel import Pair, load_parallel
 
 
 @pytest.fixture(autouse=True)
@@ -70,6 +72,23 @@ def test_scoring_again_gives_the_same(translation_run):
     assert json.loads((folder / "result.json").read_text())["training_seconds"] == seconds
     with pytest.raises(ValueError, match=r"no translator.safetensors there"):
         experiment.score_run(folder.parent)
+
+
+@pytest.mark.slow
+def test_an_edited_table_moves_no_learned_pair_into_the_test(translation_run, tmp_path):
+    table = Path(translation_run["config"].data.name)
+    rows = table.read_text().replace("\ttrain", "\ttest", 20)
+    (tmp_path / "edited.tsv").write_text(rows + "one more\tnoch eins\ttrain\n")
+    text, edited = load_parallel(str(table)), load_parallel(str(tmp_path / "edited.tsv"))
+    assert len(edited.test) == len(text.test) + 20
+    folder = shutil.copytree(translation_run["folder"], tmp_path / "run")
+    assert held_out.select_test_pairs(folder, edited) == list(text.test)
+
+    (folder / held_out.FILE).unlink()  # as in a run of an earlier release
+    with pytest.raises(ValueError, match=r"may have learned .* Put the data back"):
+        held_out.select_test_pairs(folder, edited)
+    more_tests = text._replace(test=[*text.test, Pair("one more", "noch eins")])
+    assert held_out.select_test_pairs(folder, more_tests) == more_tests.test
 
 
 @pytest.mark.slow
