@@ -1,4 +1,4 @@
-"""A 4-bit RNN-T with two LSTM language models, 112 M weights, against ONNX Runtime and PyTorch.
+"""A 4-bit RNN-T with two LSTM language models, 146 M weights, against ONNX Runtime and PyTorch.
 
     pip install torch
     taskset -c 1 python benchmarks/speech/fusion_speed.py first.flac second.flac

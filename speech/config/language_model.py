@@ -32,7 +32,8 @@ class LanguageModelConfig:
 
         Args:
             name: "source" for the model of the training transcripts, or "external" for the model
-                of additional text. The embedding size is our choice, since the paper states none.
+                of additional text. The paper states no embedding size; ours give the models its 5
+                and 84 million parameters.
 
         Example:
             >>> config = gossamer.speech.LanguageModelConfig.preset("external")
@@ -43,9 +44,10 @@ class LanguageModelConfig:
         return PRESETS[name]
 
 
-# Layers and cells are those of arXiv:2103.09935, section 5.1. It has no embedding size, and counts
-# 5 and 84 M parameters where these have 3 and 53 M. Those of arXiv:2206.07882 are unknown to us.
+# Layers and cells are those of arXiv:2103.09935, section 5.1. It states no embedding size, so these
+# are chosen to give its 5 and 84 M parameters with 46 labels. The sizes of arXiv:2206.07882 are
+# unknown to us.
 PRESETS = {
-    "source": LanguageModelConfig(),
-    "external": LanguageModelConfig(layers=2, size=2048),
+    "source": LanguageModelConfig(embedding_size=832),
+    "external": LanguageModelConfig(layers=2, size=2048, embedding_size=4096),
 }

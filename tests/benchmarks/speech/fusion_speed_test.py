@@ -21,7 +21,9 @@ def test_small_networks_agree_along_the_search_of_the_trained_model(monkeypatch)
     )
     monkeypatch.setattr(fusion_speed, "RUN", dataclasses.replace(fusion_speed.RUN, model=model))
     for name, config in language_model.PRESETS.items():
-        monkeypatch.setitem(language_model.PRESETS, name, dataclasses.replace(config, size=32))
+        monkeypatch.setitem(
+            language_model.PRESETS, name, dataclasses.replace(config, size=32, embedding_size=32)
+        )
     guide, search = fusion_speed.load_guide(), Search(fusion_speed.BEAM)
     steering = fusion_speed.record(
         guide, audio.read(PROMPTS / "please-try-again.flac", 8000), search

@@ -71,6 +71,12 @@ def test_a_preset_of_the_dblstm_has_the_papers_size(preset, layers):
     assert count_parameters(model, np.zeros((1, 2, 260)), np.zeros((1, 2))) == lstms + dense_layers
 
 
+@pytest.mark.parametrize(("preset", "millions"), [("source", 5), ("external", 84)])
+def test_a_preset_of_the_language_model_has_the_papers_size(preset, millions):
+    model = speech.LanguageModel(speech.LanguageModelConfig.preset(preset), 46)
+    assert round(count_parameters(model, LABELS) / 1e6) == millions
+
+
 @pytest.mark.parametrize(
     "config", [speech.TransducerConfig, speech.AcousticModelConfig, speech.LanguageModelConfig]
 )
