@@ -144,6 +144,8 @@ class HybridRun:
     model. Lower values reduce forgetting on other speakers."""
     older_batches: tyro.conf.Suppress[bool] = False
     """Whether the run began under release 0.11.0 or earlier, whose order of batches it keeps."""
+    keeps_scales: tyro.conf.Suppress[bool] = True
+    """Whether a quantized export's weights keep their scales, as they do since release 0.12.0."""
 
     @property
     def speech(self) -> SpeechConfig:

@@ -28,7 +28,7 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     if data.get("whole_recordings") is None:  # up to 0.6.0
         data["whole_recordings"] = False
     if "pdfs" in stored:  # a hybrid's run
-        stored = {"older_batches": True} | stored  # up to 0.11.0
+        stored = {"older_batches": True, "keeps_scales": False} | stored  # up to 0.11.0
     return stored | {"data": data}
 
 

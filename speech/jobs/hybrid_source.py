@@ -10,6 +10,7 @@ import jax
 import jax.numpy as jnp
 
 from ...core.files import whole_file
+from ...core.quantization import stored_scales
 from ...core.quantization.policy import dequantize_tree, fake_quantize, is_quantized
 from ...core.quantization.sites import CLIPS, WEIGHTS
 from ...core.quantization.tensor import Quantized, Tensor, dequantize
@@ -73,6 +74,8 @@ def read(config: HybridRun) -> Hybrid:
     if source.quantize == config.quantize and (policy := source.model.policy) is not None:
         # Clips calibrated on the largest codes reproduce the same scales.
         weights = jax.jit(fake_quantize(policy).init)(_largest(source.params["params"]))
+        if config.keeps_scales:  # for the weights whose quantizers have no clips
+            weights = stored_scales.collect(policy, source.params["params"]) | weights
         variables[CLIPS] = source.params.get(CLIPS, {}) | {WEIGHTS: weights}
     return source._replace(params=variables, quantize=None)
 

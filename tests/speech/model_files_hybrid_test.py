@@ -2,13 +2,18 @@
 
 import dataclasses
 
+import chex
 import jax
 import pytest
 
 import gossamer
 from gossamer import speech
 from gossamer.cli.main import main
+from gossamer.core.quantization import deploy_variables
+from gossamer.speech.config.hybrid import HybridRun
 from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.decoding import hybrid
+from gossamer.speech.jobs import hybrid_source
 
 pytestmark = pytest.mark.slow
 
@@ -61,6 +66,28 @@ def test_the_commands_open_a_saved_dblstm(is_float, trained, corpus, decoder, tm
     assert main(["transcribe", "--model", str(tmp_path / "mine"), recording]) == 0
     assert capsys.readouterr().out.strip() == SAID
     assert speech.load_trainable(tmp_path / "mine").model == model
+
+
+def test_an_edited_dblstm_is_saved_and_opened(trained, corpus, decoder, tmp_path, capsys):
+    recipe = trained.model.policy
+    model = gossamer.quantize(trained.model.copy(policy=None), recipe, keep="states/.*")
+    speech.save(tmp_path / "mine", model, trained.variables, corpus, decoder=decoder)
+    recording = str(PROMPTS / "agent-pass.flac")
+    assert main(["transcribe", "--model", str(tmp_path / "mine"), recording]) == 0
+    assert capsys.readouterr().out.strip() == SAID
+    policy = speech.load_trainable(tmp_path / "mine").model.policy
+    assert policy.weight("states/kernel") is policy.activation("states/input") is None
+    assert policy.weight("bottleneck/kernel") == recipe.weight("bottleneck/kernel")
+
+
+def test_the_command_adapts_a_saved_dblstm_from_its_stored_weights(
+    trained, corpus, decoder, tmp_path
+):
+    speech.save(tmp_path / "mine", trained.model, trained.variables, corpus, decoder=decoder)
+    stored = hybrid.read_run(tmp_path / "mine")
+    config = HybridRun(start_from=tmp_path / "mine", quantize=stored.quantize, run=tmp_path / "run")
+    start = deploy_variables(stored.model.policy, hybrid_source.read(config).params)
+    chex.assert_trees_all_equal(start, stored.params)
 
 
 def test_bad_input_is_refused_and_nothing_is_written(trained, corpus, decoder, tmp_path):

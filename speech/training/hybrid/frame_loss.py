@@ -109,7 +109,8 @@ def training_batches(
     """The endless batches of a run; with `by_learner`, as ``(learner, step) -> batch``."""
     if config.older_batches:
         return older_batches.batches(config, utterances, targets, by_learner=by_learner)
-    options = _options(config, targets) | {"num_learners": config.learners.number}
+    options = _options(config, targets)
+    options["num_learners"] = config.learners.number
     if by_learner:
         return loader.shards(utterances, None, **options)
     readers = count_readers(config.learners.readers)
