@@ -112,14 +112,15 @@ class Media:
         for number, frame in enumerate(frames):
             check_rate(self._path, frame.sample_rate)
             gap = clock.stamp(frame)
-            self._check_hours(frame.time)
+            start = _timeline.get_time(frame)
+            self._check_hours(start)
             # Demuxers skip damaged bytes without an error, so only the gap shows them. A late start
             # is no damage, and fragmented MP4 has it after the first frame.
             if number > 1 and gap > _MIN_LOGGED_GAP_SECONDS and not has_logged:
                 has_logged = True
                 user_warnings.log(
                     f"{texts.one_line(self._path)}: has no sound for {gap:.1f} s after "
-                    f"{frame.time - gap:.1f} s. Unless the recording paused there, it is damaged."
+                    f"{start - gap:.1f} s. Unless the recording paused there, it is damaged."
                 )
             yield frame
 

@@ -8,6 +8,7 @@ nothing of a clock that is set anew, so `Clock` first makes the timestamps conti
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from fractions import Fraction
+from typing import cast
 
 import numpy as np
 
@@ -115,9 +116,10 @@ def _make_stretch_key() -> Callable[[av.AudioFrame], tuple[float, str, str, int]
 
     def key(frame: av.AudioFrame) -> tuple[float, str, str, int]:
         nonlocal resumes_at, end
-        if frame.time - end > _MAX_FILLED_SECONDS:
-            resumes_at = frame.time
-        end = frame.time + frame.samples / frame.sample_rate
+        start = get_time(frame)
+        if start - end > _MAX_FILLED_SECONDS:
+            resumes_at = start
+        end = start + frame.samples / frame.sample_rate
         return resumes_at, frame.format.name, frame.layout.name, frame.sample_rate
 
     return key
@@ -132,9 +134,14 @@ def _resample(
     )
     for frame in itertools.chain(frames, [None]):  # None asks for the rest
         if frame is not None:
-            _set_time(frame, frame.time - start)
+            _set_time(frame, get_time(frame) - start)
         for block in resampler.resample(frame):
             yield block.to_ndarray().reshape(block.samples, -1) / _FULL_SCALE
+
+
+def get_time(frame: av.AudioFrame) -> float:
+    """Returns the seconds at which a frame begins, which every frame has after `Clock.stamp`."""
+    return cast(float, frame.time)
 
 
 def _set_time(frame: av.AudioFrame, seconds: float) -> None:

@@ -68,7 +68,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--format", choices=get_args(Format), help="output format; txt by default")
     parser.add_argument("--output", type=Path, help="output folder, with one file per recording")
     parser.add_argument("--channel", type=int, help="channel, starting at 1; all by default")
-    parser.add_argument("--audio-stream", type=int, help="audio track, from 1; all by default")
+    parser.add_argument("--audio-stream", type=int, help="audio track, from 1; else all but dubs")
     parser.add_argument("--beam", type=int, help="beam width; 1 is greedy")
     parser.add_argument("--nbest", type=int, help="hypotheses per file, with log probabilities")
     parser.add_argument("--external-weight", type=float, help="weight of the external LM")

@@ -23,7 +23,7 @@ class Options:
     """Channel to transcribe, counted from 1 through all audio streams. By default, every channel
     that does not duplicate another is transcribed."""
     audio_stream: int | None = None
-    """Audio stream (track) to transcribe, starting at 1. By default, all are transcribed."""
+    """Audio stream (track) to transcribe, starting at 1. By default, all but dubs."""
     times: bool = False
     """Print JSON Lines with each word's start time in seconds."""
     nbest: int = 1

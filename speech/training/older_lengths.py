@@ -1,14 +1,14 @@
-"""Lets a run of release 0.10.0 or earlier resume on recordings that its user's ffmpeg decoded.
+"""Lets a run of release 0.11.0 or earlier resume on recordings that FFmpeg now decodes otherwise.
 
-A run keeps one digest of the texts and lengths of each split. The length of a WMA or M4A file
-differs by milliseconds between decoders, and the run does not say which ffmpeg it had. Once its
+A run keeps one digest of the texts and lengths of each split. Up to 0.10.0, the lengths of WMA or
+M4A files depended on the user's ffmpeg, and 0.11.0 kept the overlaps of joined clips. Once a run's
 prepared data are deleted, another digest is therefore no proof that the user changed anything.
 """
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from ...core.audio import joined_files
+from ...core.audio import containers
 from ...core.files.table_rules import TableRules
 from ...core.guards import user_warnings
 from ...core.runs import data_digest
@@ -31,7 +31,7 @@ def accept(
     """
     if rules.follows_timestamps or not data_digest.changes(folder, found):
         return found
-    splits = {row.split for row in list_rows() if joined_files.is_media_container(row.path)}
+    splits = {row.split for row in list_rows() if containers.needs_ffmpeg(row.path)}
     names = {f"{split} recordings" for split in splits}
     if "train" in splits:  # as transducers and hybrids call it
         names.add("training recordings")

@@ -32,15 +32,17 @@ COMMANDS = {
     ),
 }
 CLIP_SECONDS, NUM_CLIPS = 0.4, 3
+_SPLITS = "train", "dev", "test"
 
 
 def _write_inputs() -> None:
-    beep = 0.5 * np.sin(np.arange(round(8000 * CLIP_SECONDS)) / 4)
-    media.write_joined_clips(Path("clips.mp4"), beep, 8000, NUM_CLIPS)
+    for pitch, split in enumerate(_SPLITS, start=1):
+        beep = 0.5 * np.sin(pitch * np.arange(round(8000 * CLIP_SECONDS)) / 4)
+        path = media.write_joined_clips(Path(f"{split}.mp4"), beep, 8000, NUM_CLIPS)
+        os.utime(path, (1e9, 1e9))  # whole seconds, which any file system keeps
     splits = ["train"] * 4 + ["dev", "test"]
-    rows = [f"{number}\tclips.mp4\tbeep\t{split}\n" for number, split in enumerate(splits)]
+    rows = [f"{number}\t{split}.mp4\tbeep\t{split}\n" for number, split in enumerate(splits)]
     Path("clips.tsv").write_text("name\taudio\ttext\tsplit\n" + "".join(rows), "utf-8")
-    os.utime("clips.mp4", (1e9, 1e9))  # whole seconds, which any file system keeps
 
     generator = np.random.default_rng(0)
     for place in ("train/a", "train/b", "test/a", "test/b"):
@@ -59,5 +61,6 @@ if __name__ == "__main__":
     assert main([*COMMANDS["sensor"].split(), "--run", "runs/sensor"]) == 0
     shutil.make_archive("sensor", "tar", base_dir="sensor")  # `_pack` takes PNG files for figures
     prepared = [str(folder) for folder in Path("cache").glob("clips-*")]
-    paths = ["clips.mp4", "clips.tsv", "sensor.tar", "runs", *prepared]
+    videos = [f"{split}.mp4" for split in _SPLITS]
+    paths = [*videos, "clips.tsv", "sensor.tar", "runs", *prepared]
     write_archive._pack(f"media-{write_archive.RELEASE}", paths)

@@ -11,6 +11,7 @@ from gossamer.speech.config.bundled import PACKED
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.text import spell_digits
 
+from ..core.audio.media import ffmpeg, needs_ffmpeg
 from . import speech_defaults
 
 # The archive's "live call" is left out: its mix of two talkers gives words that rounding decides.
@@ -39,6 +40,15 @@ def test_explicit_arguments_give_the_earlier_result(name):
         pytest.skip("needs ffmpeg")
     expected = json.loads(Path("expected.json").read_bytes())
     assert speech_defaults.run(UPGRADED[name]) == expected[name]
+
+
+@pytest.mark.slow
+@needs_ffmpeg
+def test_the_number_of_the_default_track_gives_the_earlier_result():
+    swapped = "-map 0:a:1 -map 0:a:0 -c copy -disposition:a:0 0 -disposition:a:1 default"
+    ffmpeg(Path(), f"-i tracks.mkv {swapped} swapped.mkv")
+    printed = speech_defaults.run("transcribe --model english --audio-stream 2 swapped.mkv")
+    assert printed == json.loads(Path("expected.json").read_bytes())["tracks"]
 
 
 @pytest.mark.slow
