@@ -13,19 +13,25 @@ from ..speech.scoring.word_error import word_error_rate
 from ..speech.training import held_out
 
 
-def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
-    """Prints the errors on the test rows of a list, or on all if it names no splits."""
+def evaluate(model: str, corpus: str | None, options: dict[str, Any], split: str) -> int:
+    """Prints the errors on a split of a list; all rows are test rows if it names no splits."""
     if corpus is None or corpus == "prompts":
         raise ValueError("name a list of recordings with their texts, as by `--data calls.tsv`.")
-    return _score(model, corpus, _read_rows(Path(corpus), model), options)
+    return _score(model, corpus, _read_rows(Path(corpus), model, split), options)
 
 
-def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
-    """Scores a fine-tuned model on its held-out rows; without options it rewrites the report."""
+def evaluate_run(folder: Path, command: str, options: dict[str, Any], split: str) -> int:
+    """Scores a fine-tuned model on its own corpus; "test" stands for its held-out rows.
+
+    Without options, scoring those rewrites the report.
+    """
     from ..speech.jobs import fine_tuning_report
 
-    written, split, languages = fine_tuning_report.read_held_out(folder)
-    if not options or not languages:
+    chosen = None if split == "test" else split
+    written, split, languages = fine_tuning_report.read_held_out(folder, split=chosen)
+    if chosen and not languages:
+        raise ValueError(f"{written.corpus.name} has no {split} rows; choose another `--split`.")
+    if not chosen and (not options or not languages):
         fine_tuning_report.score(folder, command)
         return 0
     pairs = zip(written.rows[split], languages, strict=True)
@@ -69,11 +75,11 @@ def _score(
     return 0
 
 
-def _read_rows(path: Path, model: str) -> list[tuple[Any, dict[str, Any]]]:
-    """Returns the test rows of a manifest with their columns; all rows, if it names no splits.
+def _read_rows(path: Path, model: str, split: str) -> list[tuple[Any, dict[str, Any]]]:
+    """Returns the rows of a split with their columns; all are test rows if no split is named.
 
-    Rows that `model` has learned are left out, and so are lines without a text, with a note. Any
-    other unusable line raises `ValueError`.
+    Rows that `model` has learned count as training rows. Lines without a text are left out with a
+    note, and any other unusable line raises `ValueError`.
     """
     rows, untranscribed = [], []
     for number, columns in manifest_file.open_lines(path):
@@ -97,9 +103,9 @@ def _read_rows(path: Path, model: str) -> list[tuple[Any, dict[str, Any]]]:
         }
         sources = learned.find_sources(numbered, speakers)
         splits = learned.assign_splits(record, sources, has_splits=has_splits) or splits
-    if not (chosen := [pair for pair, split in zip(rows, splits, strict=True) if split == "test"]):
+    if not (chosen := [pair for pair, own in zip(rows, splits, strict=True) if own == split]):
+        new = "" if split == "train" else " that are new to the model"
         raise ValueError(
-            f"{path} must have test recordings that are new to the model; name them in its column "
-            "`split`."
+            f"{path} must have {split} recordings{new}; name them in its column `split`."
         )
     return chosen

@@ -101,8 +101,8 @@ def _decode(arguments: Arguments) -> int:
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
     """Returns a decoder of n-best lists, and the corpus as a new run splits it."""
     from ..core.files.table_rules import CURRENT_RULES
-    from ..speech.decoding import recognizer
-    from ..speech.jobs import transducer
+    from ..speech import families
+    from ..speech.jobs import evaluation, transducer
     from ..speech.training import training_data
 
     model = transducer.find_recognizer(name)
@@ -114,17 +114,12 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
         table_rules=CURRENT_RULES,
         whole_recordings=True,
     )
-    read = functools.partial(
-        recognizer.transcribe_nbest,
-        model,
-        beam=arguments.beam,
-        nbest=arguments.number,
-        language_models=arguments.load_models(model.vocabulary),
-        cached=True,
-    )
+    options = {x.name: getattr(arguments, x.name) for x in dataclasses.fields(SearchOptions)}
+    engine = families.open_model(name, "auto", options)
+    read = functools.partial(evaluation.transcribe, engine, vad=False, nbest=arguments.number)
     corpus = training_data.load_corpus(dataclasses.replace(model.config, data=data))
     moments_of = corpus.train.moments_of  # which knows the sides of all splits
-    return lambda part: read([x.waveform for x in part], moments=moments_of(part)), corpus
+    return lambda part: read(part, moments_of(part)), corpus
 
 
 def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:

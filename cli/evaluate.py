@@ -1,11 +1,11 @@
 """``gossamer evaluate MODEL``: score a model, and rewrite the report of a run."""
 
 import dataclasses
-import functools
+import itertools
 import shlex
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
@@ -18,9 +18,7 @@ from .search import ModelOptions, load_options, parse_search
 
 if TYPE_CHECKING:
     from ..speech.config.run import SpeechConfig
-    from ..speech.corpora.corpus import Corpus
-    from ..speech.decoding.fusion import FusedModels
-    from ..speech.decoding.recognizer import Recognizer
+    from ..speech.corpora.corpus import Corpus, Utterance, Utterances
     from ..speech.jobs.evaluation import Evaluation
 
 DESCRIPTION = """Evaluate a model on held-out data. For a run folder, also regenerate the report.
@@ -30,14 +28,14 @@ examples:
   gossamer evaluate english-transducer --data calls.tsv
   gossamer evaluate runs/demo --beam 16
   gossamer evaluate parakeet --data calls.tsv
-  gossamer evaluate runs/demo --data my/manifest.tsv
+  gossamer evaluate runs/demo --data my/manifest.tsv --split dev
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
   gossamer evaluate runs/swb300 --sclite scores      files for NIST's sclite, WER per subset
   gossamer evaluate runs/hybrid --tune               a hybrid model, tuning its acoustic scale
   gossamer evaluate runs/resnet18                    an image classifier
   gossamer evaluate runs/resnet18 --data my/images   the same classifier, on other images
   gossamer evaluate runs/translation --beam 8        a translation model (default beam width: 4)"""
-_COMMON = ("--data", "--beam", "--language", "--words", "--language-model", "--tune")
+_COMMON = ("--data", "--split", "--beam", "--language", "--words", "--language-model", "--tune")
 _SCLITE_FILES = "reference.stm", "hypothesis.ctm", "rules.glm", "scores.tsv"
 
 GRID = {  # what `--tune` tries
@@ -63,8 +61,12 @@ class Arguments(ModelOptions):
     for run folders, except for hybrid models."""
     data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None
     """Evaluate on this data instead of the model's own dataset: a manifest of recordings,
-    `prompts`, or an image folder. Uses the test split, or all the data if there are no splits,
+    `prompts`, or an image folder. Uses the `--split`, or all the data if there are no splits,
     except the recordings and speakers that the model has learned. No report is written."""
+    split: Literal["test", "dev", "train"] = "test"
+    """Split of the recordings to score. Only the test split rewrites a run's report."""
+    vad: bool = True
+    """Use voice activity detection, as `gossamer transcribe` does."""
     sclite: Path | None = None
     """Folder to write references (.stm) and time-marked hypotheses (.ctm) to, for NIST's sclite.
     Also prints the error rate of each subset, such as SWB and CH in Hub5'00."""
@@ -72,9 +74,9 @@ class Arguments(ModelOptions):
     """Tune the language model weights, or a hybrid model's acoustic scale, on the validation
     set."""
     normalizer: Literal["auto", "whisper"] = "auto"
-    """Text normalization for scoring. `whisper` transcribes like `gossamer transcribe` and applies
-    Whisper's rules for numbers, spellings and contractions. `auto` does the same for Parakeet and
-    Whisper models, and when hotwords are used. Either way, "20" equals "twenty"."""
+    """Text normalization for scoring. `whisper` applies Whisper's rules for numbers, spellings and
+    contractions. `auto` does the same for Parakeet and Whisper models, and when hotwords are used.
+    Either way, "20" equals "twenty"."""
     overwrite: bool = False
     """Replace existing files even if gossamer did not write them, or if they were edited since."""
 
@@ -114,14 +116,17 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
     from . import _evaluate_written
 
     options = load_options(arguments, arguments.run, words)
+    if not arguments.vad:
+        options["vad"] = False
     # A fine-tuned model is scored on the rows that it held out, unless another corpus is named.
     if fine_tuning_folder.find_network(arguments.run) and not (arguments.tune or arguments.sclite):
         from ..speech.jobs import fine_tuning_report
 
         if fine_tuning_report.is_own_corpus(Path(arguments.run), arguments.data):
             command = shlex.join(["gossamer", "evaluate", *words])
-            return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
-    # In these cases, transcribe as `gossamer transcribe` does, and compare with written texts.
+            split = arguments.split
+            return _evaluate_written.evaluate_run(Path(arguments.run), command, options, split)
+    # In these cases, the transcripts are compared with the texts as they are written.
     if (
         families.find(arguments.run).pretrained
         or arguments.normalizer == "whisper"
@@ -132,10 +137,15 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
             raise ValueError(
                 "Whisper's normalizer goes with neither `--tune` nor `--sclite`; leave them out."
             )
-        return _evaluate_written.evaluate(arguments.run, arguments.data, options)
+        return _evaluate_written.evaluate(arguments.run, arguments.data, options, arguments.split)
     if (hybrid := hybrid_folder.find(arguments.run)) is not None:
-        return _evaluate_hybrid(hybrid, arguments)
-    # What remains is a transducer. With a folder as its data, the user may have meant images.
+        return _evaluate_hybrid(hybrid, arguments, options)
+    return _evaluate_transducer(arguments, options, shlex.join(["gossamer", "evaluate", *words]))
+
+
+def _evaluate_transducer(arguments: Arguments, options: dict[str, Any], command: str) -> int:
+    """Scores a transducer that is loaded with `options`; `command` goes into a run's report."""
+    # With a folder as its data, the user may have meant images.
     folder = Path(arguments.run)
     has_no_model = folder.is_dir() and not (folder / bundled.PACKED).exists()
     if has_no_model and arguments.data is not None and Path(arguments.data).is_dir():
@@ -145,44 +155,36 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
         )
     if arguments.tune and arguments.language_model is None:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
+    from ..speech import api
     from ..speech.config import stored_paths
     from ..speech.jobs import evaluation
     from ..speech.jobs import transducer as experiment
     from ..speech.training import training_data
 
+    # A file of a user's module is told what it needs; any other wrong name, what there is.
+    engine = api.load(arguments.run, **options).engine if folder.is_file() else None
     model = experiment.find_recognizer(arguments.run, others=hybrid_folder.shipped())
-    language_models = arguments.load_models(model.vocabulary)
+    engine = engine or api.load(arguments.run, **options).engine
     config = stored_paths.find_all(model.config, folder)
     corpus = _load(arguments, config, folder)
     if arguments.data is not None:
         config = dataclasses.replace(
             config, data=training_data.with_corpus(config.data, arguments.data)
         )
-    if language_models is not None and arguments.tune:
-        arguments = _tune(arguments, model, language_models, config, corpus)
-        language_models = arguments.weigh(language_models)
-    written = training_data.find_numerals(config, corpus.test)
-    # Only a run that is scored on its own corpus gets its report rewritten.
-    if arguments.data is None and folder.is_dir():
-        result = experiment.score(
-            folder,
-            model,
-            corpus,
-            shlex.join(["gossamer", "evaluate", *words]),
-            beam=arguments.beam,
-            language_models=language_models,
-            search=arguments.describe(),
-            written=written,
-        )
-        if arguments.sclite is not None:
-            _write_sclite(arguments.sclite, config, corpus, result)
-        return 0
-    result = evaluation.evaluate(
-        model, corpus.test, beam=arguments.beam, language_models=language_models, written=written
-    )
-    _print(corpus, result)
+    if arguments.tune:
+        weights = _tune(arguments, config, corpus)
+        arguments = dataclasses.replace(arguments, **weights)
+        engine = api.load(arguments.run, **options | weights).engine
+    utterances = getattr(corpus, arguments.split)
+    written = training_data.find_numerals(config, utterances)
+    result = evaluation.evaluate_engine(engine, utterances, vad=arguments.vad, written=written)
+    # Only a run that is scored on its own test split gets its report rewritten.
+    if arguments.data is None and folder.is_dir() and arguments.split == "test":
+        experiment.report(folder, model, corpus, result, command, search=arguments.describe())
+    else:
+        _print(corpus, result)
     if arguments.sclite is not None:
-        _write_sclite(arguments.sclite, config, corpus, result)
+        _write_sclite(arguments.sclite, config, utterances, result)
     return 0
 
 
@@ -222,12 +224,13 @@ def _evaluate_translator(arguments: Arguments, words: list[str]) -> int:
     return 0
 
 
-def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
+def _evaluate_hybrid(folder: Path, arguments: Arguments, options: dict[str, Any]) -> int:
     """Prints the word errors of the hybrid recognizer in `folder`; returns the exit status.
 
     With `--tune` the acoustic scale, the weight of the network against the language model, is first
     chosen on the dev split.
     """
+    from ..speech import api
     from ..speech.config import stored_paths
     from ..speech.config.run import SpeechConfig
     from ..speech.decoding import word_search
@@ -236,8 +239,8 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     from ..speech.training import training_data
 
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
-    search = arguments.graph.open_run(folder, model)
-    config = SpeechConfig(data=stored_paths.find_corpus(search.model.data, folder))
+    engine = api.load(arguments.run, **options).engine
+    config = SpeechConfig(data=stored_paths.find_corpus(model.data, folder))
     corpus = _load(arguments, config, folder)
     if arguments.data is not None:
         data = training_data.with_corpus(config.data, arguments.data)
@@ -245,7 +248,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     if arguments.tune:
         written = training_data.find_numerals(config, corpus.dev)
         search, errors = word_search.tune(
-            search,
+            arguments.graph.open_run(folder, model),
             (utterance.waveform for utterance in corpus.dev),
             lambda best: evaluation.score(corpus.dev.texts, best, written).errors.rate,
             SCALES,
@@ -254,19 +257,21 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
         for scale, error in zip(SCALES, errors, strict=True):
             show(f"{scale:>16g}{100 * error:>11.1f}")
         show(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
-    transcribe = functools.partial(word_search.transcribe, search)
-    written = training_data.find_numerals(config, corpus.test)
-    result = evaluation.evaluate_reader(transcribe, corpus.test, written=written)
+        tuned = options | {"acoustic_scale": search.acoustic_scale}
+        engine = api.load(arguments.run, **tuned).engine
+    utterances = getattr(corpus, arguments.split)
+    written = training_data.find_numerals(config, utterances)
+    result = evaluation.evaluate_engine(engine, utterances, vad=arguments.vad, written=written)
     _print(corpus, result)
     if arguments.sclite is not None:
-        _write_sclite(arguments.sclite, config, corpus, result)
+        _write_sclite(arguments.sclite, config, utterances, result)
     return 0
 
 
 def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus":
-    """Returns the corpus to score, whose test split is not empty; prints how much that is.
+    """Returns the corpus to score, whose `--split` is not empty; prints how much that is.
 
-    It is `--data`, or else the one in the model's `config`. Raises `ValueError` if it has no test
+    It is `--data`, or else the one in the model's `config`. Raises `ValueError` if it has no such
     recordings, or no dev recordings for `--tune`.
     """
     from ..speech.training import held_out
@@ -274,18 +279,20 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
     corpus = held_out.load(config, arguments.data, folder)
     # A list without splits is loaded with all its recordings in the test split.
     is_whole = not len(corpus.train) + len(corpus.dev)
-    if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):
-        needed = "dev and test" if arguments.tune else "test"
+    needed = sorted({arguments.split, "dev"} if arguments.tune else {arguments.split})
+    if not all(len(getattr(corpus, split)) for split in needed):
         raise ValueError(
-            f"{corpus.name} must have {needed} recordings, got {len(corpus.train)} train, "
-            f"{len(corpus.dev)} dev and {len(corpus.test)} test; name them in its column `split`"
-            + ("." if arguments.tune else ", or leave that column out to score the whole list.")
+            f"{corpus.name} must have {' and '.join(needed)} recordings, got {len(corpus.train)} "
+            f"train, {len(corpus.dev)} dev and {len(corpus.test)} test; name them in its column "
+            "`split`"
+            + (", or leave that column out to score the whole list." if needed == ["test"] else ".")
         )
-    words = sum(len(text.split()) for text in corpus.test.texts)
+    utterances = getattr(corpus, arguments.split)
+    words = sum(len(text.split()) for text in utterances.texts)
+    scored = "the whole list" if is_whole else f"the split `{arguments.split}`"
     show(
-        f"{corpus.name}: scoring {'the whole list' if is_whole else 'the split `test`'}, "
-        f"{len(corpus.test)} recordings, {corpus.test.seconds.sum() / 60:.1f} minutes, "
-        f"{words} words",
+        f"{corpus.name}: scoring {scored}, {len(utterances)} recordings, "
+        f"{utterances.seconds.sum() / 60:.1f} minutes, {words} words",
         file=sys.stderr,
     )
     return corpus
@@ -303,9 +310,9 @@ def _print(corpus: "Corpus", result: "Evaluation") -> None:
 
 
 def _write_sclite(
-    folder: Path, config: "SpeechConfig", corpus: "Corpus", result: "Evaluation"
+    folder: Path, config: "SpeechConfig", utterances: "Utterances", result: "Evaluation"
 ) -> None:
-    """Writes references and hypotheses of the test split into `folder`, for NIST's sclite.
+    """Writes references and hypotheses of a split into `folder`, for NIST's sclite.
 
     Prints the errors of each set, such as SWB and CH of Hub5'00, and the command by which NIST's
     tools give the same.
@@ -316,8 +323,8 @@ def _write_sclite(
     # A manifest may have an official reference (.stm) beside it.
     source = None if config.data.corpus == "prompts" else config.data.corpus
     rows = training_data.load_rows(config)
-    test = dataclasses.replace(corpus.test, texts=tuple(result.references or corpus.test.texts))
-    report = sclite_report.write(folder, test, result.transcripts, rows, source=source)
+    scored = dataclasses.replace(utterances, texts=tuple(result.references or utterances.texts))
+    report = sclite_report.write(folder, scored, result.transcripts, rows, source=source)
     show(f"\n{'set':<24}{'segments':>9}{'words':>8}{'WER':>8}   sub / del / ins")
     for title, segments, counts in report.scores:
         _, substitutions, deletions, insertions = counts
@@ -328,50 +335,59 @@ def _write_sclite(
     show(f"The same by NIST's tools: {report.command}")
 
 
-def _tune(
-    arguments: Arguments,
-    model: "Recognizer",
-    language_models: "FusedModels",
-    config: "SpeechConfig",
-    corpus: "Corpus",
-) -> Arguments:
-    """Tries a grid of weights on the development recordings, prints it and takes the best.
+def _tune(arguments: Arguments, config: "SpeechConfig", corpus: "Corpus") -> dict[str, float]:
+    """Tries a grid of weights on the development recordings, and prints it.
 
-    Returns `arguments` with the language model weights and the length reward that gave the fewest
-    word errors.
+    Returns the language model weights and the length reward that gave the fewest word errors.
     """
+    from ..speech import families
+    from ..speech.audio import pauses
+    from ..speech.config import packed_recognizer
     from ..speech.decoding import fusion
+    from ..speech.graphs import spelling
     from ..speech.jobs import evaluation
     from ..speech.training import training_data
+    from ..speech.transcript import join_pieces
 
+    path = Path(arguments.run)
+    if path.is_dir():
+        path = packed_recognizer.run_file(path)
+    elif not path.is_file():
+        path = bundled.shipped_file(arguments.run)
+    transcriber = families.add_language_models(families.open_transcriber(path), arguments)
     written = training_data.find_numerals(config, corpus.dev)
 
-    def score(columns: list[str], models: "FusedModels | None") -> float:
-        result = evaluation.evaluate(
-            model,
-            corpus.dev,
-            timed=False,
-            beam=arguments.beam,
-            language_models=models,
-            written=written,
-        )
+    def encode(utterance: "Utterance") -> list[Any]:
+        waveform, longest = utterance.waveform, transcriber.longest_seconds
+        (moments,) = corpus.dev.moments_of([utterance]) or [None]
+        cuts = pauses.cut(waveform, transcriber.sample_rate, max_seconds=longest)
+        return [transcriber.encode(waveform[a:b], moments) for a, b in itertools.pairwise(cuts)]
+
+    encoded = [encode(utterance) for utterance in corpus.dev]  # once, for all weights
+
+    def score(columns: list[str], **weights: float) -> float:
+        search = families.make_search(dataclasses.replace(arguments, **weights))
+        transcripts = []
+        for pieces in encoded:
+            lists = [[transcriber.transcript(transcriber.search(x, search)[0])] for x in pieces]
+            transcripts += join_pieces(lists, nbest=1)
+        rate = evaluation.score(corpus.dev.texts, transcripts, written).errors.rate
         row = "".join(f"{column:>16}" for column in columns)
-        show(f"{row}{100 * result.errors.rate:>11.1f}")
-        return result.errors.rate
+        show(f"{row}{100 * rate:>11.1f}")
+        return rate
 
     def error(**weights: float) -> float:
-        tried = dataclasses.replace(arguments, **weights)
-        columns = [f"{value:g}" for value in weights.values()]
-        return score(columns, tried.weigh(language_models))
+        return score([f"{value:g}" for value in weights.values()], **weights)
 
     # Word n-grams predict characters more sharply, so they have a grid of their own.
-    grid = dict(WORD_GRID if isinstance(language_models.models[0], fusion.WordModel) else GRID)
+    assert arguments.language_model is not None
+    grid = dict(WORD_GRID if spelling.is_arpa(arguments.language_model) else GRID)
     if arguments.source_model is None:
         del grid["source_weight"]
     show("".join(f"{name:>16}" for name in grid) + f"{'dev WER, %':>11}")
     # The first row is the baseline without language models.
-    score(["none"] + [""] * (len(grid) - 1), None)
+    score(["none"] + [""] * (len(grid) - 1), **dict.fromkeys(grid, 0.0))
     weights = fusion.tune(error, **grid).weights
     options = [f"--{name.replace('_', '-')} {value:g}" for name, value in weights.items()]
     show(f"best: {' '.join(options)}")
-    return dataclasses.replace(arguments, **weights)
+    return weights

@@ -1,12 +1,12 @@
-"""One interface to every recognizer: `load`, then `transcribe`, `align` or `stream`."""
+"""One interface to every recognizer: `load`, then `transcribe`, `evaluate`, `align` or `stream`."""
 
 import dataclasses
 import functools
 import os
 import statistics
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, BinaryIO, Literal, get_args
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, get_args
 
 import numpy as np
 
@@ -22,6 +22,10 @@ from .pipeline.formats import Recording, Segment
 from .pipeline.options import Format, Options
 from .pipeline.pipeline import Pipeline, Source
 from .transcript import Transcript, Word, join_pieces, join_texts
+
+if TYPE_CHECKING:
+    from .corpora.corpus import Utterance
+    from .scoring.word_error import WordErrorRate
 
 _MIN_ALIGNED_CONFIDENCE = 0.15  # a lower mean over the words suggests the text of another recording
 
@@ -188,7 +192,7 @@ class SpeechRecognizer:
             prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`. For Whisper and
                 transducers it must not exceed the `beam` given to `load`.
-            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
+            audio_stream: the only audio stream (track) to read, from 1; by default all but dubs.
 
         Raises:
             ValueError: if the audio cannot be read, or the model cannot obey an option.
@@ -225,7 +229,7 @@ class SpeechRecognizer:
             language: for Whisper, the language of all these recordings.
             prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`.
-            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
+            audio_stream: the only audio stream (track) to read, from 1; by default all but dubs.
             on_error: is given the error of an unreadable recording, which is then skipped. By
                 default the error is raised, after the transcripts before it.
 
@@ -262,6 +266,35 @@ class SpeechRecognizer:
 
         return transcriptions()
 
+    def evaluate(
+        self, utterances: Sequence["Utterance"], *, report: str | os.PathLike[str] | None = None
+    ) -> "WordErrorRate":
+        """Transcribes a split of a corpus as `transcribe` does, and scores it against its texts.
+
+        Case and punctuation do not count. For Parakeet and Whisper, which write numerals, use
+        ``gossamer evaluate``.
+
+        Args:
+            utterances: a split of `open_data`, such as ``corpus.dev``.
+            report: an HTML file to write, with the error rates, the speed, and some recordings
+                beside their transcripts.
+
+        Returns:
+            The word error `rate` with its 95% interval from `low` to `high`, the
+            `character_error_rate`, and the counts of each kind of error.
+
+        Raises:
+            ValueError: if there are no utterances.
+        """
+        from .jobs import evaluation, run_report
+
+        if report is not None:
+            whole_file.check_folder(report)
+        result = evaluation.evaluate_engine(self.engine, utterances, vad=self._vad)
+        if report is not None:
+            run_report.write_without_run(Path(report), utterances, result)
+        return result.errors
+
     def align(
         self,
         audio: Audio,
@@ -281,7 +314,7 @@ class SpeechRecognizer:
             sample_rate: of an array of samples, in Hz.
             channel: counted from 1 through all tracks; required for multichannel audio.
             lexicon: for a hybrid: `cmu`, `graphemic` or a file; by default the model's own.
-            audio_stream: the only audio stream (track) to read, counted from 1; by default all.
+            audio_stream: the only audio stream (track) to read, from 1; by default all but dubs.
             progress: is told, again and again, how many seconds of audio have been read.
 
         Raises:
@@ -380,6 +413,7 @@ def _as_transcription(recording: Recording, nbest: int) -> Transcription:
 def load(
     model: str | os.PathLike[str] = default_model.PARAKEET,
     *,
+    module: Any = None,
     runtime: Literal["auto", "jax", "onnx"] = "auto",
     vad: bool = True,
     **options: Any,
@@ -390,8 +424,10 @@ def load(
         model: `parakeet`, whose first use downloads 2.5 GB; `whisper-base` and its like; such a
             model by its name on the Hugging Face hub, its folder or its file; a bundled one
             (`english`, `english-transducer`); a run folder, a packed transducer, or an export.
+        module: for the file of your own transducer, a Linen or NNX module of the class and sizes
+            that `save` was given. It need not be trained or quantized, and is left unchanged.
         runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, and JAX for
-            Parakeet and Whisper.
+            Parakeet, Whisper and a `module`.
         vad: whether to skip silence, and to keep of sound that a voice activity detector rejects
             only the phrases of which the recognizer is sure.
         **options: decoding options, named as in `gossamer transcribe --help`. Every model takes
@@ -413,4 +449,6 @@ def load(
         'please enter your password followed by the pound key'
     """
     name = model if isinstance(model, str) else Path(model)
+    if module is not None:
+        options["module"] = module
     return SpeechRecognizer(families.open_model(name, runtime, options), vad=vad)

@@ -1,7 +1,7 @@
 """From a script's model to a file that the commands open, and from such a file back to training.
 
 The files are those of `gossamer train`; see `decoding.recognizer`, `decoding.language_model` and
-`deployment.hybrid_export`.
+`deployment.hybrid_export`. A user's own transducer has that of `decoding.module_file`.
 """
 
 import dataclasses
@@ -18,11 +18,17 @@ from ..core.quantization.files.policy_names import CUSTOM
 from ..core.quantization.modules import marks
 from ..core.quantization.policy import Policy
 from ..core.quantization.sites import split_clips
-from .config import hybrid_folder, packed_language_model, packed_recognizer, private_paths
+from .config import (
+    hybrid_folder,
+    packed_language_model,
+    packed_module,
+    packed_recognizer,
+    private_paths,
+)
 from .config.run import DataConfig, SpeechConfig
 from .corpora import learned
 from .corpora.corpus import Corpus
-from .decoding import hybrid, language_model, recognizer, recognizer_folder
+from .decoding import hybrid, language_model, module_file, recognizer, recognizer_folder
 from .decoding.word_decoder import WordDecoder
 from .deployment import hybrid_export
 from .features.mel import Normalization
@@ -60,15 +66,25 @@ def save(
     """Writes a trained model, for `load`, `gossamer transcribe` and `evaluate`.
 
     The recognizer will compute its inputs as `features.extract` does by default, at the corpus's
-    sample rate. Quantized weights are packed, and a float model is stored in half precision. The
-    file appears only when it is complete, and holds no path.
+    sample rate. Quantized weights are packed, and our float models are stored in half precision.
+    The file appears only when it is complete, and holds no path and no code.
+
+    A transducer of your own is any Linen or NNX module, in float or from `gossamer.quantize`, with
+    these methods, which run without dropout. Open its file with ``load(path, module=...)``.
+
+    - ``encode(features, paddings)`` returns ``[batch, frames, size]`` and their paddings.
+    - ``initial_state(batch)`` returns the predictor's state, a pytree of arrays ``[batch, ...]``.
+    - ``predict_step(tokens, state)`` returns ``[batch, size]`` and the next state. The first
+      token is the blank, 0.
+    - ``join(encoded, predicted)`` returns the logits ``[batch, vocabulary]`` of two such vectors.
 
     Args:
         path: the file, in a folder that exists. An `AcousticModel` is saved as a folder.
-        model: a `Transducer`, an `AcousticModel`, or a `LanguageModel` for the options
-            `language_model` and `source_model` of `load`. It is float, or quantized by a named
-            policy or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
-        variables: the model's variables, of one replica; see `gossamer.average`.
+        model: a `Transducer` or your own; an `AcousticModel`; or a `LanguageModel` for the options
+            `language_model` and `source_model` of `load`. Ours may be quantized by a named policy
+            or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
+        variables: the model's variables, of one replica; see `gossamer.average`. None for an NNX
+            module, which holds them itself.
         corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
             language, and hashes by which `gossamer evaluate` leaves out its training rows.
         normalization: how the features were normalized in training.
@@ -86,18 +102,19 @@ def save(
         >>> speech.load("mine.safetensors").transcribe(corpus.dev[5].waveform, 8000).text
         'you are now unmuted'
     """
-    if not isinstance(model, _Model):
-        raise TypeError(
-            "`model` must be a Transducer, an AcousticModel or a LanguageModel, got "
-            f"{type(model).__name__}; save other models with `gossamer.pack_model`."
-        )
-    if getattr(model, marks.MARK, None) is not None:
-        raise ValueError(
-            '`model` must be float, or quantized by a named policy such as "int4_bac"; save a '
-            "model with any other policy by `gossamer.pack_model`."
-        )
     if normalization not in ("recording", "running"):
         raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
+    if not isinstance(model, AcousticModel) and decoder is not None:
+        raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
+    data = _describe_data(corpus, normalization, start_from)
+    if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
+        module_file.save(path, model, variables, private_paths.hide_data(data), corpus.vocabulary)
+        return
+    if getattr(model, marks.MARK, None) is not None:
+        raise ValueError(
+            f"a {type(model).__name__} must be float, or quantized by a named policy such as "
+            '"int4_bac"; save one with any other policy by `gossamer.pack_model`.'
+        )
     vocabulary = corpus.vocabulary
     _check_outputs(model, vocabulary, decoder)
     policy = model.policy
@@ -110,10 +127,6 @@ def save(
         trained = language_model.TrainedLanguageModel(model.config, vocabulary, variables, policy)
         language_model.save(path, trained)
         return
-    data = _describe_data(corpus)
-    inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
-    record = learned.join(inherited, data.learned)
-    data = dataclasses.replace(data, normalization=normalization, learned=record)
     if isinstance(model, AcousticModel):
         assert decoder is not None  # by `_check_outputs`
         states = decoder.alignment.tying, decoder.alignment.log_priors
@@ -135,8 +148,6 @@ def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder |
                 f"`decoder` must have the {model.num_pdfs} states of `model`; pass the "
                 "`WordDecoder` of the alignment that the model was trained on."
             )
-    elif decoder is not None:
-        raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
     elif model.vocabulary_size != len(vocabulary):
         raise ValueError(
             f"`corpus` has {len(vocabulary)} labels, but `model` has {model.vocabulary_size}; pass "
@@ -144,10 +155,15 @@ def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder |
         )
 
 
-def _describe_data(corpus: Corpus) -> DataConfig:
+def _describe_data(
+    corpus: Corpus, normalization: Normalization, start_from: str | os.PathLike[str] | None
+) -> DataConfig:
     """Returns the data options that the file of a model holds."""
     unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
-    return corpus.data_config or unknown
+    data = corpus.data_config or unknown
+    inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
+    record = learned.join(inherited, data.learned)
+    return dataclasses.replace(data, normalization=normalization, learned=record)
 
 
 def load_trainable(
@@ -190,6 +206,12 @@ def load_trainable(
 
 def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
     """Returns a packed model of any kind, with its labels and data options if it has them."""
+    if (description := packed_module.read_description(model)) is not None:
+        name = f"{description.class_name:.80}"
+        raise ValueError(
+            f"{model} holds the weights of a {name}, but no code. Open it beside that class, with "
+            f"`gossamer.load_pretrained(path, {name}(...))`."
+        )
     if (folder := hybrid_folder.find(model)) is not None:
         stored = hybrid.read_run(folder, policy)
         if stored.config.encoder != "lstm":

@@ -14,9 +14,8 @@ import numpy as np
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
-from gossamer.speech.jobs import transducer
+from gossamer.speech.jobs import evaluation, transducer
 
 
 def main():
@@ -54,7 +53,7 @@ def print_table(counts: dict[str, list[np.ndarray]]) -> None:
 
 def count_errors(model: Recognizer, utterances: list[corpus.Utterance]) -> np.ndarray:
     """Wrong words of each utterance."""
-    read = recognizer.transcribe(model, [utterance.waveform for utterance in utterances])
+    read = evaluation.evaluate(model, utterances, timed=False).transcripts
     return wrong_words([utterance.text for utterance in utterances], [heard.text for heard in read])
 
 

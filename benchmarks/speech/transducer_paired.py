@@ -10,12 +10,11 @@ the first has its 95% interval by a paired bootstrap over recordings.
 import argparse
 from pathlib import Path
 
+from gossamer import speech
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._harness.paired_errors import print_differences
-from gossamer.cli.search import SearchOptions
 from gossamer.speech.config import bundled
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding.recognizer_folder import find_recognizer
 from gossamer.speech.jobs import evaluation
 
 
@@ -26,14 +25,11 @@ def main() -> None:
     parser.add_argument("--greedy", action="store_true", help="no beam and no language model")
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     options = parser.parse_args()
-    models = [find_recognizer(name) for name in options.models]
-    bundled_search = {} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
-    search = SearchOptions(**bundled_search)
-    fused = search.load_models(models[0].vocabulary)
-    data = corpus.manifest(options.list, sample_rate=models[0].config.data.sample_rate)
+    search = {"beam": 1} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
+    engines = [speech.load(name, **search).engine for name in options.models]
+    data = corpus.manifest(options.list, sample_rate=engines[0].sample_rate)
     spoken = getattr(data, options.split)
-    searched = {"timed": False, "beam": search.beam, "language_models": fused}
-    results = (evaluation.evaluate(model, spoken, **searched) for model in models)
+    results = (evaluation.evaluate_engine(x, spoken, vad=False, timed=False) for x in engines)
     print_differences(spoken.texts, zip(options.models, results, strict=True))
 
 

@@ -10,7 +10,7 @@ import tyro
 
 from ...core import spellings
 from ...core.files.table_rules import CURRENT_RULES, TableRules
-from ...core.guards import limits, user_warnings
+from ...core.guards import limits
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from . import schedules
 from .field_checks import check_ranges
@@ -329,12 +329,3 @@ class SpeechConfig:
     """Steps between evaluations on the validation set."""
     checkpoint_every: int = 250
     """Steps between checkpoints."""
-
-
-def warn_without_sides(data: DataConfig) -> None:
-    """Warns if a model that normalizes by sides gets speech whose sides are not known."""
-    if data.normalization == "side":
-        user_warnings.warn(
-            "this model normalizes by whole sides of conversations, but here each piece of speech "
-            "is normalized alone, which may add errors; `gossamer evaluate` of a list takes sides."
-        )

@@ -28,7 +28,6 @@ from typing import Any, NamedTuple, Protocol
 import jax
 import jax.numpy as jnp
 
-from ..graphs import spelling
 from ..networks.language_model import LanguageModel
 from ..transcriber.scorers import ZERO_LOG_PROB
 from .beam import Fusion
@@ -46,25 +45,6 @@ class LabelModel(Protocol):
     def initial_state(self, batch: int) -> Any:
         """The state before the start, leaves ``[batch, ...]``."""
         ...
-
-
-class WordModel(NamedTuple):
-    """N-grams of words as a `LabelModel`; they are looked up on the host."""
-
-    letters: spelling.Spelling
-
-    def bind(self, params: None) -> "WordModel":
-        """Returns the model unchanged: unlike a network, it has no parameters to bind."""
-        return self
-
-    def step(self, tokens: jax.Array, state: jax.Array) -> tuple[jax.Array, jax.Array]:
-        """See `LabelModel`."""
-        log_probs = jax.ShapeDtypeStruct((len(tokens), self.letters.width), jnp.float32)
-        return jax.pure_callback(self.letters, (log_probs, state), tokens, state)
-
-    def initial_state(self, batch: int) -> jax.Array:
-        """See `LabelModel`."""
-        return jnp.zeros((batch, spelling.STATE), jnp.float32)
 
 
 def shallow_fusion(lm: LabelModel, *, weight: Weight, length_reward: Weight = 0.0) -> Fusion:
@@ -140,7 +120,7 @@ class FusedModels:
     A pytree: changing weights or parameters does not recompile.
     """
 
-    models: tuple[LanguageModel | WordModel, ...] = field(metadata={"static": True})
+    models: tuple[LanguageModel, ...] = field(metadata={"static": True})
     params: tuple[Any, ...]  # the variables of each
     weights: tuple[Weight, ...]  # of each log probability; negative for a source model
     length_reward: Weight = 0.0

@@ -2,11 +2,9 @@
 
 import dataclasses
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 if TYPE_CHECKING:
-    from ..text import Vocabulary
-    from .fusion import FusedModels
     from .word_search import AcousticModel, WordSearch
 
 
@@ -54,27 +52,6 @@ class SearchOptions:
                     f"`--{name.replace('_', '-')}` must be at least 0, got {getattr(self, name)}."
                 )
 
-    def load_models(self, vocabulary: "Vocabulary") -> "FusedModels | None":
-        """Loads the language models for a recognizer with this vocabulary.
-
-        Raises:
-            ValueError: if one cannot be read or has other labels.
-        """
-        from .fusion import FusedModels
-
-        paths = [path for path in (self.language_model, self.source_model) if path is not None]
-        if not paths:
-            return None
-        models, params = zip(*(_load_model(path, vocabulary) for path in paths), strict=True)
-        return self.weigh(FusedModels(models, params, weights=()))
-
-    def weigh(self, language_models: "FusedModels") -> "FusedModels":
-        """Gives language models the weights and the length reward of these options."""
-        weights = (self.language_weight, -self.source_weight)[: len(language_models.models)]
-        return dataclasses.replace(
-            language_models, weights=weights, length_reward=self.length_reward
-        )
-
     def describe(self) -> str | None:
         """The search in words; None for greedy search."""
         words = [] if self.beam == 1 else [f"beam of {self.beam}"]
@@ -85,29 +62,6 @@ class SearchOptions:
         if self.language_model is not None:
             words.append(f"{self.length_reward:g} a letter")
         return ", ".join(words) or None
-
-
-def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
-    """A word or character language model, and its variables."""
-    from ...core.jax_tools.jaxprs import has_cpu_backend
-    from ..graphs import spelling
-    from . import language_model
-    from .fusion import WordModel
-
-    if spelling.is_arpa(path):
-        if not has_cpu_backend():
-            raise ValueError(
-                f"{path}: n-grams are looked up on the host, which needs JAX's CPU backend; let "
-                "JAX_PLATFORMS name it too, as in cuda,cpu."
-            )
-        return WordModel(spelling.read(path, vocabulary)), None
-    trained = language_model.load(path)
-    if trained.vocabulary != vocabulary:
-        raise ValueError(
-            f"{path}: a language model of other labels than the recognizer's; train it with "
-            "`--labels-of` that recognizer."
-        )
-    return trained.model, trained.params
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -7,9 +7,12 @@ inside its functions: the bundled models must start without JAX.
 from pathlib import Path
 from typing import Any
 
-from ..config import default_model
+from ..config import default_model, packed_module
 from ..pipeline.engine import Engine
 from . import _hybrid, _parakeet, _transducer, _whisper
+from ._transducer import add_language_models as add_language_models
+from ._transducer import make_search as make_search
+from ._transducer import open_transcriber as open_transcriber
 from .record import Family, Pretrained
 
 # The first family that fits a name is taken.
@@ -23,6 +26,8 @@ FAMILIES = (
 
 def find(model: str | Path) -> Family:
     """Finds the family of a model; for a name on the hub that downloads its settings."""
+    if packed_module.read_description(model) is not None:  # its format is that of pretrained models
+        return _transducer.FAMILY
     with default_model.naming_alternative(model):
         return next(family for family in FAMILIES if family.has(model))
 

@@ -1,4 +1,4 @@
-"""LSTM transducers: bundled, of a run or exported; in NumPy, JAX or ONNX Runtime."""
+"""Transducers: bundled, of a run, exported or a user's own; in NumPy, JAX or ONNX Runtime."""
 
 import dataclasses
 import functools
@@ -9,24 +9,25 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from ..config import bundled, hybrid_folder, packed_recognizer
+from ..config import bundled, hybrid_folder, packed_module, packed_recognizer
 from ..decoding.options import BiasOptions, SearchOptions
 from ..pipeline import transducer
-from ..pipeline.engine import Aligned, Engine, Piece, Result, one_by_one
+from ..pipeline.engine import Aligned, Engine, Piece, Result
 from ..transcriber import folder
+from ..transcriber.networks import Runnable
 from ..transcriber.scorers import TextBias
 from ..transcriber.transcriber import Search, Transcriber
-from ..transcript import join_words
 from .record import Family, Model, as_options, name_options, pop_bias
 
 if TYPE_CHECKING:
     from ..decoding.biasing import Bias
+    from ..text import Vocabulary
 
 _KEPT_BIASES = 16  # of recordings that bring their own hotwords, and are decoded by turns
 
 
 def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
-    bias = pop_bias(options)
+    bias, module = pop_bias(options), options.pop("module", None)
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
         if options.get("beam") != 1:  # greedy search takes none of the bundled language models
@@ -43,39 +44,111 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
         options.setdefault("beam", BiasOptions.BEAM)
     search = as_options(SearchOptions, options, model)
     search.check()
-    if bias and (search.beam == 1 or runtime == "jax"):
-        raise ValueError(
-            "hotwords need a beam search in NumPy; leave out `--beam 1` and `--runtime jax`."
-        )
+    if bias and search.beam == 1:
+        raise ValueError("hotwords need a beam search; leave out `--beam 1`.")
 
     if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
+        if module is not None:
+            raise ValueError(f"{model} is an ONNX export, which needs no `module`; leave it out.")
         return _host_engine(_open_export(path, search), Search(beam=search.beam), bias)
     if path.is_dir():
         path = packed_recognizer.run_file(path)
-    return _open_jax(path, search) if runtime == "jax" else _open_packed(path, search, bias)
+    in_jax = runtime == "jax"
+    return _fuse(open_transcriber(path, module, in_jax=in_jax), search, bias, in_jax=in_jax)
 
 
-def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Engine:
-    """Opens a packed transducer and its language models, in NumPy."""
+def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) -> Transcriber:
+    """Opens the file of a transducer, without language models.
+
+    Args:
+        path: the file.
+        module: the user's module that it was saved from. It runs in JAX.
+        in_jax: whether one of our own transducers runs in JAX too, instead of NumPy.
+    """
+    if (description := packed_module.read_description(path)) is not None:
+        if module is None:
+            name = f"{description.class_name:.80}"
+            raise ValueError(
+                f"{path} holds the weights of a {name}, but no code. Load it in Python, beside "
+                f"that class: `gossamer.speech.load(path, module={name}(...))`."
+            )
+        from ..decoding import module_file
+
+        return module_file.load(path, module, description)
+    if module is None and not in_jax:
+        from ..runtime import packed_transducer
+
+        return packed_transducer.read(path)
+    from ..decoding import module_transducer, recognizer
+
+    if module is not None and not recognizer.is_ours(module):
+        raise ValueError(
+            f"{path} holds a `speech.Transducer`, which `module` is not; leave out `module`."
+        )
+    # The module's policy supplies any quantizer of the user's own.
+    return module_transducer.of_recognizer(recognizer.load(path, getattr(module, "policy", None)))
+
+
+def add_language_models(
+    transcriber: Transcriber, options: SearchOptions, *, in_jax: bool = False
+) -> Transcriber:
+    """Returns a transducer with the language models that the options name; see `make_search`."""
+    networks = {
+        name: _read_language_model(path, transcriber.vocabulary, in_jax)
+        for name, (path, _) in options.weighted_paths.items()
+    }
+    return transcriber.replace(**networks)
+
+
+def make_search(options: SearchOptions) -> Search:
+    """Returns the search with the beam and the weights of some options, without pruning."""
+    return Search(
+        beam=options.beam,
+        external_weight=options.language_weight,
+        source_weight=options.source_weight,
+        length_reward=options.length_reward,
+        prune=math.inf,
+    )
+
+
+def _fuse(
+    transcriber: Transcriber, options: SearchOptions, bias: "Bias | None", *, in_jax: bool
+) -> Engine:
+    """Makes the engine of a transducer with its language models and hotwords."""
     from ..graphs import spelling
-    from ..runtime import packed_transducer
 
-    language_models, ngram_file = options.weighted_paths, options.language_model
-    search = Search(beam=options.beam, prune=math.inf)
+    search, ngram_file = make_search(options), options.language_model
     if not (bias and ngram_file and spelling.is_arpa(ngram_file)):
-        transcriber = packed_transducer.read(path, language_models, options.length_reward)
-        return _host_engine(transcriber, search, bias)
+        return _host_engine(add_language_models(transcriber, options, in_jax=in_jax), search, bias)
 
     # N-grams all but forbid the words that they lack, which no bonus makes up for. So the hotwords
     # are mixed into the n-grams.
     from ..decoding import hotwords
+    from ..runtime import packed_transducer
 
-    del language_models["external"]
-    transcriber = packed_transducer.read(path, language_models, options.length_reward)
+    without_ngrams = dataclasses.replace(options, language_model=None)
+    transcriber = add_language_models(transcriber, without_ngrams, in_jax=in_jax)
     mixed = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
     external = packed_transducer.speller(spelling.Spelling(mixed, transcriber.vocabulary))
-    search = dataclasses.replace(search, external_weight=options.language_weight)
     return _host_engine(transcriber.replace(external=external), search)
+
+
+def _read_language_model(path: Path, vocabulary: "Vocabulary", in_jax: bool) -> Runnable:
+    """Opens a language model of the transducer's labels; n-grams always run on the host."""
+    from ..graphs import spelling
+    from ..runtime import packed_transducer
+
+    if not in_jax or spelling.is_arpa(path):
+        return packed_transducer.read_language_model(path, vocabulary)
+    from ..decoding import language_model, module_transducer
+
+    trained = language_model.load(path)
+    if trained.vocabulary != vocabulary:
+        raise ValueError(
+            f"{path}: a language model of other labels than the recognizer's; train it with "
+            "`--labels-of` that recognizer."
+        )
+    return module_transducer.make_language_model(trained.model.apply, trained.params)
 
 
 def _open_export(path: Path, options: SearchOptions) -> Transcriber:
@@ -89,7 +162,7 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
 
 
 def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
-    """Makes the engine of a transducer in NumPy or ONNX Runtime, with hotwords and alignment."""
+    """Makes the engine of a transducer in any runtime, with hotwords and alignment."""
     texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
@@ -114,38 +187,6 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
 
     return dataclasses.replace(
         engine_with(None), transcribe=transcribe, align=align, takes_words=True
-    )
-
-
-def _open_jax(path: Path, options: SearchOptions) -> Engine:
-    """Opens a packed transducer in JAX."""
-    from ..decoding import recognizer
-    from ..features.mel import HOP_SECONDS, STACK
-
-    model = recognizer.load(path)
-    language_models = options.load_models(model.vocabulary)
-    # Of an encoder frame: features are stacked, and the encoder reduces them further.
-    frame_seconds = HOP_SECONDS * STACK * model.config.model.reduction
-
-    def transcribe(waveform: np.ndarray, nbest: int) -> Result:
-        (transcripts,) = recognizer.transcribe_nbest(
-            model, [waveform], nbest=nbest, beam=options.beam, language_models=language_models
-        )
-        return Result(transcripts, join_words(transcripts[0].labels, frame_seconds))
-
-    def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
-        from .. import _aligning
-        from ..runtime import packed_transducer
-
-        return _aligning.by_transducer(packed_transducer.read(path), blocks, text, lexicon)
-
-    return Engine(
-        model.config.data.sample_rate,
-        model.config.model.longest_seconds,
-        one_by_one(transcribe),
-        max_nbest=options.beam,
-        frame_seconds=frame_seconds,
-        align=align,
     )
 
 

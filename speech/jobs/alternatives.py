@@ -4,16 +4,18 @@ Recordings are decoded in chunks and each chunk's lines are appended in one writ
 the recognizer; a restarted job drops a truncated last line and resumes after the one before.
 """
 
-import functools
 import json
+import math
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ..corpora.corpus import Utterance, Utterances
-from ..decoding import recognizer
-from ..decoding.fusion import FusedModels
+from ..decoding import module_transducer, recognizer
+from ..pipeline import transducer
+from ..transcriber.transcriber import Search
 from ..transcript import Transcript
+from . import evaluation
 
 CHUNK = 64  # recordings between two writes
 # Hand-written lines have no such key, so an incomplete line that starts with it is this job's.
@@ -28,7 +30,6 @@ def decode(
     *,
     beam: int = 16,
     number: int = 8,
-    language_models: FusedModels | None = None,
     advance: Callable[[int], object] = lambda count: None,
 ) -> int:
     """Appends a recognizer's n-best lists to a file, skipping utterances already in it.
@@ -40,7 +41,6 @@ def decode(
         utterances: to decode.
         beam: beam width.
         number: most alternatives per utterance, best first.
-        language_models: for shallow fusion in the beam search.
         advance: progress callback, given the number of utterances just finished.
 
     Returns:
@@ -49,18 +49,12 @@ def decode(
     Raises:
         ValueError: if a line of the file is malformed, or `number` is larger than `beam`.
     """
-    read = functools.partial(
-        recognizer.transcribe_nbest,
-        model,
-        beam=beam,
-        nbest=number,
-        language_models=language_models,
-        cached=True,
-    )
+    search = Search(beam=beam, nbest=number, prune=math.inf)
+    engine = transducer.make_engine(module_transducer.of_recognizer(model, cached=True), search)
 
     def of_chunk(chunk: list[Utterance]) -> list[list[Transcript]]:
         moments = utterances.moments_of(chunk) if isinstance(utterances, Utterances) else None
-        return read([utterance.waveform for utterance in chunk], moments=moments)
+        return evaluation.transcribe(engine, chunk, moments, vad=False, nbest=number)
 
     return decode_with(path, source, of_chunk, utterances, advance)
 

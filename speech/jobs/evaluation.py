@@ -1,26 +1,31 @@
 """Scoring a recognizer on held-out recordings."""
 
+import dataclasses
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import jax
 import numpy as np
 import rich.console
 
+from ...core.audio import reading
 from ...core.runs.progress import Amount
 from ..corpora.corpus import Utterance, Utterances
-from ..decoding import recognizer
-from ..decoding.fusion import FusedModels
+from ..decoding import module_transducer
+from ..decoding.recognizer import Recognizer
 from ..features import mel
+from ..pipeline import transducer
+from ..pipeline.engine import Engine, Piece, Result
+from ..pipeline.pipeline import Pipeline
 from ..reports.summary import PromptResult
 from ..scoring import numerals, word_error
+from ..text import normalize
+from ..transcriber.transcriber import Search
 from ..transcript import Transcript
 
 PART_MINUTES = 10.0  # of speech in memory at once
-TIMED_MINUTES = 5.0  # of speech used to measure speed
 _Read = Callable[[list[Utterance]], list[Transcript]]
 
 
@@ -29,38 +34,88 @@ class Evaluation(NamedTuple):
 
     errors: word_error.WordErrorRate
     transcripts: list[Transcript]  # in the order of the recordings
-    real_time_factor: float  # seconds of computing per second of speech, compilation excluded
+    real_time_factor: float  # seconds of computing per second of speech; NaN if it was not timed
     references: Sequence[str] = ()  # as they were scored, if numerals have changed any
 
 
-def evaluate(
-    model: recognizer.Recognizer,
+def evaluate_engine(
+    engine: Engine,
     utterances: Sequence[Utterance],
     *,
+    vad: bool = True,
     timed: bool = True,
-    beam: int = 1,
-    language_models: FusedModels | None = None,
     written: Mapping[int, str] | None = None,
 ) -> Evaluation:
-    """Transcribes recordings with a transducer and scores them against their references.
+    """Transcribes recordings as `gossamer transcribe` does, and scores them against their texts.
 
     Args:
-        model: the recognizer.
-        utterances: recordings with texts, at the recognizer's sample rate.
+        engine: the recognizer with its search, as `families.open_model` returns it.
+        utterances: recordings with texts.
+        vad: whether the voice activity detector is on, as it is by default in `transcribe`.
         timed: see `evaluate_reader`.
-        beam: beam width; 1 is greedy search.
-        language_models: for shallow fusion in the beam search.
         written: see `evaluate_reader`.
     """
-    transcribe = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
 
-    def read(part: list[Utterance], **options: Any) -> list[Transcript]:
-        if isinstance(utterances, Utterances) and utterances.moments is not None:
-            options["moments"] = utterances.moments_of(part)
-        return transcribe([utterance.waveform for utterance in part], **options)
+    def read(part: list[Utterance]) -> list[Transcript]:
+        moments = utterances.moments_of(part) if isinstance(utterances, Utterances) else None
+        lists = transcribe(engine, part, moments, vad=vad)
+        # Any language but English keeps all letters, so this drops only case and punctuation.
+        return [best._replace(text=normalize(best.text, language="und")) for (best,) in lists]
 
-    result = _evaluate(partial(read, cached=True), utterances, written, timed=False)
-    return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
+    return _evaluate(read, utterances, written, timed=timed)
+
+
+def evaluate(
+    model: Recognizer, utterances: Sequence[Utterance], *, timed: bool = True
+) -> Evaluation:
+    """Scores a transducer that has no file yet, as during training: greedily, on all sound."""
+    transcriber = module_transducer.of_recognizer(model, cached=True)
+    engine = transducer.make_engine(transcriber, Search())
+    return evaluate_engine(engine, utterances, vad=False, timed=timed)
+
+
+def transcribe(
+    engine: Engine,
+    utterances: Sequence[Utterance],
+    moments: Sequence[np.ndarray] | None = None,
+    *,
+    vad: bool,
+    nbest: int = 1,
+) -> list[list[Transcript]]:
+    """Returns the n-best list of each utterance, the best transcript first.
+
+    Args:
+        engine: the recognizer with its search.
+        utterances: recordings at any sample rate.
+        moments: of each utterance's side, for a model that normalizes by sides; see `Utterances`.
+        vad: whether the voice activity detector is on.
+        nbest: the most transcripts of an utterance.
+    """
+    waveforms = [_resample(utterance, engine.sample_rate) for utterance in utterances]
+    if moments is None:
+        results = Pipeline(engine, vad=vad, nbest=nbest).read_whole(waveforms)
+    else:
+        results = [
+            Pipeline(_for_side(engine, of_side), vad=vad, nbest=nbest).read_whole([waveform])[0]
+            for waveform, of_side in zip(waveforms, moments, strict=True)
+        ]
+    return [result.transcripts for result in results]
+
+
+def _resample(utterance: Utterance, sample_rate: int) -> np.ndarray:
+    if utterance.sample_rate == sample_rate:
+        return utterance.waveform
+    blocks = reading.convert_samples([utterance.waveform], utterance.sample_rate, sample_rate)
+    return np.concatenate(list(blocks))[:, 0]
+
+
+def _for_side(engine: Engine, moments: np.ndarray) -> Engine:
+    """Returns an engine that normalizes by known moments, in place of those of its own input."""
+
+    def transcribe_pieces(pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        return engine.transcribe([dataclasses.replace(x, moments=moments) for x in pieces], nbest)
+
+    return dataclasses.replace(engine, transcribe=transcribe_pieces, measure_side=None)
 
 
 def evaluate_reader(
@@ -77,8 +132,7 @@ def evaluate_reader(
     Args:
         read: from waveforms to their transcripts.
         utterances: recordings with texts, at the sample rate that `read` expects.
-        timed: decodes a few minutes again to measure speed without compilation; otherwise the
-            real-time factor is NaN.
+        timed: whether the result has a real-time factor, which includes any compilation.
         written: the English references that have numerals, as they are written, by their index.
     """
     return _evaluate(
@@ -107,33 +161,20 @@ def _evaluate(
     order = np.argsort(utterances.seconds, kind="stable")
     minutes = np.cumsum(utterances.seconds[order]) / 60
     transcripts: dict[int, Transcript] = {}
+    compute_seconds = 0.0
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
     with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
         for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
-            decoded = read([utterances[int(index)] for index in part])
+            loaded = [utterances[int(index)] for index in part]
+            start = time.perf_counter()
+            decoded = read(loaded)
+            compute_seconds += time.perf_counter() - start
             transcripts |= zip(part.tolist(), decoded, strict=True)
             amount.report(minutes[len(transcripts) - 1])
     ordered = [transcripts[index] for index in range(len(utterances))]
     result = score(utterances.texts, ordered, written)
-    return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
-
-
-def _measure_speed(read: _Read, utterances: Sequence[Utterance]) -> float:
-    """Seconds of computing per second of speech, from a few minutes of all lengths."""
-    if not isinstance(utterances, Utterances):
-        utterances = Utterances.of(utterances)
-    every = max(1, math.ceil(utterances.seconds.sum() / 60 / TIMED_MINUTES))
-    chosen = [
-        utterances[int(index)] for index in np.argsort(utterances.seconds, kind="stable")[::every]
-    ]
-    longest = int(60 * TIMED_MINUTES * chosen[0].sample_rate)
-    chosen = [utterance._replace(waveform=utterance.waveform[:longest]) for utterance in chosen]
-    if every > 1:
-        read(chosen)  # compiles for these batch sizes
-    start = time.perf_counter()
-    read(chosen)
-    seconds = sum(len(utterance.waveform) for utterance in chosen) / chosen[0].sample_rate
-    return (time.perf_counter() - start) / seconds
+    real_time_factor = compute_seconds / (60 * float(minutes[-1])) if timed else math.nan
+    return result._replace(real_time_factor=real_time_factor)
 
 
 def showcase(

@@ -56,9 +56,12 @@ def is_own_corpus(folder: Path, corpus: str | None) -> bool:
 
 
 def read_held_out(
-    folder: Path, corpus: str | None = None
+    folder: Path, corpus: str | None = None, split: str | None = None
 ) -> tuple[written_corpus.Written, str, list[str]]:
-    """Reads a run's corpus or another, the split to score (test, else dev), and its languages."""
+    """Reads a run's corpus or another, the split to score, and the languages of that split.
+
+    By default the split is test, or dev if there are no test rows.
+    """
     data = _read_config(folder).data
     if not is_own_corpus(folder, corpus):
         data = dataclasses.replace(data, table_rules=CURRENT_RULES, whole_recordings=True)
@@ -71,7 +74,7 @@ def read_held_out(
         written = written_corpus.with_rows(divided, divided.rows, written.languages)
     elif is_own_corpus(folder, corpus):
         held_out.check_same_splits(folder, written.corpus, digests)
-    split = "test" if len(written.corpus.test) else "dev"
+    split = split or ("test" if len(written.corpus.test) else "dev")
     named = (written.languages[row.name] for row in written.rows[split])
     return written, split, [language or tokens.language or "" for language in named]
 

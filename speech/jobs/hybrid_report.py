@@ -1,18 +1,17 @@
 """Word errors of a finished run of a hybrid, and of the export that it adapted, if any."""
 
-import functools
 from pathlib import Path
 
 import cattrs
 
 from ...core.runs import metrics, run_folder
+from .. import families
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import PACKED
 from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Utterances
-from ..decoding import hybrid, word_search
+from ..decoding import hybrid
 from ..reports.summary import Remarks
-from ..runtime import packed_hybrid
 from ..training import held_out, training_data
 from . import evaluation, hybrid_source, run_report
 
@@ -50,7 +49,6 @@ def score(folder: Path, command: str) -> None:
 def _evaluate(
     folder: Path, utterances: Utterances, written: dict[int, str]
 ) -> evaluation.Evaluation:
-    """Scores the hybrid in `folder` on recordings, in NumPy."""
-    search = word_search.open_run(folder, model=packed_hybrid.read(folder / PACKED))
-    read = functools.partial(word_search.transcribe, search)
-    return evaluation.evaluate_reader(read, utterances, timed=False, written=written)
+    """Scores the hybrid in `folder` on recordings, as `gossamer evaluate` does."""
+    engine = families.open_model(folder, "auto", {})
+    return evaluation.evaluate_engine(engine, utterances, timed=False, written=written)

@@ -2,6 +2,7 @@
 
 import dataclasses
 import math
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +17,11 @@ from ..config.hybrid import HybridRun
 from ..config.parakeet import ParakeetRun
 from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..config.whisper import WhisperRun
-from ..corpora.corpus import Corpus, Utterances
+from ..corpora.corpus import Corpus, Utterance, Utterances
 from ..reports import report, summary
 from ..reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
-from .evaluation import Evaluation, is_sentence, prompt_result
+from .evaluation import Evaluation, is_sentence, prompt_result, showcase
 
 _SHOWN = 5  # recordings
 
@@ -103,6 +104,21 @@ def show(
     report.write_report(folder / "report.html", run, prompts, log, remarks)
     summary.print_summary(run, prompts, remarks=remarks)
     show_text(f"\nReport: {folder / 'report.html'}")
+
+
+def write_without_run(path: Path, utterances: Sequence[Utterance], result: Evaluation) -> None:
+    """Writes the report of a recognizer of whose training nothing is known."""
+    run = RunSummary(
+        title=f"{path.stem}: speech recognition",
+        corpus="the utterances passed to `evaluate`",
+        num_prompts=len(utterances),
+        errors=result.errors,
+        num_parameters=0,
+        num_bytes=0,
+        real_time_factor=result.real_time_factor,
+        num_learners=None,
+    )
+    report.write_report(path, run, showcase(utterances, result), log=[])
 
 
 def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -> str | None:

@@ -39,6 +39,7 @@ class Piece:
     context: Context = dataclasses.field(default_factory=Context)
     has_speech: bool = True  # False if it is merely loud, by the voice activity detector
     pauses: Sequence[float] = ()  # s, the middle of each short pause between its speech
+    moments: np.ndarray | None = None  # what `Engine.measure_side` gave for its channel
 
 
 @dataclasses.dataclass(frozen=True)
@@ -109,6 +110,8 @@ class Engine:
         sure_confidence: a piece whose words have a lower mean confidence is decoded again, in
             halves or in another window. With 0 none is.
         review: is given the final words of each piece of speech, and may warn of them.
+        measure_side: given all speech of a channel, returns the moments by which the features of
+            its pieces are normalized. None if each piece is normalized alone.
     """
 
     sample_rate: int
@@ -128,6 +131,7 @@ class Engine:
     overlap_seconds: float = 0.0
     sure_confidence: float = 0.0
     review: Callable[[Sequence[Word]], object] = lambda words: None
+    measure_side: Callable[[Iterable[np.ndarray]], np.ndarray | None] | None = None
 
 
 def one_by_one(

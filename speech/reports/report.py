@@ -79,7 +79,7 @@ def render_report(
         ),
         _render_curves(log, remarks.loss),
         _render_prompts(prompts, remarks.before),
-        _render_recipe(run),
+        _render_recipe(run) if run.command or run.config else "",
         title=run.title,
         topic="speech",
         heading=run.title,
@@ -118,12 +118,10 @@ def _render_tiles(run: summary.RunSummary) -> page.Markup:
             summary.format_percent(errors.character_error_rate),
             "letters and spaces",
         ),
-        (
-            "Size on disk",
-            summary.format_bytes(run.num_bytes),
-            f"{run.num_parameters:,} parameters, {bits:.1f} bits each",
-        ),
     ]
+    if run.num_bytes:
+        parameters = f"{run.num_parameters:,} parameters, {bits:.1f} bits each"
+        tiles.append(("Size on disk", summary.format_bytes(run.num_bytes), parameters))
     if run.real_time_factor is not None:
         speed = f"{1.0 / max(run.real_time_factor, 1e-9):.3g} times as fast as speech"
         tiles.append(("Real-time factor", f"{run.real_time_factor:.3g}", speed))

@@ -46,11 +46,11 @@ class RunSummary(NamedTuple):
     num_prompts: int  # held-out prompts behind `errors`
     errors: word_error.WordErrorRate
     num_parameters: int
-    num_bytes: int  # of the model file on disk
+    num_bytes: int  # of the model file on disk; 0 if it is not known
     search: str | None = None  # how it was decoded, if not greedily
     real_time_factor: float | None = None  # seconds of computing per second of speech
     training_seconds: float | None = None
-    num_learners: int = 1
+    num_learners: int | None = 1
     topology: str | None = None
     num_steps: int | None = None
     seed: int | None = None
@@ -159,10 +159,10 @@ def list_facts(
         ("Deletions", f"{errors.deletions:,}"),
         ("Insertions", f"{errors.insertions:,}"),
         ("Words in the references", f"{errors.words:,}"),
-        ("Parameters", f"{summary.num_parameters:,}"),
-        ("Size on disk", format_bytes(summary.num_bytes)),
     ]
     optional_facts = [
+        ("Parameters", summary.num_parameters or None, "{:,}".format),
+        ("Size on disk", summary.num_bytes or None, format_bytes),
         ("Search", summary.search, str),
         ("Real-time factor", summary.real_time_factor, "{:.3g}".format),
         ("Training time", summary.training_seconds, format_seconds),

@@ -16,7 +16,14 @@ from ...core.guards import user_warnings
 from ...core.quantization.files import packed_file
 from ...core.runs import data_digest
 from ...core.training import runner
-from ..config import bundled, fine_tuning_folder, hybrid_folder, private_paths, stored_paths
+from ..config import (
+    bundled,
+    fine_tuning_folder,
+    hybrid_folder,
+    packed_module,
+    private_paths,
+    stored_paths,
+)
 from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
 from ..corpora import learned
@@ -173,6 +180,8 @@ def _keeps_splits(folder: _Model, digests: data_digest.Digests) -> bool:
 
 def _read_data(model: Path) -> DataConfig | None:
     """Reads the data options from the file of a transducer or a hybrid; None for other models."""
+    if (description := packed_module.read_description(model)) is not None:
+        return description.data
     for file in (model, model / bundled.PACKED, model / hybrid_folder.PACKED):
         header = packed_file.read_header(file)
         kind = header.get("format", "")

@@ -153,6 +153,8 @@ def test_python_runs_what_numpy_cannot_and_the_command_says_so(quantizer, corpus
     stored = speech.load_trainable(path, policy=model.policy)
     np.testing.assert_allclose(logits_of(stored.model, stored.variables), expected, atol=1e-6)
     assert gossamer.load_pretrained(path, model).module == model
+    recognizer = speech.load(path, module=model, vad=False)
+    assert np.isfinite(recognizer.transcribe(f"{PROMPTS}/digits/1.flac").alternatives[0].score)
     with pytest.raises(ValueError, match="another policy"):
         speech.load_trainable(path, policy=model.named_policies["int4_bac"])
     if isinstance(quantizer, RmsClip):

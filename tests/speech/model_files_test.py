@@ -158,13 +158,14 @@ def test_the_file_of_pack_model_is_told_what_it_lacks(floats, inputs, tmp_path):
 
 def test_what_no_recognizer_could_open_is_not_written(corpus, floats, tmp_path):
     model, variables = floats
+    letters = speech.LanguageModel(speech.LanguageModelConfig(), len(corpus.vocabulary))
     diverged = jax.tree.map(lambda x: np.full(x.shape, np.nan), variables)
     for arguments, message in [
         ((model, gossamer.replicate(variables, 2), corpus), "gossamer.average"),
         ((model, variables["params"], corpus), "all variables"),
         ((model, diverged, corpus), "diverged"),
         ((model.copy(vocabulary_size=3), variables, corpus), "labels"),
-        ((gossamer.quantize(model), variables, corpus), "named policy"),
+        ((gossamer.quantize(letters), variables, corpus), "named policy"),
     ]:
         with pytest.raises(ValueError, match=message):
             speech.save(tmp_path / "mine", *arguments)

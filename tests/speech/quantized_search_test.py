@@ -12,12 +12,13 @@ from gossamer.core.quantization.tensor import FLOAT
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import DataConfig
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.networks.calibration import draw_variables
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
+
+from . import batched_search
 
 VOCABULARY = 11
 LABELS = jax.ShapeDtypeStruct((1, 2), jnp.int32)
@@ -57,7 +58,7 @@ def audit_search(source_policy):
     language_models = tuple(shapes(model, LABELS) for model in models)
     fused = FusedModels(models, language_models, weights=(0.5, -0.3), length_reward=0.1)
     return audit(
-        functools.partial(recognizer.decode, model, DataConfig(), 4, 2),
+        functools.partial(batched_search.decode, model, DataConfig(), 4, 2),
         variables,
         fused,
         {"waveform": SOUND, "waveform_paddings": SOUND},

@@ -1,5 +1,6 @@
 import dataclasses
 import json
+import math
 from functools import partial
 
 import chex
@@ -14,13 +15,15 @@ from gossamer.core.quantization.modules.linen_layers import placeholder_clips
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.decoding import recognizer
+from gossamer.speech.decoding import module_transducer, recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
 from gossamer.speech.networks.policies import named_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.runtime import packed_transducer
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.transcriber.transcriber import Search
+
+from .. import batched_search
 
 CONFIG = SpeechConfig(
     data=DataConfig(buckets=((1.0, 2), (2.5, 1))),
@@ -57,66 +60,31 @@ def waveforms():
     ]
 
 
-@pytest.mark.release
-def test_reading_together_equals_reading_alone(model, waveforms):
-    together = recognizer.transcribe(model, waveforms)
-    assert any(transcript.text for transcript in together)
-    for waveform, transcript in zip(waveforms, together, strict=True):
-        (alone,) = recognizer.transcribe(model, [waveform])
-        assert alone.text == transcript.text
-        assert [time for _, time in alone.labels] == [time for _, time in transcript.labels]
-        # Batches of another shape may sum in another order.
-        assert alone.score == pytest.approx(transcript.score, rel=1e-4)
+def transcribe(model, waveform, beam=1, nbest=1, **options):
+    search = Search(beam, nbest, prune=math.inf)
+    return module_transducer.of_recognizer(model).transcribe(waveform, search, **options)
 
 
 @pytest.mark.release
-def test_long_recordings_are_read_piece_by_piece(model, waveforms):
-    (transcript,) = recognizer.transcribe(model, [waveforms[3]], max_seconds=1.0)
-    times = [time for _, time in transcript.labels]
+@pytest.mark.parametrize(("beam", "nbest"), [(1, 1), (4, 3)])
+def test_the_search_on_the_host_equals_that_in_jax(model, waveforms, beam, nbest):
+    options = {"beam": beam, "nbest": nbest, "max_seconds": 1.0}
+    (expected,) = batched_search.transcribe_nbest(model, waveforms[3:], **options)
+    found = transcribe(model, waveforms[3], **options)
+    assert len(found) == nbest
+    assert [x.text for x in found] == [x.text for x in expected]
+    # The features of NumPy and of JAX differ by up to 1e-4.
+    np.testing.assert_allclose([x.score for x in found], [x.score for x in expected], rtol=1e-3)
+    times = [time for _, time in found[0].labels]
     assert times == sorted(times)
-    assert max(times) < 30000 / 8000
-    assert max(times) > 2.0
-
-
-@pytest.mark.release
-def test_a_beam_reads_together_as_alone_and_no_worse_than_greedy(model, waveforms):
-    greedy = recognizer.transcribe(model, waveforms)
-    together = recognizer.transcribe_nbest(model, waveforms, beam=4, nbest=3)
-    for waveform, transcripts, path in zip(waveforms, together, greedy, strict=True):
-        assert transcripts[0].score >= path.score - 1e-4
-        scores = [transcript.score for transcript in transcripts]
-        assert scores == sorted(scores, reverse=True)
-        assert len({transcript.text for transcript in transcripts}) == len(transcripts)
-        (alone,) = recognizer.transcribe(model, [waveform], beam=4)
-        assert alone.text == transcripts[0].text
-        assert alone.score == pytest.approx(transcripts[0].score, rel=1e-4)
-
-
-@pytest.mark.release
-def test_alternatives_of_a_long_recording_combine_those_of_its_pieces(model, waveforms):
-    cut = {"max_seconds": 1.0, "beam": 4}
-    (transcripts,) = recognizer.transcribe_nbest(model, [waveforms[3]], nbest=4, **cut)
-    (best,) = recognizer.transcribe(model, [waveforms[3]], **cut)
-    assert transcripts[0].text == best.text
-    assert len({transcript.text for transcript in transcripts}) == len(transcripts) == 4
-    for transcript in transcripts:
-        times = [time for _, time in transcript.labels]
-        assert times == sorted(times)
-
-
-@pytest.mark.parametrize(("beam", "nbest"), [(0, 1), (4, 0), (4, 5), (1, 2)])
-def test_refuses_lists_longer_than_the_beam(model, waveforms, beam, nbest):
-    with pytest.raises(ValueError, match=r"`beam` must be positive|`nbest` must be between 1"):
-        recognizer.transcribe_nbest(model, waveforms, beam=beam, nbest=nbest)
+    assert 2.0 < max(times) < 30000 / 8000
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("samples", [0, 1, 100])
 def test_hardly_any_sound_gives_no_text(model, samples):
-    (transcript,) = recognizer.transcribe(model, [np.zeros(samples, np.float32)])
-    assert transcript == ("", [], 0.0)
-    (found,) = recognizer.transcribe(model, [np.zeros(samples, np.float32)], beam=2)
-    assert found == ("", [], 0.0)
+    for beam in (1, 2):
+        assert transcribe(model, np.zeros(samples, np.float32), beam) == [("", [], 0.0)]
 
 
 @pytest.mark.release
@@ -127,7 +95,7 @@ def test_packing_gives_the_model_back(model, waveforms, tmp_path):
     assert read.config == model.config
     assert read.vocabulary == model.vocabulary
     assert list(tmp_path.iterdir()) == [path]
-    assert recognizer.transcribe(read, waveforms[:1])[0].text
+    assert transcribe(read, waveforms[0])[0].text
     num_parameters = sum(leaf.size for leaf in jax.tree.leaves(model.params))
     assert path.stat().st_size < 2 * num_parameters + 5000
 
@@ -193,9 +161,9 @@ def test_packing_gives_the_quantized_model_back(quantized, waveforms, tmp_path):
     assert read.model == quantized.model
     # Biases here are numbers of half precision, so that nothing at all is lost.
     chex.assert_trees_all_equal(read.params, quantized.params)
-    expected = recognizer.transcribe(quantized, waveforms[:1])
+    expected = transcribe(quantized, waveforms[0])
     assert expected[0].text
-    assert recognizer.transcribe(read, waveforms[:1]) == expected
+    assert transcribe(read, waveforms[0]) == expected
 
 
 def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
@@ -217,7 +185,7 @@ def test_reads_files_of_the_first_format(model, waveforms, tmp_path):
     assert read.config.quantize is None
     chex.assert_trees_all_equal(read.params, model.params)
     assert read.model == model.model
-    assert recognizer.transcribe(read, waveforms[:1]) == recognizer.transcribe(model, waveforms[:1])
+    assert transcribe(read, waveforms[0]) == transcribe(model, waveforms[0])
 
 
 @pytest.mark.release
@@ -226,7 +194,7 @@ def test_a_beam_may_find_more_labels_than_frames(make_recognizer, waveforms, tmp
     def transcribe(blank_bias, beam):
         model = make_recognizer(blank_bias=blank_bias)
         if in_jax:
-            return recognizer.transcribe(model, waveforms[:1], beam=beam)[0].labels
+            return batched_search.transcribe(model, waveforms[:1], beam=beam)[0].labels
         recognizer.save(tmp_path / "model.safetensors", model)
         on_host = packed_transducer.read(tmp_path / "model.safetensors")
         return on_host.transcribe(waveforms[0], Search(beam))[0].labels

@@ -9,13 +9,14 @@ import soundfile
 
 from gossamer.core.files import locks
 from gossamer.speech.config.language_model import LanguageModelConfig
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.deployment.export import Fusion, export
 from gossamer.speech.jobs.language_model import TrainedLanguageModel
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.transcriber.transcriber import Search, Transcriber
+
+from .. import batched_search
 
 ABSENT = ("jax", "jaxlib", "flax", "scipy", "soxr", "tyro", "rich", "onnx", "cattrs", "safetensors")
 
@@ -45,7 +46,9 @@ runpy.run_path("exported", run_name="__main__")
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=False
     )
-    (expected,) = recognizer.transcribe(made, [soundfile.read(tmp_path / "noise.wav")[0]], beam=2)
+    (expected,) = batched_search.transcribe(
+        made, [soundfile.read(tmp_path / "noise.wav")[0]], beam=2
+    )
     assert done.stdout == f"noise.wav\t{expected.text}\n"
     assert "other.wav: has 16000 samples per second instead of 8000" in done.stderr
     assert done.returncode == 2
@@ -84,13 +87,13 @@ def test_language_models_go_along(make_recognizer, noise, tmp_path):
         weights=(0.5, -0.25),
         length_reward=0.1,
     )
-    (expected,) = recognizer.transcribe(made, [noise(1.0)], beam=4, language_models=fused)
+    (expected,) = batched_search.transcribe(made, [noise(1.0)], beam=4, language_models=fused)
     transcriber = Transcriber(tmp_path / "exported")
     (found,) = transcriber.transcribe(noise(1.0), Search(beam=4))
     assert found.text == expected.text
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4)
     off = Search(beam=4, external_weight=0, source_weight=0, length_reward=0)
-    (plain,) = recognizer.transcribe(made, [noise(1.0)], beam=4)
+    (plain,) = batched_search.transcribe(made, [noise(1.0)], beam=4)
     assert transcriber.transcribe(noise(1.0), off)[0].text == plain.text
 
 

@@ -4,8 +4,10 @@ import numpy as np
 import pytest
 
 from gossamer.speech.corpora import alternatives
-from gossamer.speech.decoding import recognizer
+from gossamer.speech.decoding import module_transducer
 from gossamer.speech.jobs import alternatives as nbest_lists
+from gossamer.speech.jobs import evaluation
+from gossamer.speech.pipeline import transducer
 from gossamer.speech.transcript import Transcript
 
 
@@ -23,11 +25,13 @@ def read(monkeypatch):
     """A recognizer that hears two texts everywhere; gives how many recordings it read."""
     heard = []
 
-    def transcribe_nbest(model, waveforms, **options):
-        heard.append(len(waveforms))
-        return [[Transcript("é", [], -1.0), Transcript("b", [], -2.0)] for _ in waveforms]
+    def transcribe(engine, utterances, moments, **options):
+        heard.append(len(utterances))
+        return [[Transcript("é", [], -1.0), Transcript("b", [], -2.0)] for _ in utterances]
 
-    monkeypatch.setattr(recognizer, "transcribe_nbest", transcribe_nbest)
+    monkeypatch.setattr(module_transducer, "of_recognizer", lambda model, cached: None)
+    monkeypatch.setattr(transducer, "make_engine", lambda transcriber, search: None)
+    monkeypatch.setattr(evaluation, "transcribe", transcribe)
     monkeypatch.setattr(nbest_lists, "CHUNK", 2)
     return heard
 

@@ -1,9 +1,11 @@
+import dataclasses
+
 import numpy as np
 import pytest
 
 from gossamer.speech.corpora.corpus import Utterance, Utterances
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.jobs import evaluation
+from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
 from gossamer.speech.transcript import Transcript
 
 HEARD = {1: "one two three four", 2: "five six seven eight", 3: "nine"}
@@ -20,20 +22,16 @@ def utterances():
     )
 
 
-@pytest.fixture
-def model(monkeypatch):
-    def hear(model, waveforms, *, beam, language_models, cached=False):
-        return [
-            Transcript(HEARD[round(float(8 * waveform[0]))], [], -1.0) for waveform in waveforms
-        ]
+def hear(waveform, nbest):
+    return Result([Transcript(HEARD[round(float(8 * np.median(waveform)))].title(), [], -1.0)], [])
 
-    monkeypatch.setattr(recognizer, "transcribe", hear)
+
+ENGINE = Engine(8000, 12.0, one_by_one(hear))
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("model")
 def test_counts_errors_in_order(utterances):
-    result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
+    result = evaluation.evaluate_engine(ENGINE, utterances, vad=False, timed=False)
     assert result.errors.rate == pytest.approx(1 / 9)
     assert result.errors.substitutions == 1
     assert [heard.text for heard in result.transcripts] == list(HEARD.values())
@@ -41,9 +39,8 @@ def test_counts_errors_in_order(utterances):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("model")
 def test_shows_sentences_first_and_pairs_them_rightly(utterances):
-    result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
+    result = evaluation.evaluate_engine(ENGINE, utterances, vad=False)
     shown = evaluation.showcase(utterances, result, number=2)
     assert {prompt.name for prompt in shown} == {"u1", "u2"}
     for prompt in shown:
@@ -79,4 +76,15 @@ def test_long_sets_are_read_in_parts_of_like_length(monkeypatch, capsys):
 
 def test_refuses_an_empty_split():
     with pytest.raises(ValueError, match="`utterances` must not be empty"):
-        evaluation.evaluate(None, Utterances.of([]))  # type: ignore[arg-type]
+        evaluation.evaluate_engine(ENGINE, Utterances.of([]))
+
+
+def test_each_utterance_reaches_the_engine_at_its_rate_with_the_moments_of_its_side(utterances):
+    def transcribe(pieces, nbest):
+        seen.extend((len(piece.waveform), piece.moments) for piece in pieces)
+        return [hear(piece.waveform, nbest) for piece in pieces]
+
+    seen, engine = [], Engine(16000, 12.0, transcribe, measure_side=lambda waveforms: 0)
+    with_sides = dataclasses.replace(utterances, moments={"u1": 7, "u2": 7, "u3": 9})
+    evaluation.evaluate_engine(engine, with_sides, vad=False)
+    assert seen == [(16000, 7), (16000, 7), (16000, 9)]

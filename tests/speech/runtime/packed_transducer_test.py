@@ -24,6 +24,7 @@ from gossamer.speech.text import Vocabulary
 from gossamer.speech.transcriber.transcriber import EncoderState, Search
 
 from ...arrays import draw
+from .. import batched_search
 
 # Sums of few numbers in another order, and the nonlinearities of another library.
 CLOSE = {"rtol": 1e-5, "atol": 2e-5}
@@ -137,10 +138,12 @@ def check_steps(made):
 def test_texts_are_those_of_jax(pack, noise, seconds):
     made, path = pack()
     transcriber, waveform = packed_transducer.read(path), noise(seconds)
-    check(transcriber.transcribe(waveform)[0], recognizer.transcribe(made, [waveform])[0])
+    check(transcriber.transcribe(waveform)[0], batched_search.transcribe(made, [waveform])[0])
     search = Search(beam=3, nbest=3, prune=math.inf)
     found = transcriber.transcribe(waveform, search, max_seconds=1.0)
-    (expected,) = recognizer.transcribe_nbest(made, [waveform], beam=3, nbest=3, max_seconds=1.0)
+    (expected,) = batched_search.transcribe_nbest(
+        made, [waveform], beam=3, nbest=3, max_seconds=1.0
+    )
     for ours, theirs in zip(found, expected, strict=True):
         check(ours, theirs)
 
@@ -157,7 +160,7 @@ def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
     for start in range(0, len(waveform), 777):
         stream.feed(waveform[start : start + 777])
     found = stream.finish()
-    check(found, recognizer.transcribe(made, [waveform])[0])
+    check(found, batched_search.transcribe(made, [waveform])[0])
     check(found, transcriber.transcribe(waveform)[0])
 
 
@@ -195,7 +198,7 @@ def test_language_models_count_as_in_jax(pack, noise, tmp_path, policy):
         length_reward=0.3,
     )
     waveform = noise(2.4)
-    (expected,) = recognizer.transcribe_nbest(
+    (expected,) = batched_search.transcribe_nbest(
         made, [waveform], beam=4, nbest=3, language_models=fused
     )
     weighed = {"external": (models["external"], 2.0), "source": (models["source"], 1.0)}

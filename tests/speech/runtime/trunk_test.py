@@ -12,13 +12,15 @@ from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SequenceNoiseConfig
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
 from gossamer.speech.decoding import hybrid, recognizer
-from gossamer.speech.decoding.fusion import FusedModels, WordModel
+from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.deployment import export
 from gossamer.speech.graphs import arpa, ngram, spelling
 from gossamer.speech.runtime import packed_transducer, trunk
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.training import training_data
 from gossamer.speech.transcriber.transcriber import Search
+
+from .. import batched_search
 
 PRESET = CONFIGS["english"].config
 
@@ -86,9 +88,9 @@ def test_jax_and_numpy_read_alike_with_a_model_of_words(made, noise, tmp_path, c
     path, words = tmp_path / "made.safetensors", tmp_path / "words.arpa"
     recognizer.save(path, made)
     arpa.write_arpa(words, ngram.train(["a bad cab", "bed be dead", "a bead"]))
-    model = WordModel(spelling.read(words, made.vocabulary))
+    model = batched_search.WordModel(spelling.read(words, made.vocabulary))
     fused, sound = FusedModels((model,), (None,), (0.5,), 1.0), noise(0.6)
-    (expected,) = recognizer.transcribe(
+    (expected,) = batched_search.transcribe(
         recognizer.load(path), [sound], beam=4, language_models=fused
     )
     reader = packed_transducer.read(path, {"external": (words, 0.5)}, 1.0)

@@ -9,9 +9,10 @@ import math
 import numpy as np
 import pytest
 
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.deployment.export import export
 from gossamer.speech.transcriber.transcriber import Search, Transcriber
+
+from .. import batched_search
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +45,7 @@ def check(found, expected):
 def test_greedy_search(read, noise, seconds):
     model, transcriber = read()
     waveform = noise(seconds)
-    (expected,) = recognizer.transcribe(model, [waveform])
+    (expected,) = batched_search.transcribe(model, [waveform])
     (found,) = transcriber.transcribe(waveform)
     check(found, expected)
     assert found.text or seconds < 0.9
@@ -54,7 +55,9 @@ def test_greedy_search(read, noise, seconds):
 def test_beam_search_of_a_long_recording(read, noise):
     model, transcriber = read()
     waveform = noise(2.4)
-    (expected,) = recognizer.transcribe_nbest(model, [waveform], beam=3, nbest=3, max_seconds=1.0)
+    (expected,) = batched_search.transcribe_nbest(
+        model, [waveform], beam=3, nbest=3, max_seconds=1.0
+    )
     search = Search(beam=3, nbest=3, prune=math.inf)
     found = transcriber.transcribe(waveform, search, max_seconds=1.0)
     assert len(found) == len(expected)
@@ -75,7 +78,7 @@ def test_a_stream_gives_the_whole(read, noise, lookahead, seconds):
         stream.feed(waveform[start : start + 777])
     found = stream.finish()
     check(found, transcriber.transcribe(waveform)[0])
-    check(found, recognizer.transcribe(model, [waveform])[0])
+    check(found, batched_search.transcribe(model, [waveform])[0])
 
 
 @pytest.mark.slow

@@ -1,0 +1,59 @@
+"""What the file of a user's transducer holds beside its weights; without JAX, for a quick start.
+
+The file is one that `gossamer.load_pretrained` opens. Its header also describes the recognizer, in
+a place that the checksum covers: among the notes of its "contents", or else under a key of its own.
+"""
+
+import dataclasses
+import json
+import os
+from collections.abc import Mapping
+
+import cattrs
+
+from ...core.quantization.files import packed_file
+from ..text import Vocabulary
+from .run import DataConfig
+from .stored_config import upgrade_config
+
+_KEY = "recognizer"
+
+
+@dataclasses.dataclass(frozen=True)
+class Description:
+    """All that makes the weights of a module a recognizer, but for the module's code."""
+
+    class_name: str  # of the module, for messages
+    data: DataConfig
+    vocabulary: Vocabulary
+    used_weights: tuple[str, ...]  # the names of those on which decoding depends
+
+
+def add_description(header: Mapping[str, str], description: Description) -> dict[str, str]:
+    """Returns the header of a file of weights with the description of its recognizer."""
+    fields = cattrs.unstructure(description)
+    if "contents" not in header:
+        return {**header, _KEY: json.dumps(fields)}
+    contents = json.loads(header["contents"])
+    contents["notes"][_KEY] = fields
+    return {**header, "contents": json.dumps(contents)}
+
+
+def read_description(path: str | os.PathLike[str]) -> Description | None:
+    """Reads the description of a user's transducer; returns None for any other path.
+
+    Raises:
+        ValueError: if the header is damaged.
+    """
+    header = packed_file.read_header(path)
+    if _KEY not in header and f'"{_KEY}"' not in header.get("contents", ""):
+        return None
+    with packed_file.refuse_damage(path, "recognizer"):
+        if _KEY in header:
+            fields = json.loads(header[_KEY])
+        else:
+            fields = json.loads(header["contents"])["notes"].get(_KEY)
+        if fields is None:
+            return None
+        data = upgrade_config({"data": fields["data"]})["data"]
+        return cattrs.structure(fields | {"data": data}, Description)
