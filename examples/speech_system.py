@@ -1,10 +1,10 @@
 """Trains the papers' 4-bit RNN-T by gossip and sparse gradients; docs/rnnt.md explains it."""
 
 import argparse
+import hashlib
 from functools import partial
 from pathlib import Path
 
-import grain
 import jax
 import numpy as np
 import optax
@@ -12,7 +12,8 @@ import optax
 import gossamer
 from gossamer import speech
 
-MESH, EACH = gossamer.make_mesh((2, 2), ("site", "host")), jax.P(("site", "host"))
+AXES = "site", "host"
+MESH = gossamer.make_mesh((2, 2), AXES)
 RNNT = speech.TransducerConfig(
     encoder_layers=2, encoder_size=64, reduce_after=(1,), embedding_size=32, predictor_size=32,
     joiner_size=64, joiner="additive", dropout=0.15, embedding_dropout=0.1, dropconnect=0.0,
@@ -26,27 +27,17 @@ def train(folder, loss, variables, stream, peak_rate, steps, key):
     schedule = optax.warmup_cosine_decay_schedule(0, peak_rate, steps // 20, steps)
     tx = gossamer.sparse_adamw(schedule, b2=0.98, weight_decay=0.1, rate=4, axis_name="site")
     tx = optax.chain(optax.clip_by_global_norm(5.0), tx)
-    tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name="host")
-
-    @jax.jit
-    @jax.shard_map(mesh=MESH, in_specs=EACH, out_specs=EACH)
-    def step(*arguments):
-        (variables, state), key, batch = jax.tree.map(lambda x: x[0], arguments)
-        value, gradients = jax.value_and_grad(loss)(variables, key, batch)
-        updates, state = tx.update(gradients, state, variables)
-        return gossamer.replicate(((optax.apply_updates(variables, updates), state), value), 1)
-
-    replicas = gossamer.replicate((variables, jax.jit(tx.init)(variables)), MESH)
-    with gossamer.core.training.Checkpointer(folder) as checkpointer:
-        done, (replicas, position) = checkpointer.restore((replicas, stream.get_state()))
-        stream.set_state(position)
-        for number in range(done + 1, steps + 1):
-            keys = jax.random.split(jax.random.fold_in(key, number), MESH.size)
-            replicas, values = step(replicas, keys, next(stream))
-            checkpointer.step(number, (replicas, stream.get_state()))
-            if number % 200 == 0:
-                print(f"{folder.name}, step {number}: loss {values.mean():.2f}", flush=True)
-    return jax.device_get(gossamer.average(replicas[0]))
+    # In the papers' order, each host adds its own update to the mean, so the replicas differ.
+    tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name="host", order="awc")
+    step = gossamer.train_step(
+        lambda x, batch, key: (loss(x, key, batch), {}), tx, axis_name=AXES, consensus_every=20
+    )
+    step = gossamer.parallelize(step, MESH.size, engine="shard_map", axis_name=AXES, mesh=MESH)
+    state = gossamer.init_state(variables, tx, key, num_learners=MESH.size)
+    state = jax.device_put(state, jax.NamedSharding(MESH, jax.P(AXES)))
+    options = {"num_steps": steps, "checkpoint_every": 200, "log_every": 20, "schedule": schedule}
+    state = gossamer.core.training.fit(step, state, stream, run_folder=folder, **options)
+    return jax.device_get(gossamer.average(state.params))
 
 
 def transducer_loss(model, source, variables, key, batch):
@@ -76,7 +67,7 @@ def train_language_model(path, corpus, texts, steps, key):
     """Trains and saves a 4-bit model of characters, and returns it bound to its variables."""
     width = max(map(len, texts))
     labels = np.stack([np.pad(corpus.vocabulary.encode(x), (0, width - len(x))) for x in texts])
-    stream = iter(grain.MapDataset.source([*labels]).shuffle(0).repeat().batch(8).batch(MESH.size))
+    stream = (labels[x] for x in np.random.default_rng(0).choice(len(texts), (steps, MESH.size, 8)))
     model = speech.LanguageModel(LANGUAGE_MODEL, len(corpus.vocabulary))
     model = gossamer.quantize(model, "int4_bac")
 
@@ -90,53 +81,54 @@ def train_language_model(path, corpus, texts, steps, key):
     return model.bind(variables)
 
 
-def transcribe(path, utterances, **options):
-    """Yields the transcriptions of a saved recognizer, each with its four best hypotheses."""
-    recognizer = speech.load(path, beam=4, vad=False, **options)
-    return recognizer.transcribe_all((x.waveform for x in utterances), 8000, nbest=4)
-
-
-def score(path, utterances, **fusion):
-    """Prints the word error rate of a saved recognizer."""
-    texts = [best.text for best in transcribe(path, utterances, **fusion)]
-    wer = speech.word_error_rate(utterances.texts, texts).rate
-    print(f"{path}{' with fusion' if fusion else ''}: WER {wer:.1%}", flush=True)
+def claim(run, *inputs):
+    """Refuses a run folder that was begun with other inputs, even if its run is unfinished."""
+    mark = run / f"{hashlib.sha256(repr(inputs).encode()).hexdigest()[:16]}.inputs"
+    if not mark.exists() and any(run.glob("*")):
+        raise SystemExit(f"{run} is of other data, text, steps or seed; choose another --run.")
+    run.mkdir(parents=True, exist_ok=True)
+    mark.touch()
 
 
 def main(data, text, run, steps, seed):
     """Trains in float and then in 4 bits, and scores the saved files on the validation set."""
     corpus, key = speech.open_data(data), jax.random.key(seed)
-    held_out = corpus.dev or corpus.test
-    names = "float", "int4", "source", "external"
-    floats, packed, source_file, external_file = (run / f"{x}.safetensors" for x in names)
-    source = train_language_model(source_file, corpus, corpus.train.texts, steps // 10, key)
-    fusion = {"language_model": source_file}
-    if text:  # A model of more text replaces that of the transcripts: density ratio fusion.
-        train_language_model(external_file, corpus, text.read_text().splitlines(), steps, key)
-        fusion = {"language_model": external_file, "source_model": source_file}
-
     batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.9, 1.1))
+    sentences = text.read_text(encoding="utf-8").splitlines() if text else []
+    audio = [hashlib.sha256(utterance.waveform).digest() for utterance in corpus.train]
+    claim(run, audio, corpus.train.texts, corpus.vocabulary, sentences, steps, seed)
+    files = {x: run / f"{x}.safetensors" for x in ("source", "external", "start", "float", "int4")}
+    source = train_language_model(files["source"], corpus, corpus.train.texts, steps // 10, key)
+    fusion = {"language_model": files["source"]}
+    if text:  # A model of more text replaces that of the transcripts: density ratio fusion.
+        train_language_model(files["external"], corpus, sentences, steps, key)
+        fusion = {"language_model": files["external"], "source_model": files["source"]}
+
     first = jax.device_put(next(batches()))
     x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
     model = speech.Transducer(RNNT, len(corpus.vocabulary))
-    variables = jax.jit(model.init)(key, *x, first["labels"])
-    for layer in variables["params"]["output"], variables["params"]["ctc_output"]:
+    start = jax.jit(model.init)(key, *x, first["labels"])
+    for layer in start["params"]["output"], start["params"]["ctc_output"]:
         layer["bias"] = layer["bias"].at[0].set(4)  # Most frames are blanks; this saves steps.
     loss, stream = partial(transducer_loss, model, None), batches(num_devices=4, seed=seed)
-    variables = train(run / "float", loss, variables, stream, 1e-2, steps, key)
-    speech.save(floats, model, variables, corpus)
-    score(floats, held_out)
+    start = train(run / "start", loss, start, stream, 1e-2, steps, key)
+    speech.save(files["start"], model, start, corpus)
 
-    found = zip(corpus.train, transcribe(floats, corpus.train), strict=True)
-    nbest = {utterance.name: [y.text for y in best.alternatives] for utterance, best in found}
-    model = gossamer.quantize(model, "int4_bac")
-    variables = jax.jit(model.from_float)(variables, *x, first["labels"])
-    loss = partial(transducer_loss, model, source)
-    stream = batches(num_devices=4, seed=seed + 1, alternatives=nbest)
-    variables = train(run / "int4", loss, variables, stream, 2e-3, steps // 6, key)
-    speech.save(packed, model, variables, corpus)
-    score(packed, held_out)
-    score(packed, held_out, **fusion)
+    waveforms = (utterance.waveform for utterance in corpus.train)
+    found = speech.load(files["start"], beam=4).transcribe_all(waveforms, 8000, nbest=4)
+    pairs = zip(corpus.train, found, strict=True)
+    nbest = {utterance.name: [y.text for y in best.alternatives] for utterance, best in pairs}
+    int4 = gossamer.quantize(model, "int4_bac_float_first")  # The first layer stays in float.
+    calibrated = jax.jit(int4.from_float)(start, *x, first["labels"])
+    # The float control trains on as the 4-bit model does: same steps, batches and regularizers.
+    for name, net, variables in ("int4", int4, calibrated), ("float", model, start):
+        loss = partial(transducer_loss, net, source)
+        stream = batches(num_devices=4, seed=seed + 1, alternatives=nbest)
+        variables = train(run / name, loss, variables, stream, 2e-3, steps // 6, key)
+        speech.save(files[name], net, variables, corpus)
+    for name, options in ("float", {}), ("int4", {}), ("int4", fusion):
+        wer = speech.load(files[name], beam=4, **options).evaluate(corpus.dev or corpus.test)
+        print(f"{files[name]}{' with fusion' if options else ''}: WER {wer.rate:.1%}", flush=True)
 
 
 if __name__ == "__main__":

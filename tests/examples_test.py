@@ -20,7 +20,7 @@ PEER = FOLDER / "gossip_without_waiting.py"  # needs a head, so transport_test.p
 NODES = FOLDER / "four_bits_on_nodes.py"
 LORA = FOLDER / "lora_qat_to_gguf.py"  # see lora_example_test.py
 VLLM = FOLDER / "llama_for_vllm.py"  # likewise
-RNNT = FOLDER / "train_rnnt.py"
+RNNT = FOLDER / "train_rnnt.py"  # see rnnt_example_test.py
 SYSTEM = FOLDER / "speech_system.py"  # see speech_system_test.py
 EXAMPLES = sorted({*FOLDER.glob("*.py")} - {SMOLLM, PEER, LORA, VLLM, RNNT, NODES, SYSTEM})
 
@@ -42,16 +42,6 @@ def test_example_runs(path, tmp_path, request):
         text=True,
     )
     assert run.returncode == 0, run.stderr
-
-
-@pytest.mark.release
-def test_the_rnnt_example_recognizes_its_generated_speakers(tmp_path):
-    of_the_suite = "XLA_FLAGS", "JAX_DISABLE_MOST_OPTIMIZATIONS"
-    variables = {name: x for name, x in os.environ.items() if name not in of_the_suite}
-    printed = subprocess.check_output(
-        [sys.executable, RNNT], cwd=tmp_path, env=variables, text=True
-    )
-    assert float(re.findall(r"WER ([\d.]+)%", printed)[-1]) < 20
 
 
 @pytest.mark.release
