@@ -13,11 +13,12 @@ from ...core.guards import extras
 from ..corpora.corpus import Corpus, Utterances
 from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..runtime import trunk
-from . import loader
 from .batch_reading import Batch, Encode
 
 with extras.needed("speech"):
     import grain
+
+    from . import loader  # which would name another extra that has grain
 
 _SPLITS = "train", "dev", "test"
 _BOUNDS_PER_SECOND = 10  # Buckets end at tenths of a second.
