@@ -9,6 +9,7 @@ utterance into pieces that the engine can take. The result of a piece passes thr
 
 Everything is lazy, so that memory stays bounded: audio is read only when a result is asked for. To
 fill the engine's batches, a few pieces and recordings are read ahead, and all wait in one queue.
+Only a recognizer that normalizes by sides needs the speech of a whole channel first.
 """
 
 import collections
@@ -23,6 +24,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from ...core.guards import user_warnings
 from ..audio import channel_choice, pauses, track_choice, voice_activity
 from ..transcript import Transcript, Word, join_words
 from . import _doubts, _live, _provisional, _seams, _second_tries, _sides, terminal
@@ -168,11 +170,13 @@ class Pipeline:
         if self._vad:
             activity, rate = voice_activity.Activity(), self._engine.sample_rate
             utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
-        jobs = (
-            self._submit(cut, first_sample, context, activity)
-            for first_sample, samples in utterances
-            for cut in self._cut(samples)
-        )
+        cuts = ((first, cut) for first, samples in utterances for cut in self._cut(samples))
+        moments = None
+        if self._engine.measure_side is not None:
+            # Over its speech alone, as training measures a side over its utterances.
+            cuts = list(cuts)
+            moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
+        jobs = (self._submit(cut, first, context, activity, moments) for first, cut in cuts)
         # This queues the first pieces at once, where they can join another recording's batch.
         jobs = _prefetch(jobs, self._engine.batch_size - 1)
         joiner = _seams.Joiner()
@@ -208,6 +212,11 @@ class Pipeline:
             provisional: whether to yield provisional results too, while an utterance goes on.
         """
         engine, rate = self._engine, self._engine.sample_rate
+        if engine.measure_side is not None:
+            user_warnings.warn(
+                "this model normalizes by whole sides of conversations, but each utterance of a "
+                "stream is normalized alone, which may add errors; transcribe a file instead."
+            )
         context, activity = dataclasses.replace(self._context), None
         if self._vad:
             activity = voice_activity.Activity(is_live=True)
@@ -283,15 +292,17 @@ class Pipeline:
         first_sample: int,
         context: Context,
         activity: voice_activity.Activity | None,
+        moments: np.ndarray | None = None,
     ) -> _Job:
         """Queues a piece of the utterance that begins at `first_sample`."""
         rate, waveform = self._engine.sample_rate, cut.waveform
-        start, piece, heard = (first_sample + cut.offset) / rate, Piece(waveform, context), None
+        start, heard = (first_sample + cut.offset) / rate, None
+        piece = Piece(waveform, context, moments=moments)
         if activity is not None:
             heard = activity.take(start, start + len(waveform) / rate)
             # s from the piece's start: the middle of each pause between two stretches of speech.
             gaps = [(left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)]
-            piece = Piece(waveform, context, has_speech=bool(heard.speech), pauses=gaps)
+            piece = dataclasses.replace(piece, has_speech=bool(heard.speech), pauses=gaps)
         overlaps = cut.own_samples < len(waveform)
         job = _Job(piece, start, heard, start + cut.own_samples / rate if overlaps else None)
         if len(waveform):
@@ -305,7 +316,7 @@ class Pipeline:
         piece, result = job.piece, self._wait_for(job)
         has_speech = piece.has_speech and len(piece.waveform) > 0
         if has_speech and self._nbest == 1:  # a second try would lose the alternatives
-            result = self._improve(result, piece.waveform)
+            result = self._improve(result, piece.waveform, piece.moments)
         if job.heard is not None:
             result = _doubts.settle(result, job.heard, functools.partial(self._decode_part, job))
         if has_speech:
@@ -334,17 +345,24 @@ class Pipeline:
         """Decodes a part of a piece by itself; the words' times count from the piece's start."""
         first, last = (round(seconds * self._engine.sample_rate) for seconds in span)
         part = job.piece.waveform[first:last]
-        return self._improve(self._decode_alone(part), part).after(span[0]).words
+        result = self._decode_alone(part, moments=job.piece.moments)
+        return self._improve(result, part, job.piece.moments).after(span[0]).words
 
-    def _improve(self, result: Result, waveform: np.ndarray) -> Result:
+    def _improve(self, result: Result, waveform: np.ndarray, moments: np.ndarray | None) -> Result:
         """Tries some samples again if the engine is unsure of their result; keeps the surer."""
         rate, confidence = self._engine.sample_rate, self._engine.sure_confidence
-        return _second_tries.improve(result, waveform, rate, self._decode_alone, confidence)
+        decode = functools.partial(self._decode_alone, moments=moments)
+        return _second_tries.improve(result, waveform, rate, decode, confidence)
 
-    def _decode_alone(self, waveform: np.ndarray, context: Context | None = None) -> Result:
+    def _decode_alone(
+        self,
+        waveform: np.ndarray,
+        context: Context | None = None,
+        moments: np.ndarray | None = None,
+    ) -> Result:
         """Decodes samples at once, by default as if nothing had come before them."""
         # In a copy of the context, which belongs to the pieces in the queue.
-        piece = Piece(waveform, dataclasses.replace(context or self._context))
+        piece = Piece(waveform, dataclasses.replace(context or self._context), moments=moments)
         return self._engine.transcribe([piece], 1)[0]
 
 

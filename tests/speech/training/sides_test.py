@@ -1,5 +1,7 @@
 """Features are standardized over a side of a conversation, and not over each utterance."""
 
+from pathlib import Path
+
 import jax
 import numpy as np
 import pytest
@@ -7,7 +9,12 @@ import soundfile
 
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.features import front_end
+from gossamer.speech.pipeline.engine import Engine, Result
+from gossamer.speech.pipeline.pipeline import Pipeline, Source
+from gossamer.speech.runtime import description
 from gossamer.speech.training import loader, training_data
+from gossamer.speech.transcriber.front_end import FeatureStream
+from gossamer.speech.transcript import Transcript
 
 
 @pytest.mark.slow
@@ -29,6 +36,39 @@ def test_each_channel_has_mean_0_and_variance_1(tmp_path):
         np.testing.assert_allclose(energies.mean(axis=(1, 2)), 0, atol=1e-4)
         np.testing.assert_allclose(energies.var(axis=(1, 2)), 1, atol=1e-2)
         assert energies[:, 0].mean() < -0.8 < 0.8 < energies[:, 1].mean()
+
+    # Transcription gives the utterances of a channel the features that training gave them.
+    host, utterances = description.front_end(data), [x.waveform for x in corpus.train[:2]]
+    for row, waveform in enumerate(utterances):
+        features = FeatureStream(host, host.measure(utterances)).feed(waveform, is_last=True)
+        # As above; differences are scaled up.
+        np.testing.assert_allclose(features, inputs[row][paddings[row] == 0], atol=1e-3)
+
+
+@pytest.mark.slow
+def test_each_channel_of_a_file_is_a_side_and_a_stream_is_warned_of(prompt):
+    pause, speech = np.zeros(32_000, np.float32), prompt("agent-pass")
+    left = np.concatenate([speech, pause, 0.1 * speech])
+    right = np.resize(np.concatenate([pause, prompt("auth-thankyou"), pause]), len(left))
+    host, pieces = description.front_end(DataConfig(normalization="side")), []
+
+    def transcribe(batch, _nbest):
+        pieces.extend(batch)
+        return [Result([Transcript("", [], 0.0)], [])] * len(batch)
+
+    pipeline = Pipeline(Engine(8000, 12.0, transcribe, measure_side=host.measure))
+    source = Source(Path("call"), "call", lambda: [iter([np.stack([left, right], axis=1)])])
+    (recording,) = pipeline.read_all([source], None)
+    for results, num_utterances in zip(recording.channels, (2, 1), strict=True):
+        pieces.clear()
+        list(results)
+        assert len(pieces) == num_utterances
+        energies = np.concatenate([FeatureStream(host).log_mel(x.waveform) for x in pieces])
+        expected = energies.mean(0, np.float64), energies.var(0, np.float64)
+        for piece in pieces:
+            np.testing.assert_allclose(piece.moments, expected, rtol=1e-6)
+    with pytest.warns(UserWarning, match="normalized alone"):
+        list(pipeline.follow([speech]))
 
 
 def test_rows_of_several_sides_are_refused():
