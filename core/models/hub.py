@@ -22,7 +22,7 @@ _NEWEST = "main"  # the revision for which the hub is always asked
 
 
 def download(repository: str, name: str, *, revision: str | None = None) -> Path:
-    """A file of a repository, from the cache of the hub if it is there.
+    """Downloads a file from the Hugging Face hub unless it is in the cache; returns its path.
 
     Args:
         repository: such as ``openai/whisper-tiny``.
@@ -32,6 +32,10 @@ def download(repository: str, name: str, *, revision: str | None = None) -> Path
 
     Raises:
         ValueError: if it cannot be downloaded.
+
+    Example:
+        >>> gossamer.core.download("distilbert/distilbert-base-uncased", "model.safetensors").name
+        'model.safetensors'
     """
     if (path := find_file(repository, name, revision)) is None:
         raise ValueError(f"{name} of {repository} could not be downloaded: there is no such file.")
@@ -39,7 +43,14 @@ def download(repository: str, name: str, *, revision: str | None = None) -> Path
 
 
 def find_file(repository: str, name: str, revision: str | None = None) -> Path | None:
-    """Downloads a file unless it is in the cache; None if the repository has no such file."""
+    """Downloads an optional file from the Hugging Face hub, unless it is in the cache.
+
+    It takes the arguments of `download`, but returns None if the repository has no such file.
+
+    Example:
+        >>> gossamer.core.find_file("distilbert/distilbert-base-uncased", "model.safetensors").name
+        'model.safetensors'
+    """
     revision = revision or REVISIONS.get(repository)
     try:
         if revision != _NEWEST:
