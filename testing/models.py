@@ -156,8 +156,9 @@ def _is_module(model: Any) -> bool:
 def _in_inference_mode(model: Any) -> Any:
     """Returns a copy of an NNX module in inference mode; any other model as it is."""
     function = as_function(model)
-    is_nnx = isinstance(function, ModuleFunction) and function.library is not equinox_modules
-    return function.library.for_inference(model) if is_nnx else model
+    if isinstance(function, ModuleFunction) and function.library is not equinox_modules:
+        return function.library.for_inference(model)
+    return model
 
 
 def _take_arrays(model: Any) -> dict[str, Any]:
