@@ -1,5 +1,7 @@
 """Features are standardized over a side of a conversation, and not over each utterance."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import jax
@@ -7,14 +9,19 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.speech import audio
 from gossamer.speech.config.run import DataConfig, SpeechConfig
+from gossamer.speech.deployment.export import export
 from gossamer.speech.features import front_end
 from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.pipeline import Pipeline, Source
 from gossamer.speech.runtime import description
 from gossamer.speech.training import loader, training_data
 from gossamer.speech.transcriber.front_end import FeatureStream
+from gossamer.speech.transcriber.transcriber import Transcriber
 from gossamer.speech.transcript import Transcript
+
+from ...core.audio.media import ffmpeg, needs_ffmpeg
 
 
 @pytest.mark.slow
@@ -75,3 +82,26 @@ def test_rows_of_several_sides_are_refused():
     data = DataConfig(normalization="side", join_probability=0.5)
     with pytest.raises(ValueError, match="join-probability 0"):
         training_data.check_sides(SpeechConfig(data=data))
+
+
+@pytest.mark.release
+@needs_ffmpeg
+def test_an_export_takes_a_side_from_two_equal_tracks_without_jax(make_recognizer, noise, tmp_path):
+    made = make_recognizer(normalization="side")
+    export(made, tmp_path / "exported")
+    # It is longer than one piece, and its pieces differ in loudness.
+    waveform = np.concatenate([noise(8.0), np.zeros(4000), 0.05 * noise(8.0, seed=1)])
+    soundfile.write(tmp_path / "a.wav", waveform, 8000)
+    ffmpeg(tmp_path, "-i a.wav -map 0 -map 0 -c:a flac a.mkv")
+    code = (
+        "import runpy, sys; sys.modules['jax'] = None; runpy.run_path('exported', None, '__main__')"
+    )
+    command = [sys.executable, "-c", code, "a.mkv", "--no-vad", "--beam", "1"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    waveform = audio.read(tmp_path / "a.wav", 8000)
+    transcriber = Transcriber(tmp_path / "exported")
+    (by_side,) = transcriber.transcribe(waveform)
+    del transcriber.manifest["normalization"]  # as in the exports of release 0.11.0
+    (by_piece,) = transcriber.transcribe(waveform)
+    assert done.stdout.split() == by_side.text.split() != by_piece.text.split()
