@@ -10,7 +10,7 @@ import secrets
 
 import pytest
 
-from gossamer.core.quantization._tracing import editions, lora_plan, products
+from gossamer.core.quantization._tracing import editions, lora_packed, lora_plan, products
 
 from .generated import laws, layers, models
 
@@ -41,11 +41,17 @@ def do_nothing(first, *_):
     return first
 
 
+EDITION = editions.Edition
 # Each is a layer, the attribute to replace, and the complaint.
 FAULTS = {
     "no_fill": (layers.experts, (products, "_fill_matrices", do_nothing), "wrong by"),
-    "shared_scales": (layers.embedding, (editions.Edition, "separates_columns", False), "is lost"),
+    "shared_scales": (layers.embedding, (EDITION, "separates_columns", False), "is lost"),
     "unmerged": (layers.adapted, (lora_plan.LoraPlan, "warn_if_missed", do_nothing), "silently"),
+    "switched": (layers.adapted, (lora_packed, "check_call", do_nothing), "in another call"),
+    "router": (layers.routed, (EDITION, "recognizes_joined_experts", False), "router is quantized"),
+    "units": (layers.in_other_units, (EDITION, "balances_all_inputs", False), "is lost"),
+    "zeros": (layers.causal, (EDITION, "keeps_structural_zeros", False), "zeros of .* are lost"),
+    "shards": (layers.row_parallel, (EDITION, "follows_training_shards", False), "in shards"),
 }
 
 

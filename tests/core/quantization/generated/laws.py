@@ -5,6 +5,7 @@ on the exported weights, and that is the oracle for the outputs and gradients of
 """
 
 import contextlib
+import dataclasses
 import itertools
 import logging
 import re
@@ -14,12 +15,13 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
+import pytest
 
 import gossamer
 
 from ..formats.q4_0_cases import by_gguf
-from . import models, weights
-from .frameworks import FRAMEWORKS
+from . import layers, models, weights
+from .frameworks import FRAMEWORKS, as_function
 
 # Errors are relative, in the Euclidean norm. That of one output's weights, by their bits: about
 # three times the mean error of uniform levels on normal values, 0.35 for 2 bits and half for each
@@ -46,11 +48,19 @@ def check(seed, folder):
     scheme = models.POLICIES[draw.choice("policy", models.POLICIES)]
     framework, model = draw.choice("framework", FRAMEWORKS), models.draw_model(draw, scheme)
     last_law = draw.choice("last_law", [None, None, None, *LAST_LAWS])
-    print(f"seed {seed}:", *draw.choices)  # shown for a failure
+    other_law = draw.choice("other_law", [None, None, None, *OTHER_LAWS])
 
     cotangent = draw.generator.normal(size=model.x.shape).astype(np.float32)
     oracle = with_gradients(model, model.ids, cotangent)
-    options = {"lora": True} if any(weight.adapter for weight in model.weights) else {}
+    has_adapter = any(weight.adapter for weight in model.weights)
+    options = {"lora": draw.choice("lora", [None, True])} if has_adapter else {}
+    merges = options.get("lora") or not (scheme.rotates or scheme.has_own_rules)
+    for weight in model.weights:
+        is_merged = merges or (weight.is_summed and scheme.activation_bits == 32)
+        weight.must_be_merged &= is_merged
+        weight.may_keep_adapter = not is_merged
+        weight.may_stay_float |= weight.is_summed and not is_merged
+    print(f"seed {seed}:", *draw.choices)  # shown for a failure
     with collect_messages() as messages:
         with expect_refusals(model, scheme):
             quantized = framework(model, scheme, **options)
@@ -70,7 +80,16 @@ def check(seed, folder):
         if not scheme.clips_inputs:
             check_independence(model, trained, y)
         tolerance = widen(model, PACKING_ERROR[scheme.activation_bits])
-        assert_close(loaded(model.x, model.ids), y, tolerance, "the loaded model's outputs")
+        served = np.asarray(loaded(model.x, model.ids))
+        if merges and any(weight.has_dropout for weight in model.weights):
+            y = served  # A merged adapter has no dropout; the other call compares it without.
+        assert_close(served, y, tolerance, "the loaded model's outputs")
+        if has_adapter or other_law is check_other_call:
+            check_other_call(model, scheme, quantized, loaded)
+        elif other_law is not None:
+            other_law(model, scheme)
+        if all(weight.is_split_by_inputs for weight in model.weights):
+            check_training_in_shards(model, scheme)
         found = None if last_law is None else last_law(model, scheme, loaded)
         if found is not None:
             assert_close(found, y, tolerance, f"the outputs of {last_law.__name__}")
@@ -83,15 +102,20 @@ def check_weight(weight, scheme, before, after, messages):
     if in_float and not may_stay_float(weight, scheme, before):
         assert any(x in messages for x in in_float), f"{name} silently stays in float"
         assert may_be_hidden(weight), f"{name} stays in float"
+    if weight.router:
+        assert np.array_equal(before[weight.router], after[weight.router]), "a router is quantized"
+    if weight.has_structural_zeros:
+        assert not after[name][before[name] == 0].any(), f"the zeros of {name} are lost"
     if re.search(f"like embedding tables: [^.]*{name}", messages):
         assert may_be_hidden(weight), f"{name} is no table"
         return
     if np.any(weight.find_update(after)) and not in_float:
         assert not weight.must_be_merged, f"the adapter of {name} is not merged"
-        assert re.search(f"not merge the adapter of .*{name}", messages), "silently unmerged"
+        is_named = re.search(f"not merge the adapter of .*{name}", messages)
+        assert is_named or weight.may_keep_adapter, "silently unmerged"
         return
 
-    exact, rounded = weight.as_matrix(before), weight.as_matrix(after)
+    exact, rounded = (weight.units * weight.as_matrix(params) for params in (before, after))
     # In a rule of one's own, a table's channels are its rows, however it is looked up.
     inputs = 1 if weight.is_column_table and scheme.has_own_rules else 0
     errors = np.linalg.norm(rounded - exact, axis=inputs) / np.linalg.norm(exact, axis=inputs)
@@ -148,6 +172,76 @@ def check_independence(model, trained, y):
     louder[-1] *= 30
     others = np.asarray(trained(model.params, louder)[0])[:-1]
     np.testing.assert_array_equal(others, y[:-1], "the examples share a scale")
+
+
+def check_other_call(model, scheme, quantized, loaded):
+    """A call that was not traced before packing gives the trained outputs, or is refused."""
+    x, ids = (np.concatenate([array, array[:, :1]], 1)[::-1] for array in (model.x, model.ids))
+    ids = ids.astype(layers.OTHER_CALL)
+    try:
+        found = loaded(x, ids)
+    except ValueError as error:
+        merged = (x for x in model.weights if x.adapter and not x.may_keep_adapter)
+        if any(not weight.has_dropout for weight in merged) and "this call leaves it out" in str(
+            error
+        ):
+            return
+        raise
+    expected = np.asarray(jax.jit(quantized.apply)(model.params, x, ids))
+    tolerance = widen(model, PACKING_ERROR[scheme.activation_bits])
+    assert_close(found, expected, tolerance, "the loaded model's outputs in another call")
+
+
+def check_training_in_shards(model, scheme):
+    """The packed model is the one that was trained in shards, despite an earlier whole call."""
+    arounds = {layer.around for layer in model.layers}
+    if not scheme.rotates or not arounds <= {"nothing", "jit", "checkpoint", "twice"}:
+        return
+    quantized = as_function(model, scheme)
+    jax.eval_shape(quantized.apply, model.params, model.x, model.ids)
+    mesh, specs = gossamer.make_mesh((2,), ("model",)), (jax.P("model"), jax.P(), jax.P())
+    sharded = jax.shard_map(quantized.apply, mesh=mesh, in_specs=specs, out_specs=jax.P())
+    y, _ = with_gradients(sharded, model.ids, model.x)(model.params, model.x)
+    found = gossamer.pack_model(*quantized.for_export)(model.x, model.ids)
+    tolerance = widen(model, PACKING_ERROR[scheme.activation_bits])
+    assert_close(found, np.asarray(y), tolerance, "the outputs after training in shards")
+
+
+def check_start_from_zeros(model, scheme):
+    """No learned range starts empty, even if the first batch gives a layer only zeros."""
+    learned = models.POLICIES["learned"]
+    silent = dataclasses.replace(model, x=np.zeros_like(model.x))
+    with expect_refusals(model, learned):
+        _, _, clips = as_function(silent, learned).for_export
+    for site, clip in clips.items():
+        if "clip_low" in clip:
+            assert (clip["clip_low"] < clip["clip_high"]).all(), f"the range of {site} is empty"
+
+
+def check_dropped_statistics(model, scheme):
+    """Statistics that training has computed but not kept are refused."""
+    nnx = pytest.importorskip("flax.nnx", exc_type=ImportError)
+
+    class Normalized(nnx.Module):
+        def __init__(self):
+            for name, array in model.params.items():
+                setattr(self, name, nnx.Param(jnp.asarray(array)))
+            self.norm = nnx.BatchNorm(model.x.shape[-1], rngs=nnx.Rngs(0))
+
+        def __call__(self, x, ids):
+            return self.norm(
+                model({name: getattr(self, name)[...] for name in model.params}, x, ids)
+            )
+
+    with expect_refusals(model, models.POLICIES["w4a8"]):
+        module = gossamer.quantize(Normalized())
+        graph, state = nnx.split(module)
+        jax.eval_shape(lambda state: nnx.merge(graph, state)(model.x, model.ids), state)
+        with pytest.raises(ValueError, match=r"statistics|nothing is quantized"):
+            gossamer.pack_model(module)
+
+
+OTHER_LAWS = [check_other_call, check_start_from_zeros, check_dropped_statistics]
 
 
 def run_mapped(model, scheme, loaded):
@@ -229,7 +323,8 @@ def expect_refusals(model, scheme):
         "found no weights to quantize|nothing is quantized": all(in_float),
         "uses in no matmul": scheme.has_own_rules and any(in_float),
         "kernel of a grouped convolution": scheme.has_own_rules and has_groups,
-        "added to the weight before the matmul": has_adapter and scheme.activation_bits < 32,
+        "added to the weight before the matmul|it has dropout": has_adapter
+        and scheme.activation_bits < 32,
     }
     try:
         yield

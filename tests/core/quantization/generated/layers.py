@@ -2,17 +2,25 @@
 
 To add one, write a function like `gated` and list it in `LAYERS`. It takes a `Draw`, and returns a
 function of the parameters, the activations x [batch, time, width] and the token ids [batch, time].
-The result has the shape of x, and no example may depend on another.
+The result has the shape of x, and no example may depend on another. A layer may do something else
+if `is_other_call`, as with a flag of its own.
 """
 
 import math
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 from jax import lax
 
 VOCABULARY = 128  # the fewest embeddings that are quantized
-NUM_EXPERTS, RANK = 3, 16
+NUM_EXPERTS = 3
+NUM_ROUTED = 24  # experts, whose router is then large enough to be quantized
+OTHER_CALL = np.int16  # the dtype of the ids in a call that training has not traced
+
+
+def is_other_call(ids):
+    return ids.dtype == OTHER_CALL
 
 
 def draw_einsum(draw, formula, **sizes):
@@ -224,6 +232,65 @@ def experts(draw):
     return lambda params, x, ids: route(x, kernels(params), ids)
 
 
+def routed(draw):
+    """Experts in one matrix, and their router. Its gates are continuous, unlike most."""
+    router = draw.add(
+        "router", draw.generator.normal(0, draw.width**-0.5, (draw.width, NUM_ROUTED))
+    )
+    kernels = draw.weight((NUM_ROUTED, draw.width, 8), [1], is_plain=True)
+    (name,), shape = kernels.names, (NUM_ROUTED, draw.width, 8)
+    draw.params[name] = draw.params[name].reshape(-1, 8)
+    kernels.restore, kernels.router = lambda xp, stored: stored.reshape(shape), router
+
+    def layer(params, x, ids):
+        scores = x @ params[router]
+        gates = jax.nn.relu(scores - lax.top_k(scores, 9)[0][..., -1:])
+        outputs = jnp.einsum("btd,edf->btef", x, kernels(params))
+        return resize(jnp.einsum("bte,btef->btf", gates, outputs), x.shape) / 3
+
+    return layer
+
+
+def in_other_units(draw):
+    """One input is large, and has tiny weights or none. Only `low_bits` rescales inputs."""
+    outputs, is_unused = draw.choice("outputs", [6, 7, 32]), draw.choice("unused", [False, True])
+    units = np.ones((4 * draw.width, 1), np.float32)
+    units[5] = 1000 if draw.rotates else 1
+    factors = np.where(is_unused & (units > 1), 0, 1 / units)
+    weight = draw.weight((len(units), outputs), [0], is_plain=True, factors=factors)
+    weight.units = units
+
+    def layer(params, x, ids):
+        features = jnp.concatenate([x, jnp.sin(x), jnp.cos(x), jnp.sin(3 * x)], -1)
+        return resize((features * units.T[None].astype(x.dtype)) @ weight(params), x.shape)
+
+    return layer
+
+
+def causal(draw):
+    """A triangular or banded matrix. Clipping by its moments would lose the sparser outputs."""
+    distances = np.subtract.outer(*2 * [np.arange(draw.width)])
+    is_near = (distances >= 0) & (distances < draw.choice("band", [draw.width, 16]))
+    factors = is_near if draw.rotates else 1.0
+    weight = draw.weight((draw.width, draw.width), [0], is_plain=True, factors=factors)
+    weight.has_structural_zeros = draw.rotates
+    return lambda params, x, ids: x @ weight(params)
+
+
+def row_parallel(draw):
+    weight = draw.weight((draw.width, draw.width), [0], is_plain=True)
+    weight.is_split_by_inputs = True
+
+    def layer(params, x, ids):
+        kernel = weight(params)
+        if len(kernel) == draw.width:
+            return x @ kernel
+        part = lax.dynamic_slice_in_dim(x, lax.axis_index("model") * len(kernel), len(kernel), -1)
+        return lax.psum(part @ kernel, "model")
+
+    return layer
+
+
 def recurrent(draw):
     weight = draw.weight((2 * draw.width, draw.width), [0])
     is_split, is_reversed = (draw.choice(what, [False, True]) for what in ("split", "reverse"))
@@ -246,13 +313,18 @@ def update(x, a, b):
     return x @ a @ b / 2
 
 
-# Each computes x @ (w + a @ b / 2).
+def drop(x):
+    return jnp.where(jax.random.bernoulli(jax.random.key(0), 0.75, x.shape), x / 0.75, 0)
+
+
+# Each computes x @ (w + a @ b / 2), apart from dropout.
 MERGED_ADAPTERS = {
     "beside": lambda x, w, a, b: x @ w + 0.5 * (x @ a @ b),
     "summed": lambda x, w, a, b: x @ (w + a @ b / 2),
     "product_first": lambda x, w, a, b: x @ (a @ b) / 2 + x @ w,
     "einsum": lambda x, w, a, b: x @ w + jnp.einsum("btr,rf->btf", (x / 2) @ a, b),
     "jitted": lambda x, w, a, b: x @ w + jax.jit(update)(x, a, b),
+    "dropout": lambda x, w, a, b: x @ w + update(drop(x), a, b),
 }
 OTHER_ADAPTERS = {
     "checkpoint": lambda x, w, a, b: x @ w + jax.checkpoint(update)(x, a, b),
@@ -261,20 +333,29 @@ OTHER_ADAPTERS = {
     "switched": lambda x, w, a, b: (
         x @ w + lax.cond(x.size > 0, update, lambda x, a, b: 0 * x, x, a, b)
     ),
-    "gains": lambda x, w, a, b: x @ w + (x @ a * jnp.full((1, 1, RANK), 0.5, x.dtype)) @ b,
+    "gains": lambda x, w, a, b: x @ w + (x @ a * jnp.full((1, 1, len(b)), 0.5, x.dtype)) @ b,
 }
 
 
 def adapted(draw):
-    """A dense layer with a LoRA adapter. Its model is quantized with ``lora=True``."""
+    """A dense layer with a LoRA adapter. The other call omits its dropout, or else all of it."""
     forms = MERGED_ADAPTERS | OTHER_ADAPTERS
     form = draw.choice("adapter", [*MERGED_ADAPTERS, *forms])
     weight = draw.weight((draw.width, draw.width), [0], is_plain=True)
-    down = draw.add("down", draw.generator.normal(0, draw.width**-0.5, (draw.width, RANK)))
+    rank = draw.choice("rank", [16, 16, draw.width])
+    down = draw.add("down", draw.generator.normal(0, draw.width**-0.5, (draw.width, rank)))
     # The update has the quiet outputs of the weight.
-    up = draw.add("up", draw.params[weight.names[0]][:RANK] * (draw.width / RANK) ** 0.5)
+    up = draw.add("up", draw.params[weight.names[0]][:rank] * (draw.width / rank) ** 0.5)
     weight.adapter, weight.must_be_merged = (down, up, 0.5), form in MERGED_ADAPTERS
-    return lambda params, x, ids: forms[form](x, weight(params), params[down], params[up])
+    weight.has_dropout, weight.is_summed = form == "dropout", form == "summed"
+
+    def layer(params, x, ids):
+        operands = x, weight(params), params[down], params[up]
+        if not is_other_call(ids):
+            return forms[form](*operands)
+        return forms["beside"](*operands) if weight.has_dropout else x @ weight(params)
+
+    return layer
 
 
 def resize(y, shape):
@@ -286,4 +367,4 @@ def resize(y, shape):
 
 
 LAYERS = [*2 * [dense, embedding, experts, adapted], gated, heads, block_diagonal, reused]
-LAYERS += [attention, convolution, recurrent]
+LAYERS += [attention, convolution, recurrent, routed, in_other_units, causal, row_parallel]

@@ -85,10 +85,12 @@ class Scheme:
     clips_weights: bool = False  # the gradients of large weights are then zero
     clips_inputs: bool = False  # at a percentile, with one scale for all examples
     has_own_rules: bool = False  # it names its weights, and an error tells of any that stay float
+    rotates: bool = False  # it is `low_bits`; other policies without own rules are for runtimes
 
 
 def low_bits(weight_bits, activation_bits):
-    return Scheme(gossamer.low_bits(weight_bits, activation_bits), weight_bits, activation_bits)
+    policy = gossamer.low_bits(weight_bits, activation_bits)
+    return Scheme(policy, weight_bits, activation_bits, rotates=True)
 
 
 def own_rules(of_weights, of_inputs=None, **options):
@@ -156,7 +158,7 @@ def draw_model(draw, scheme):
     dtype = draw.choice("dtype", [*7 * [jnp.float32], jnp.bfloat16])
     layers, params = [], {}
     for number in range(draw.choice("layers", [1, 1, 1, 1, 2])):
-        own = Draw(draw.generator, draw.choices, f"layer{number}_", width)
+        own = Draw(draw.generator, draw.choices, f"layer{number}_", width, scheme.rotates)
         kind = own.choice("layer", LAYERS)
         first_choice = len(draw.choices)
         function = kind(own)
@@ -167,7 +169,7 @@ def draw_model(draw, scheme):
         if around == "ensemble":  # whose shared inputs make the layers' axis one of outputs
             for weight in own.weights:
                 weight.may_stay_float |= kind in (reused, recurrent, embedding)
-                weight.must_be_merged = False
+                weight.must_be_merged, weight.router = False, None
         for name, array in own.params.items():
             params[name] = np.stack([array, -0.8 * array]) if around in AROUND_STACK else array
         layers.append(Layer(function, around, [*own.params], own.weights))

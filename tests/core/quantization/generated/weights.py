@@ -95,6 +95,13 @@ class Weight:
     is_column_table: bool = False  # it is only looked up, and has an embedding in each column
     adapter: tuple[str, str, float] | None = None  # the names of A and B, and the scale
     must_be_merged: bool = False  # its adapter has a form that the guide gives
+    may_keep_adapter: bool = False  # its policy and options merge none
+    is_summed: bool = False  # the layer computes W + A B
+    has_dropout: bool = False  # its adapter does, in the traced call
+    units: np.ndarray | float = 1.0  # [inputs, 1], the typical size of each input
+    has_structural_zeros: bool = False
+    router: str | None = None  # the name of the matrix that chooses among its experts
+    is_split_by_inputs: bool = False  # its layer also takes a shard of it, on the axis "model"
 
     def __call__(self, params):
         return DETOURS[self.detour](self.restore(jnp, *(params[name] for name in self.names)))
@@ -117,8 +124,9 @@ class Weight:
 class Draw:
     """Makes the random choices for one layer, and collects its parameters and weights."""
 
-    def __init__(self, generator, choices, prefix="", width=0):
+    def __init__(self, generator, choices, prefix="", width=0, rotates=False):
         self.generator, self.choices, self.prefix, self.width = generator, choices, prefix, width
+        self.rotates = rotates  # the policy is `low_bits`
         self.params, self.weights = {}, []
 
     def choice(self, what, options):
@@ -139,13 +147,13 @@ class Draw:
         name = self.add("vector", self.generator.normal(0.7, 0.3, length))
         return lambda params: params[name][None, None]
 
-    def weight(self, shape, inputs, *, is_plain=False, may_stay_float=False):
-        """Adds a `Weight`, of which the layer contracts the axes `inputs`."""
+    def weight(self, shape, inputs, *, is_plain=False, may_stay_float=False, factors=1.0):
+        """Adds a `Weight`, of which the layer contracts the axes `inputs`; `factors` scale it."""
         per_output = [1 if axis in inputs else size for axis, size in enumerate(shape)]
         gains = np.ones(per_output)
         gains.ravel()[1::QUIET_SPACING] = QUIET
         fan_in = math.prod(shape[axis] for axis in inputs)
-        values = gains * self.generator.normal(0, fan_in**-0.5, shape)
+        values = factors * gains * self.generator.normal(0, fan_in**-0.5, shape)
 
         storage = plain if is_plain else self.choice("stored", STORAGES)
         axis = 0 if storage is plain else self.choice("axis", range(len(shape)))
