@@ -3,7 +3,7 @@
 A traced function receives only tracers, so the concrete values are read from JAX's frames on the
 Python call stack. If another JAX version has different frames, no values are found. `agreement`
 uses the values to compare the arguments of different processes, and `step_shardings` and
-`mean_model` use their shardings.
+`mean_model` use their shardings. `quantize` looks for zeros in its weights.
 """
 
 from collections.abc import Mapping
@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import jax
+import numpy as np
 from jax.core import Tracer
 
 from ..guards import diagnostics
@@ -18,6 +19,9 @@ from ..replicas import chain_order
 from .paths import Path
 
 _JIT, _TRACING = "jax._src.pjit", "jax._src.interpreters.partial_eval"  # modules of JAX
+_SHARD_MAP = "_shard_map_staging"  # the function of JAX that traces its body
+# `pmap`, `shard_map` and mixed precision apply these to the arguments that they pass on.
+_KEEP_VALUES = ("squeeze", "pvary", "convert_element_type", "stop_gradient")
 
 
 class Given(NamedTuple):
@@ -63,7 +67,31 @@ def find_shardings(arrays: Mapping[Path, Any]) -> dict[Path, jax.NamedSharding]:
     return {path: x for path, x in found.items() if isinstance(x, jax.NamedSharding)}
 
 
-def _list_arguments() -> list[_Argument]:
+@diagnostics.optional({})
+def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
+    """Finds the concrete arrays that some have come from, also through mapping and autodiff.
+
+    A source may have another dtype, and is the whole of which a mapped array is a part.
+    """
+    passed = {id(x.tracer): x.value for x in _list_arguments(with_shard_maps=True)}
+
+    def trace_back(array: Any) -> Any:
+        if not isinstance(array, Tracer):
+            return array
+        if id(array) in passed:
+            return trace_back(passed[id(array)])
+        for field in "primal", "val":  # of the tracers of autodiff, and of `vmap`
+            if isinstance(inner := getattr(array, field, None), jax.Array | np.ndarray):
+                return trace_back(inner)
+        equation = getattr(array, "parent", None)
+        keeps_values = equation is not None and equation.primitive.name in _KEEP_VALUES
+        return trace_back(equation.in_tracers[0]) if equation and keeps_values else None
+
+    sources = {name: trace_back(array) for name, array in arrays.items()}
+    return {name: source for name, source in sources.items() if source is not None}
+
+
+def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
     """Lists the arguments of each ``jax.jit`` that is being traced, the outermost first."""
     arguments: list[_Argument] = []
     passed: list[tuple[Any, Any]] = []  # to the latest `jax.jit`, until their tracers are found
@@ -74,6 +102,8 @@ def _list_arguments() -> list[_Argument]:
             values = list(variables["args_ft"])
             in_shardings = variables.get("in_shardings_flat", [None] * len(values))
             passed = list(zip(values, in_shardings, strict=True))
+        elif with_shard_maps and frame.f_code.co_name == _SHARD_MAP:
+            passed = [(value, None) for value in _copy_locals(frame)["args"]]
         elif module == _TRACING and "in_tracers" in variables:
             tracers = list(variables["in_tracers"])
             if len(tracers) == len(passed):

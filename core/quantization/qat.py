@@ -158,9 +158,10 @@ def quantize(
         keep: a regular expression for the full paths of parameters that stay in float. Routers of
             experts stay in float anyway.
         lora: whether to merge each LoRA adapter into its base weight and quantize the sum, both in
-            training and when saving. By default, only policies for other runtimes, such as `q4_0`,
-            merge them, and a log message names those that cannot be merged; with True, these are
-            errors or warnings. Unmerged adapters are weights like any others, and can be switched.
+            training and when saving. By default, that happens for other runtimes' policies, such as
+            `q4_0`, and where the model itself computes ``W + A @ B``. A log message names adapters
+            that cannot be merged; with True, these are errors or warnings. Unmerged adapters are
+            weights like any others, and can still be switched off after packing.
         sites: a function that maps a weight's path to its activation site, the name by which
             `policy` refers to the layer's input. By default, the last path component is replaced
             with "input". Weights that would then share a site, as with PyTorch's dotted names, get
@@ -299,6 +300,7 @@ class QuantizedFunction:
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
             self.plan.complete(shapes)
+            self.plan.find_zeros(_name_arrays(params), again=True)
             self.plan.examine(_name_arrays(params), again=True)
         merged = self.plan.merge_adapters(_name_arrays(params))
         adapters = self.plan.find_adapters()
@@ -314,7 +316,8 @@ class QuantizedFunction:
             # A call that used more weights may have stored the thresholds under a per-weight name.
             sites = recipe.site, activations.own_site(name), self.sites(name)
             of_inputs = next(filter(None, map(known.get, sites)), {})
-            return Trainable(leaf, known.get(name, {}), of_inputs, recipe.merging(name, adapters))
+            recipe = self.plan.keep_zeros(name, recipe).merging(name, adapters)
+            return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
 
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
@@ -323,7 +326,7 @@ class QuantizedFunction:
     ) -> Traced:
         """Traces a call, and records in the plan how that call quantizes each weight."""
         plan = self.plan
-        plan.note_call()
+        plan.note_call(_name_arrays(params))
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
         if not has_weights(params):

@@ -285,6 +285,7 @@ class Rounding:
                 "`function` gathers its weights from shards, but the optimizer needs the full "
                 f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
             ) from error
+        self._quantized.plan.begin_training()
         warn_of_split_groups(weights)
         leaves = jax.tree.leaves(weights, is_trainable)
         return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]

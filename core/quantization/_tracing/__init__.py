@@ -45,7 +45,8 @@ Deciding:
     constants           tells masks, sines and filters from weights, by their values
     tensor_parallelism  the decision for a whole weight, from that for its shards
     editions            the rules and defaults in which releases differ
-    structure           warns of weights that the rotation spoils
+    zeros               recognizes the zeros that a rotation must not fill
+    structure           warns of other weights that the rotation spoils
     routers             finds the routers of experts, by the flow of data
     closures            warns of weights that are no parameters
 

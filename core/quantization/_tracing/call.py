@@ -205,8 +205,10 @@ class Call:
         return dataclasses.replace(view, floats=None)
 
     def _find_decision(self, key: str) -> Decision | None:
-        is_new = key in self._undecided
-        return self._first_choices.get(key) if is_new else self._parameters[key].decision
+        parameter = self._parameters[key]
+        if key in self._undecided:
+            return parameter.plan.keep_zeros(parameter.name, self._first_choices.get(key))
+        return parameter.decision
 
     def _float_weight(self, key: str, recipe: Recipe) -> FloatWeight:
         adapter, update = self._adapters.get(key), None
@@ -325,7 +327,8 @@ def run_call(
     has_merged_lora = not lora_packed.list_merged_factors(weights).isdisjoint(weights)
     is_eager = eager.is_eager() and not merges_lora and not has_merged_lora
     for plan in plans:
-        plan.note_call()
+        own = (x for x in weights.values() if isinstance(x, Parameter) and x.plan is plan)
+        plan.note_call({x.name: x.value for x in own})
     has_inputs = any(map(is_array, objects.walk(arguments)))
     errors: list[BaseException] = []
 

@@ -14,6 +14,7 @@ from .products import Use
 from .program import Program
 from .survey import Survey
 from .views import View
+from .zeros import has_structural_zeros
 
 Batch = tuple[Any, ...]  # the inputs of a function
 
@@ -100,6 +101,8 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
         name: candidate
         for name, candidate in judged.items()
         if isinstance(candidate, Candidate) and not is_filter(name, survey, kinds.get(name))
+        # Calibration would fill such zeros, even without a rotation.
+        if not (candidate.is_multiplied and has_structural_zeros(leaves[name]))
     }
 
 

@@ -119,9 +119,20 @@ class Edition(enum.IntEnum):
         """Inputs are also rescaled if their weights are zero, or fewer than eight."""
         return self >= Edition.V0_12
 
-    def merges_lora(self, *, is_for_runtime: bool) -> bool:
-        """Whether LoRA adapters are merged by default, in another runtime's format or in ours."""
-        return self == Edition.V0_11 or (self > Edition.V0_11 and is_for_runtime)
+    @property
+    def keeps_structural_zeros(self) -> bool:
+        """A triangular or banded matrix is not rotated."""
+        return self >= Edition.V0_12
+
+    @property
+    def merges_lora(self) -> bool:
+        """LoRA adapters are merged by default, at least in the formats of other runtimes."""
+        return self >= Edition.V0_11
+
+    @property
+    def keeps_lora_branches(self) -> bool:
+        """In our own formats, adapters beside their base layers stay separate by default."""
+        return self >= Edition.V0_12
 
     @property
     def merges_any_adapter(self) -> bool:

@@ -43,6 +43,7 @@ class Branch(NamedTuple):
     up: str
     is_certain: bool
     is_gated: bool  # data scale or mask a term, as for one of several experts; dropout does not
+    is_added_to_weight: bool  # the form is W + A B
 
 
 class _Product:
@@ -168,7 +169,8 @@ class _Finder:
                     gates = base.gates | update.gates
                     is_certain = base.inputs is update.inputs and not gates
                     is_gated = bool(gates - {_RANDOM})
-                    self.branches.add(Branch(names[0], names[1], names[2], is_certain, is_gated))
+                    form = is_certain, is_gated, base.width is None
+                    self.branches.add(Branch(names[0], names[1], names[2], *form))
 
 
 def _of_weight(name: str) -> _Flow:

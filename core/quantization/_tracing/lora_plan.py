@@ -1,10 +1,12 @@
 """What a model does about its LoRA adapters: it merges them, and names those that it cannot merge.
 
-Only another runtime needs one matrix, and merged adapters cannot be switched, so by default only
-such formats merge. Merging needs every call to be traced whole, so it begins with the first call
-that shows an adapter. Adapters are recognized by their form or their names, and may be deployed
-unmerged. So by default an adapter that cannot be merged stays separate, with a log message. With
-`lora=True`, it is an error or a warning.
+Merged adapters cannot be switched, so by default they are merged only where one matrix is needed:
+for another runtime, or in a model that computes W + A B itself, whose W would else stay in float.
+
+Merging needs every call to be traced whole, so it begins with the first call that shows an adapter.
+Adapters are recognized by their form or their names, and may be deployed unmerged. So by default an
+adapter that cannot be merged stays separate, with a log message. With `lora=True`, it is an error
+or a warning.
 """
 
 import re
@@ -12,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ...guards import user_warnings
+from ..formats._runtime_format import RuntimeFormat
 from ..policy import Policy
 from .editions import Edition
 from .lora import Adapter, Adapters, list_factors
@@ -32,8 +35,9 @@ class LoraPlan:
 
     _missed: frozenset[str] = frozenset()  # the base weights that `warn_if_missed` has named
 
-    def __init__(self, policy: Policy, edition: Edition, *, is_required: bool):
-        """With `is_required`, the user has asked for merging, by `lora=True`."""
+    def __init__(self, policy: Policy, edition: Edition, *, is_required: bool, only_sums: bool):
+        """`is_required` stands for `lora=True`; `only_sums` leaves all forms but W + A B alone."""
+        self._only_sums = only_sums
         self.policy, self._edition, self.is_required = policy, edition, is_required
         self.merges = is_required
         self.seen: dict[str, set[Adapter]] = {}  # by base weight
@@ -48,7 +52,7 @@ class LoraPlan:
         """
         if self.merges or len(matrices) < 3:  # a base weight and two factors
             return False
-        self.merges = any(map(_is_likely, find_branches(jaxpr, matrices)))
+        self.merges = any(map(_is_likely, self._find_branches(jaxpr, matrices)))
         return self.merges
 
     def find(
@@ -58,6 +62,8 @@ class LoraPlan:
         adapters = {}
         for key in survey.adapter_search.list_adapted():
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
+            if self._only_sums and not (isinstance(found, Adapter) and found.is_added_to_weight):
+                continue
             name = paths[key]
             is_quantized = self.policy.weight(name) is not None
             if isinstance(found, Adapter):
@@ -93,7 +99,7 @@ class LoraPlan:
         matrices = {position: key for position, key in enumerate(keys) if key in paths}
         factors = {*list_factors(found)}
         missed, is_certain = {}, False
-        for branch in sorted(find_branches(jaxpr, matrices)):
+        for branch in sorted(self._find_branches(jaxpr, matrices)):
             base, down, up = paths[branch.base], paths[branch.down], paths[branch.up]
             is_merged = {branch.down, branch.up} <= factors
             if not is_merged and self.policy.weight(base) and base not in self._missed:
@@ -126,6 +132,10 @@ class LoraPlan:
             if adapter.scale:  # a reference model switches its adapters off by a scale of zero
                 variants.add(adapter._replace(down=paths[adapter.down], up=paths[adapter.up]))
         return merged
+
+    def _find_branches(self, jaxpr: Any, matrices: Mapping[int, str]) -> list[Branch]:
+        branches = find_branches(jaxpr, matrices)
+        return [x for x in branches if x.is_added_to_weight or not self._only_sums]
 
     def _find_obstacle(self, adapter: Adapter, *, is_quantized: bool) -> str | None:
         """Returns the reason why the policy or the edition forbids to merge an adapter, if any."""
@@ -160,6 +170,18 @@ class LoraPlan:
         if not self._has_warned:
             self._has_warned = True
             user_warnings.log(message)
+
+
+def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> LoraPlan | None:
+    """Returns the plan for the argument `lora` of a public function; None if nothing is merged."""
+    if lora is not None:
+        return LoraPlan(policy, edition, is_required=True, only_sums=False) if lora else None
+    is_for_runtime = any(isinstance(x, RuntimeFormat) for _, x in policy.weights)
+    only_sums = edition.keeps_lora_branches and not is_for_runtime
+    # A sum cannot be merged if its inputs are quantized; see `_find_obstacle`.
+    if not edition.merges_lora or (only_sums and any(x for _, x in policy.activations)):
+        return None
+    return LoraPlan(policy, edition, is_required=False, only_sums=only_sums)
 
 
 def _is_likely(branch: Branch) -> bool:

@@ -6,18 +6,20 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 The shards of training overrule those of earlier calls, such as an evaluation on one device.
 """
 
+import dataclasses
 import types
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import jax
 import jax.numpy as jnp
 from jax.interpreters import ad
 
 from ...guards import user_warnings
+from ...mesh_nodes import jit_arguments
 from ...replicas.chain_order import callers
 from ..audit import site_of
-from ..formats._runtime_format import RuntimeFormat
+from ..formats._stepped import Stepped
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
 from ..tensor import FLOAT
@@ -30,12 +32,13 @@ from . import (
     structure,
     tensor_parallelism,
     weights,
+    zeros,
 )
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .lora import Adapter
-from .lora_plan import LoraPlan, choose_for_saving
+from .lora_plan import LoraPlan, choose_for_saving, plan_merging
 from .objects import Opaque
 from .survey import Survey
 from .tensor_parallelism import Shard
@@ -44,6 +47,7 @@ from .trainable import Grid, Recipe, Trainable
 Shape = tuple[int, ...]
 Decision = Recipe | Grid | str  # a string is the reason for staying in float
 Decisions = dict[tuple[str, Shape], Decision]
+AnyDecision = TypeVar("AnyDecision", bound=Decision | None)
 
 CLIP_PREFIXES = "weight_", "input_"
 _SMALL_SHARDS = f"split into shards {candidates.SMALL}"
@@ -82,6 +86,8 @@ class Plan(Opaque):
     merged_factors: Collection[str] = ()  # of a packed model; see `lora_packed`
     _is_training = False  # the current call is being differentiated,
     _has_trained = False  # or any so far
+    _unrotated: frozenset[str] = frozenset()  # see `find_zeros`, which has seen
+    _array_ids: Mapping[str, int] = types.MappingProxyType({})  # these arrays last
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
@@ -141,9 +147,7 @@ class Plan(Opaque):
                 f"`lora` must be True or False, got {lora!r:.80}. This option does not add LoRA "
                 "adapters; it merges the adapters that the model already has."
             )
-        is_for_runtime = any(isinstance(x, RuntimeFormat) for _, x in self.policy.weights)
-        merges = self.edition.merges_lora(is_for_runtime=is_for_runtime) if lora is None else lora
-        self.lora = LoraPlan(self.policy, self.edition, is_required=bool(lora)) if merges else None
+        self.lora = plan_merging(self.policy, self.edition, lora=lora)
 
     @property
     def _lora_argument(self) -> bool | None:
@@ -277,7 +281,7 @@ class Plan(Opaque):
             name: (value, recipe)
             for name, value in params.items()
             if name not in done and constants.is_at_hand(value)
-            if isinstance(recipe := self.find(name, value.shape), Recipe)
+            if isinstance(recipe := self.keep_zeros(name, self.find(name, value.shape)), Recipe)
         }
         self._examined |= {*weights}
         joined = [
@@ -291,10 +295,43 @@ class Plan(Opaque):
         outputs = recipe.layout.matrices[-1]
         return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
 
-    def note_call(self) -> None:
-        """Notes whether the call that is beginning is one of training."""
+    def note_call(self, params: Mapping[str, Any]) -> None:
+        """Notes what a call shows before it begins: whether it trains, and its weights' zeros."""
         self._is_training = _is_differentiating()
-        self._has_trained |= self._is_training
+        self.find_zeros(params, again=self._is_training)
+        if self._is_training:
+            self.begin_training()
+
+    def begin_training(self) -> None:
+        """Makes the decisions final, except for those about shards in later training."""
+        self._has_trained = True
+
+    def find_zeros(self, params: Mapping[str, Any], *, again: bool) -> None:
+        """Exempts weights with structural zeros from the rotation, until training has begun.
+
+        Reading the values takes time, so an array is only read once, unless `again`.
+        """
+        if self._has_trained or not self.edition.keeps_structural_zeros:
+            return
+        rotated = {
+            name: x
+            for name, x in params.items()
+            if isinstance(self.policy.weight(name), Stepped) and candidates.is_large(x)
+        }
+        for name, array in jit_arguments.find_sources(rotated).items() if rotated else ():
+            if constants.is_at_hand(array) and (again or self._array_ids.get(name) != id(array)):
+                self._array_ids = {**self._array_ids, name: id(array)}
+                self._unrotated -= {name}
+                self._unrotated |= {name} if zeros.has_structural_zeros(array) else set()
+
+    def keep_zeros(self, name: str, decision: AnyDecision) -> AnyDecision:
+        """Returns a weight's decision as it is applied: without a rotation, if its zeros need that.
+
+        The plan records decisions without this, since calls on shapes alone cannot know it.
+        """
+        if name in self._unrotated and isinstance(decision, Recipe):
+            return dataclasses.replace(decision, rotates=False)
+        return decision
 
     def note_small(self, name: str, parameter: Any) -> None:
         """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
@@ -432,7 +469,7 @@ class Parameter(NamedTuple):
     @property
     def decision(self) -> Decision | None:
         """What the plan has decided for it."""
-        return self.plan.find(self.name, self.value.shape)
+        return self.plan.keep_zeros(self.name, self.plan.find(self.name, self.value.shape))
 
     def with_rounding(self, rounding: Recipe | Grid) -> Trainable:
         """Returns the weight as one node that can round itself."""
@@ -507,6 +544,7 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
         own = {x.name: x.value for x in parameters.values() if x.plan is plan}
         plan.complete({name: x.shape for name, x in own.items() if plan.covers(name, x)})
+        plan.find_zeros(own, again=True)
         plan.examine(own, again=True)
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
         merged |= {keys[name]: value for name, value in plan.merge_adapters(own).items()}

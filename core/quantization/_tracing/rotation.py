@@ -87,7 +87,10 @@ def find_input_factors(
 
 @functools.partial(
     jax.jit,
-    static_argnames=("quantizer", "layout", "convolution", "balances_inputs", "edition", "packs"),
+    static_argnames=(
+        *("quantizer", "layout", "convolution"),
+        *("balances_inputs", "rotates", "edition", "packs"),
+    ),
 )
 def round_rotated(
     parameter: jax.Array,
@@ -95,6 +98,7 @@ def round_rotated(
     layout: Layout,
     convolution: str,
     balances_inputs: bool,
+    rotates: bool,
     edition: Edition,
     packs: bool = True,
 ) -> Stored:
@@ -104,13 +108,18 @@ def round_rotated(
     """
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
+    rotation = rotation if rotates else 1
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
     # [..., in]. The root makes the Hadamard transform orthonormal.
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
     if balances_inputs:
-        factors = find_input_factors(jax.lax.stop_gradient(matrices), taps, padding, edition)
+        values = jax.lax.stop_gradient(matrices)
+        if not rotates:  # An input with few weights, as at the tip of a triangle, is not tiny.
+            shares = jnp.mean(values != 0, -1, keepdims=True, dtype=values.dtype)
+            values = values * jax.lax.rsqrt(jnp.where(shares > 0, shares, 1))
+        factors = find_input_factors(values, taps, padding, edition)
         # Every device needs all factors, for its activations.
         smoothing = gather_last_axis(smoothing * factors)
 

@@ -3,7 +3,8 @@
 The rotation mixes up to 128 inputs of a weight before it is rounded, so each of them gets the same
 error. That suits dense weights. But zeros become as large as the error.
 
-A checkpoint does not show how it was rounded. So such weights are rounded like others, and named.
+`zeros` exempts the patterns that have a meaning, if it sees them before training. Other weights
+with many zeros are rotated like dense ones, and named.
 """
 
 from collections.abc import Collection, Mapping
@@ -28,7 +29,7 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection
         if not isinstance(recipe.quantizer, Stepped) or not constants.is_at_hand(value):
             continue
         matrices = recipe.layout.arrange(np.asarray(value, np.float32))  # [..., in, out]
-        if _has_pattern_of_zeros(matrices):
+        if recipe.rotates and _has_pattern_of_zeros(matrices):
             with_zeros.append(name)
         elif name in joined and recipe.balances_inputs and _has_uneven_inputs(matrices):
             uneven.append(name)

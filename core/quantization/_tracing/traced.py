@@ -168,7 +168,9 @@ class Traced:
                 self._layouts[name] = self._leaves[name].layout
         chosen = {name: self._choose(name, self._sites[name]) for name in rounded}
         recipes.refuse_missed(plan.policy, chosen)
-        self.recipes = {name: x for name, x in chosen.items() if isinstance(x, Recipe)}
+        self.recipes = {
+            name: plan.keep_zeros(name, x) for name, x in chosen.items() if isinstance(x, Recipe)
+        }
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
         if plan.lora is not None and self.adapters:
             merged = plan.lora.record(self.adapters, self.recipes, {x: x for x in self.types})

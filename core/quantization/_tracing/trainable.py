@@ -56,6 +56,7 @@ class Recipe:
     site: str
     edition: Edition = CURRENT_EDITION
     balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
+    rotates: bool = True  # if its quantizer has steps; see `zeros`
     adapter: MergedAdapter | None = None  # only while a model is packed
 
     def merging(self, name: str, adapters: Adapters) -> "Recipe":
@@ -75,6 +76,7 @@ class Recipe:
                 layout=self.layout,
                 convolution=self.convolution,
                 balances_inputs=self.balances_inputs,
+                rotates=self.rotates,
                 edition=self.edition,
                 packs=for_products,
             )

@@ -121,6 +121,18 @@ def test_an_adapter_of_any_rank_is_merged(name, rank):
     assert_close(gossamer.round_weights(network, params)["w"], served)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "is_merged"), [("beside", False), ("summed", True)])
+def test_our_own_format_merges_only_what_the_model_sums_itself(name, is_merged):
+    network = quantize(FORMS[name], gossamer.low_bits(activation_bits=32))
+    with logs_nothing():
+        outputs = jax.jit(network)(PARAMS, X)
+    small = gossamer.pack_model(network, PARAMS)
+    assert_close(small(X), outputs)
+    assert small.report.bits["w"] == 4
+    assert gossamer.round_weights(small)["b"].any() != is_merged
+
+
 def test_other_models_and_separate_adapters_on_request_are_quiet():
     with logs_nothing():
         jax.eval_shape(quantize(FORMS["beside"], lora=False), PARAMS, X)

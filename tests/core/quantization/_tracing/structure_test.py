@@ -45,7 +45,8 @@ def test_a_frozen_filter_bank_stays_exact():
 
 
 def test_lost_zeros_are_named_once_their_values_are_seen():
-    params, network = {"kernel": np.tril(DENSE)}, gossamer.quantize(dense)
+    pruned = np.where(np.abs(DENSE) > 0.7, DENSE, 0)
+    params, network = {"kernel": pruned}, gossamer.quantize(dense)
     with pytest.warns(UserWarning, match="zeros of kernel"):
         network.init(params, X)
     gossamer.pack_model(network, params)  # not again

@@ -79,7 +79,9 @@ def test_boxes_and_masks_are_restored_and_the_argument_selects_the_rules():
         upgraded = upgrade_checkpoint(as_in_0_5(like, "first"), like)
     assert jax.tree.structure(upgraded) == jax.tree.structure(like)
 
-    expected = gossamer.quantize(Gated(), activation_bits=4, keep=".*(value|gate)").apply(variables, X)
+    expected = gossamer.quantize(Gated(), activation_bits=4, keep=".*(value|gate)").apply(
+        variables, X
+    )
     np.testing.assert_allclose(model.apply(upgraded[0], X), expected, atol=1e-5)  # sums of 32 terms
     today = gossamer.quantize(Gated(), activation_bits=4)
     assert np.abs(today.apply(variables, X) - expected).max() > 0.1
