@@ -130,7 +130,7 @@ def test_a_transducer_without_the_policy_raises():
 
 @pytest.mark.slow
 def test_a_transducer_in_float_raises():
-    transducer, variables, arguments = model(POLICY)
+    transducer, variables, arguments = model(Policy(activations=POLICY.activations))
     with pytest.raises(ValueError, match=r"embedding.*, encoder_1/kernel \(float\)"):
         audit(transducer.apply, variables, *arguments, policy=POLICY, params=variables["params"])
 

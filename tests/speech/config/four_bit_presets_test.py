@@ -12,20 +12,20 @@ from gossamer.core.training import init_state, train_step
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import LearnersConfig
 from gossamer.speech.jobs.transducer import initial_parameters
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import with_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.training import recipe
 
 from ...arrays import draw
 
 CONFIG = CONFIGS["2108.12074-bac"].config
-MODEL = Transducer(CONFIG.model, 46, named_policy(CONFIG.quantize))
+MODEL = with_policy(Transducer(CONFIG.model, 46), CONFIG.quantize)
 
 
 @pytest.mark.slow
 def test_the_shares_of_weights_are_those_of_section_3_2():
     inputs = np.zeros((1, 4, 340), "f"), np.zeros((1, 4), "f"), np.ones((1, 2), int)
-    params = jax.eval_shape(MODEL.init, jax.random.key(0), *inputs)["params"]
+    params = jax.eval_shape(MODEL.copy(policy=None).init, jax.random.key(0), *inputs)["params"]
     sizes = {path: x.size for path, x in named_leaves(params) if not path.startswith("ctc_")}
 
     def percent(*prefixes):

@@ -102,7 +102,7 @@ def test_what_is_no_language_model_is_refused(tmp_path):
         ValueError, match=r"`--optimizer.steps` must be positive, got 0;.*`--model`"
     ):
         language_model.train(still)
-    with pytest.raises(ValueError, match=r"`quantize` must be one of int4_paper.*got 'int5'"):
+    with pytest.raises(ValueError, match=r"one of int4_paper.*got 'int5'"):
         language_model.train(run_config(tmp_path, quantize="int5"))
     assert not list(tmp_path.iterdir())
 

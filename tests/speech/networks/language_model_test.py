@@ -16,7 +16,7 @@ from gossamer.speech.jobs import language_model
 from gossamer.speech.jobs.language_model import TrainedLanguageModel
 from gossamer.speech.networks.calibration import calibrate, draw_variables
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import named_policy, with_policy
 from gossamer.speech.text import Vocabulary
 
 CONFIG = LanguageModelConfig(layers=2, size=12, embedding_size=6, dropout=0.5)
@@ -81,7 +81,7 @@ def test_every_product_is_quantized():
 @pytest.mark.parametrize("name", ["int4_paper", "int8"])
 def test_packed_codes_give_the_bits_of_training(name, tmp_path):
     policy, characters = named_policy(name), Vocabulary.of(["abcdef"])
-    model = LanguageModel(CONFIG, VOCABULARY, policy)
+    model = with_policy(LanguageModel(CONFIG, VOCABULARY), name)
     variables = draw_variables(model, jax.random.key(0), jax.ShapeDtypeStruct((1, 2), jnp.int32))
     params = variables["params"]
     generator = np.random.default_rng(0)
@@ -93,7 +93,7 @@ def test_packed_codes_give_the_bits_of_training(name, tmp_path):
 
     @jax.jit
     def train_forward(variables, labels):  # codes are computed in the program
-        return model.apply(quantize_variables(policy, variables), labels)
+        return model.apply(variables, labels)
 
     deployed = deploy_variables(policy, variables)
     path = tmp_path / "lm.safetensors"
