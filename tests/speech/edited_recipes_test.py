@@ -163,6 +163,20 @@ def test_python_runs_what_numpy_cannot_and_the_command_says_so(quantizer, corpus
             jax.eval_shape(without_class.model.apply, without_class.variables, *INPUTS)
 
 
+@pytest.mark.release
+def test_a_policy_for_any_model_is_traced_saved_and_transcribes(corpus, tmp_path):
+    in_float = speech.Transducer(CONFIG, len(corpus.vocabulary))
+    policy = gossamer.Policy(weights=((".*", RmsClip(bits=4, blocks=CHANNEL)),))
+    model = gossamer.quantize(in_float, policy)
+    variables = jax.jit(model.init)(jax.random.key(0), *INPUTS)
+    rounded = gossamer.round_weights(model, variables)["params"]
+    assert len(np.unique(rounded["encoder_1"]["kernel"][0, :, 0])) <= 15
+
+    speech.save(tmp_path / "mine", model, variables, corpus)
+    loaded = speech.load(tmp_path / "mine", module=in_float, vad=False)
+    assert np.isfinite(loaded.transcribe(f"{PROMPTS}/digits/1.flac").alternatives[0].score)
+
+
 @pytest.mark.slow
 def test_a_saved_language_model_opens_everywhere(corpus, tmp_path):
     config, labels = speech.LanguageModelConfig(2, 8, embedding_size=8), INPUTS[2]

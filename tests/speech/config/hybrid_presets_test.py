@@ -25,7 +25,9 @@ def network(name):
 
 def shapes(name, features):
     inputs = np.zeros((1, 21, features), "f"), np.zeros((1, 21), "f")
-    return jax.eval_shape(network(name).copy(policy=None).init, jax.random.key(0), *inputs)["params"]
+    return jax.eval_shape(network(name).copy(policy=None).init, jax.random.key(0), *inputs)[
+        "params"
+    ]
 
 
 @pytest.mark.parametrize("name", RUNS)
