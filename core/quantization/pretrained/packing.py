@@ -20,6 +20,7 @@ from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import dequantize_tree, is_quantized
 from ..qat import QuantizedNetwork, find_function
 from ..scaled_weights import as_scaled, share_global_scales
+from ..sites import CLIPS
 from . import batch_statistics, packed_layers
 from .network import PretrainedNetwork, describe
 
@@ -213,7 +214,8 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         (2, 32)
     """
     if (of_layers := _pack_layers(model, params, clips)) is not None:
-        return {"params": dequantize_tree(of_layers.params["params"])}
+        variables = {name: x for name, x in of_layers.params.items() if name != CLIPS}
+        return variables | {"params": dequantize_tree(variables["params"])}
     function, params = _gather_weights(model, params, clips)
     _check_has_weights(params)
     warn_of_split_groups(params)
