@@ -136,7 +136,7 @@ def test_every_kind_is_tried():
         for _, member in inspect.getmembers(quantizers, inspect.isclass)
         if issubclass(member, quantizers.Quantizer) and not inspect.isabstract(member)
     }
-    kinds.remove(quantizers.Quantizer)  # the base class, for users' own quantizers
+    kinds -= {quantizers.Quantizer, quantizers._RangeFromData}  # the base classes
     assert {type(factory()) for factory in FACTORIES.values()} == kinds
 
 
