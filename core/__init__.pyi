@@ -9,3 +9,6 @@ from . import onnx_graphs as onnx_graphs
 from . import processes as processes
 from . import quantization as quantization
 from . import training as training
+from .files.text_file import read_text as read_text
+from .models.hub import download as download
+from .models.hub import find_file as find_file

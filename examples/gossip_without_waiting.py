@@ -18,7 +18,6 @@ import optax
 from flax import nnx, serialization
 
 import gossamer
-from gossamer.vision.data import open_data
 
 ROWS = 32
 
@@ -83,7 +82,7 @@ def main():
     # Peers may share a GPU. `join` sees to that, but this script makes arrays before it joins.
     os.environ.setdefault("XLA_PYTHON_CLIENT_PREALLOCATE", "false")
 
-    data = open_data("fashion")
+    data = gossamer.vision.open_data("fashion")
     pixels, labels = read(data.train)
     test = read(data.test)
     model = create_model(nnx.Rngs(0))

@@ -15,8 +15,7 @@ import numpy as np
 from safetensors.numpy import load_file
 from tokenizers import Tokenizer
 
-from gossamer.core.files.text_file import read_text
-from gossamer.core.models import hub
+from gossamer.core import download, find_file, read_text
 
 Tree = dict[str, Any]
 
@@ -44,7 +43,7 @@ def load(model: str) -> tuple[Tree, Tree, Path]:
     is_folder = Path(model).is_dir()
 
     def find(name: str) -> Path:
-        return Path(model, name) if is_folder else hub.download(model, name)
+        return Path(model, name) if is_folder else download(model, name)
 
     def refuse(reason: str) -> NoReturn:
         this_file = Path(__file__).name
@@ -84,7 +83,7 @@ def load(model: str) -> tuple[Tree, Tree, Path]:
 
     # `gguf` looks for the chat template and the special tokens beside the tokenizer.
     for name in () if is_folder else TOKENIZER_SETTINGS:
-        hub.find_file(model, name)
+        find_file(model, name)
     return config, base, find("tokenizer.json")
 
 

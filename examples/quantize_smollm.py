@@ -18,8 +18,7 @@ from safetensors.flax import load_file
 from tokenizers import Tokenizer
 
 import gossamer
-from gossamer.core.files.text_file import read_text
-from gossamer.core.models import hub
+from gossamer.core import download, read_text
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 HEADS, SHARED_HEADS, HEAD, THETA, EPSILON = 9, 3, 64, 100_000.0, 1e-5  # of its config.json
@@ -31,8 +30,8 @@ Cache = list[tuple[jax.Array, jax.Array]]  # keys [batch, heads, 64, time] and v
 
 def load() -> tuple[Params, Tokenizer]:
     """The checkpoint and its tokenizer."""
-    params = load_file(hub.download(NAME, "model.safetensors"))
-    return params, Tokenizer.from_file(str(hub.download(NAME, "tokenizer.json")))
+    params = load_file(download(NAME, "model.safetensors"))
+    return params, Tokenizer.from_file(str(download(NAME, "tokenizer.json")))
 
 
 def apply(params: Params, tokens: jax.Array) -> jax.Array:

@@ -91,7 +91,8 @@ def test_a_hub_model_of_transformers_5_keeps_its_chat_template(example, tmp_path
     def find_file(repository, name, revision=None):
         return Path(shutil.copy(remote / name, cache)) if (remote / name).exists() else None
 
-    monkeypatch.setattr(example.llama.hub, "find_file", find_file)
+    monkeypatch.setattr(example.llama, "download", find_file)
+    monkeypatch.setattr(example.llama, "find_file", find_file)
     config, base, tokenizer = example.llama.load("example/tiny")
     example.write_gguf(tmp_path / "tiny.gguf", base, config, tokenizer)
     fields = gguf.GGUFReader(tmp_path / "tiny.gguf").fields

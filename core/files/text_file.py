@@ -31,7 +31,7 @@ _REMEDY = "save the file as UTF-8 (in spreadsheets `CSV UTF-8`)"
 
 
 def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
-    """Returns the text of a file; one ending in .gz is decompressed.
+    """Returns the text of a file in any form of Unicode; one ending in .gz is decompressed.
 
     Args:
         path: the file.
@@ -39,6 +39,12 @@ def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> 
 
     Raises:
         ValueError: naming the lines, if it is damaged, too large or not Unicode.
+
+    Example:
+        >>> from pathlib import Path
+        >>> _ = Path("notes.txt").write_text("Grüße", encoding="utf-16")
+        >>> gossamer.core.read_text("notes.txt")
+        'Grüße'
     """
     return as_text(path, read_bytes(path), otherwise)
 

@@ -47,6 +47,7 @@ REASONS = {
         physics.spins.scan quantize_pretrained
     """,
     "Host only: they read or write files, texts or pictures.": """
+        core.download core.find_file core.read_text
         core.asynchrony.traces core.gossip.topology_figures core.quantization.StandaloneModel
         core.quantization.load core.quantization.save from_checkpoint language.Explainer
         language.explain language.load language.load_corpus language.predict load_pretrained
