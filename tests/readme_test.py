@@ -63,7 +63,7 @@ def test_there_are_examples():
 
 # These pages train, simulate or quantize a whole model, for ten seconds to two minutes each.
 LONG_RUNNING = "explanation.md", "whisper.md", "speech.md", "excitons.md", "crystals.md"
-LONG_RUNNING += ("hybrid.md",)
+LONG_RUNNING += "hybrid.md", "rnnt.md"
 
 
 def with_tier(page):
