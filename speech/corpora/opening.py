@@ -12,9 +12,11 @@ from ..text import Vocabulary
 from . import corpus, data_sources, learned, manifest_file
 from .corpus import Corpus
 
+SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then heard in training
+
 
 def open_data(
-    source: str | os.PathLike[str] | Mapping[str, Any] = "prompts",
+    source: str | os.PathLike[str] | Mapping[str, Any] | DataConfig = "prompts",
     *,
     sample_rate: int = 8000,
     language: str | None = None,
@@ -32,7 +34,9 @@ def open_data(
             - the path of a manifest with the columns ``audio`` and ``text``. Without a column
               ``split``, a fifth of the speakers is held out. The audio is decoded once, and cached;
             - random-access data sources under the keys "train", "dev" and "test", such as those of
-              ``tfds.data_source``. Integer samples are read as 16-bit audio.
+              ``tfds.data_source``. Integer samples are read as 16-bit audio;
+            - the data options of a run, as the training commands pass them. These replace the
+              other arguments, except `vocabulary`.
         sample_rate: rate in Hz to which all recordings are resampled.
         language: language code of all texts; by default a manifest's column ``language``, or else
             "en", which keeps the letters a to z and spells numerals. Others keep all letters.
@@ -52,6 +56,8 @@ def open_data(
         >>> corpus.dev[0].text, len(corpus.vocabulary)
         ('all circuits are busy now', 29)
     """
+    if isinstance(source, DataConfig):
+        return _read(source, vocabulary)
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
     if language is None and isinstance(source, str | os.PathLike) and source != "prompts":
@@ -62,7 +68,7 @@ def open_data(
         language=language,
         on_error=on_error,
         sample_rate=sample_rate,
-        split_by="speakers",
+        split_by=SPLIT_BY,
         table_rules=CURRENT_RULES,
         whole_recordings=True,
     )
@@ -74,21 +80,34 @@ def open_data(
             "`source` must be a path, or data sources by split, as in {'train': source}; got "
             f"{type(source).__name__}."
         )
-    if source == "prompts":
-        opened = corpus.telephone_prompts(sample_rate=sample_rate)
-        opened = dataclasses.replace(opened, vocabulary=vocabulary or opened.vocabulary)
-    else:
-        opened = corpus.manifest(
-            source,
-            sample_rate=sample_rate,
-            language=language,
-            vocabulary=vocabulary,
-            split_by="speakers",
-            on_error=on_error,
-        )
+    opened = _read(dataclasses.replace(config, corpus=os.fspath(source)), vocabulary)
     config = dataclasses.replace(
         config,
         corpus=private_paths.hide_corpus(os.fspath(source)),
         learned=learned.describe(opened.find_sources()),
     )
     return dataclasses.replace(opened, data_config=config)
+
+
+def _read(config: DataConfig, vocabulary: Vocabulary | None) -> Corpus:
+    """Reads the bundled prompts or a manifest, by the rules in `config`."""
+    if vocabulary is None and config.letters is not None:
+        vocabulary = Vocabulary(tuple(sorted(set(config.letters))))
+    if config.corpus == "prompts":
+        prompts = corpus.telephone_prompts(sample_rate=config.sample_rate)
+        return dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
+    if private_paths.is_hidden(config.corpus):
+        raise ValueError(
+            "outside its run folder, a model does not tell which recordings it was trained on; "
+            "name the run folder, or a list of recordings by `--data`."
+        )
+    return corpus.manifest(
+        config.corpus,
+        sample_rate=config.sample_rate,
+        language=config.language,
+        vocabulary=vocabulary,
+        split_by=config.split_by or SPLIT_BY,
+        rules=config.table_rules,
+        on_error=config.on_error,
+        whole=config.whole_recordings,
+    )

@@ -25,15 +25,15 @@ from ..config.stored_config import upgrade_config
 from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
 from ..corpora.list_formats import Columns
+from ..corpora.opening import SPLIT_BY, open_data
 from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
 from ..scoring.numerals import Reference
-from ..text import Vocabulary, remove_marks
+from ..text import remove_marks
 from . import loader, older_lengths, sides
 from .batch_reading import Encode
 
-SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then heard in training
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
 FASTEST = 1.5  # times a bucket's characters per second; more suggests a wrong text
 SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentences come again
@@ -41,7 +41,7 @@ SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentenc
 
 def load_corpus(config: SpeechConfig) -> Corpus:
     """Opens `data.corpus`, ``prompts`` or a manifest; raises `ValueError` if it cannot be read."""
-    data = _open_corpus(config)
+    data = open_data(config.data)
     return sides.with_moments(data) if config.data.normalization == "side" else data
 
 
@@ -54,29 +54,6 @@ def check_sides(config: SpeechConfig) -> None:
             "`data.normalization` side needs one recording in a row, and no frozen encoder; add "
             "`--data.join-probability 0 --data.spliced 0`, and leave out `--model.trunk`."
         )
-
-
-def _open_corpus(config: SpeechConfig) -> Corpus:
-    letters = config.data.letters
-    vocabulary = None if letters is None else Vocabulary(tuple(sorted(set(letters))))
-    if config.data.corpus == "prompts":
-        prompts = corpus.telephone_prompts()
-        return dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
-    if private_paths.is_hidden(config.data.corpus):
-        raise ValueError(
-            "outside its run folder, a model does not tell which recordings it was trained on; "
-            "name the run folder, or a list of recordings by `--data`."
-        )
-    return corpus.manifest(
-        config.data.corpus,
-        sample_rate=config.data.sample_rate,
-        language=config.data.language,
-        vocabulary=vocabulary,
-        split_by=config.data.split_by or SPLIT_BY,
-        rules=config.data.table_rules,
-        on_error=config.data.on_error,
-        whole=config.data.whole_recordings,
-    )
 
 
 def load_rows(config: SpeechConfig, written: dict[str, Columns] | None = None) -> list[Row]:

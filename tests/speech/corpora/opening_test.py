@@ -6,7 +6,9 @@ import numpy as np
 import pytest
 
 from gossamer import speech
+from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.training import training_data
 
 
 def tone(rate):
@@ -81,3 +83,10 @@ def test_the_rate_and_the_splits_of_data_sources_are_not_guessed():
         speech.open_data({"train": [GOOD]})
     with pytest.raises(ValueError, match="rename the splits"):
         speech.open_data({"train_clean100": [GOOD]}, source_rate=8000)
+
+
+def test_the_commands_read_what_a_script_reads():
+    config = SpeechConfig(data=DataConfig(sample_rate=16000))
+    of_run, of_script = training_data.load_corpus(config), speech.open_data(sample_rate=16000)
+    assert of_run.dev[0].sample_rate == 16000
+    np.testing.assert_array_equal(of_run.dev[0].waveform, of_script.dev[0].waveform)
