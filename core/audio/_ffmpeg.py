@@ -13,7 +13,7 @@ from typing import BinaryIO
 import numpy as np
 
 from ..guards import extras, limits, paths, texts, user_warnings
-from . import _packets, _timeline
+from . import _packets, _timeline, lost_sound
 from .blocks import MOST_FRAMES, AudioError, Part, check_rate
 from .file_bytes import Spliced
 from .streams import Labels
@@ -102,7 +102,7 @@ class Media:
             frames = _packets.decode(container, stream, self._splice(), faults, clock.watch)
             yield from _timeline.render(self._stamp(frames, clock), like, size)
         if faults:
-            user_warnings.warn(f"{self._path}: is damaged or cut off: {faults[0]}.")
+            lost_sound.report(self._path, f"is damaged or cut off: {faults[0]}")
 
     def _stamp(
         self, frames: Iterable[av.AudioFrame], clock: _timeline.Clock

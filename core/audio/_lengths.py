@@ -13,6 +13,10 @@ with extras.needed("speech"):
     import soundfile
 
 UNKNOWN = (1 << 32) - (1 << 16)  # a declared length of at least this many bytes means unknown
+# What programs declare when they write to a pipe: sox and espeak 0x7FFFF000, arecord 0x80000000,
+# and sox for AIFF 0x7F000000 and its header.
+_PLACEHOLDERS = range(0x7F000000, 0x80000000 + (1 << 16))
+_MISCOUNTED = 128  # bytes or samples; some writers count their header as sound
 # How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.
 _CORRECTED = re.compile(r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M)
 _CHUNK_NAME = re.compile(rb"[A-Za-z0-9_ ]{4}")
@@ -95,4 +99,6 @@ def describe_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile
         promised, present = map(int, corrected.groups())
     else:
         _, promised, present = find_wave_data(source)
-    return f"after {100 * present // promised}%" if present < promised < UNKNOWN else None
+    is_declared = promised < UNKNOWN and promised not in _PLACEHOLDERS
+    is_cut = is_declared and present < promised - _MISCOUNTED
+    return f"after {100 * present // promised}%" if is_cut else None

@@ -1,8 +1,9 @@
 """Open recordings, which are read in blocks: those of libsndfile, and those made of parts."""
 
+import collections
 import dataclasses
 import pathlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -90,12 +91,65 @@ class Joined:
                 yield block
 
 
-OpenRecording = soundfile.SoundFile | Joined
+class Window:
+    """A recording that is decoded once, and read from places that never move back.
+
+    It keeps the blocks from the latest place on, so that what is read may overlap. Its attributes
+    have the names and meanings that `soundfile.SoundFile` gives them.
+    """
+
+    def __init__(self, file: "OpenRecording"):
+        self.samplerate: int = file.samplerate
+        self.channels: int = file.channels
+        self.frames: int = file.frames
+        self.format: str = file.format
+        self.subtype: str = file.subtype
+        self._blocks = read_blocks(file, 0, None)
+        self._kept: collections.deque[np.ndarray] = collections.deque()
+        self._start = self._end = 0  # the frames of the kept blocks
+        self._error: Exception | None = None  # which ended the decoding
+
+    def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
+        """Yields blocks ``[frames, channels]`` from frame `first` on; they have their own size."""
+        while self._kept or self._decode():
+            if self._start + len(self._kept[0]) > first:
+                break
+            self._start += len(self._kept.popleft())
+        number = 0
+        while number < len(self._kept) or self._decode():
+            yield self._kept[number][0 if number else first - self._start :]
+            number += 1
+        if self._error is not None:
+            raise self._error
+
+    def ends_by(self, frame: int) -> bool:
+        """Tells whether the recording has at most so many frames; it is decoded that far."""
+        while self._end <= frame and self._decode():
+            pass
+        return self._end <= frame
+
+    def close(self) -> None:
+        """Ends the decoding."""
+        self._blocks.close()
+
+    def _decode(self) -> bool:
+        """Keeps one more block, if there is one."""
+        try:
+            block = next(self._blocks, None)
+        except (AudioError, soundfile.LibsndfileError) as error:
+            block, self._error = None, error
+        if block is not None:
+            self._kept.append(block)
+            self._end += len(block)
+        return block is not None
+
+
+OpenRecording = soundfile.SoundFile | Joined | Window
 
 
 def read_blocks(
     file: OpenRecording, first: int, last: int | None, size: int = BLOCK
-) -> Iterator[np.ndarray]:
+) -> Generator[np.ndarray, None, None]:
     """Reads a range of frames in blocks, without trusting the header's length.
 
     Args:
@@ -107,7 +161,7 @@ def read_blocks(
     Yields:
         ``[frames, channels]`` float32; fewer frames if the recording ends early.
     """
-    if isinstance(file, Joined):
+    if isinstance(file, Joined | Window):
         position = first
         for block in file.read_from(first, size):
             yield block if last is None else block[: last - position]

@@ -21,7 +21,7 @@ import numpy as np
 
 from ..guards import extras, user_warnings
 from ..guards.paths import as_bytes
-from . import _lengths, joined_files, mp3, ogg_chains, sphere, streams
+from . import _lengths, joined_files, lost_sound, mp3, ogg_chains, sphere, streams
 from .blocks import (
     MOST_FRAMES,
     AudioError,
@@ -180,7 +180,10 @@ def _open_mp3(path: pathlib.Path, source: BinaryIO) -> Joined | None:
     layout = mp3.find_layout(path)
     if not layout.streams:
         return None
-    _warn(path, mp3.describe_damage(layout))
+    if stray := mp3.describe_stray_bytes(layout):
+        _warn(path, stray)
+    elif cut := mp3.describe_cut(layout):
+        lost_sound.report(path, cut)
     parts = [mp3.as_part(source, stream) for stream in layout.streams]
     return Joined(path, parts, "MP3", "MPEG_LAYER_III")
 
@@ -189,8 +192,7 @@ def _mend(
     path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile, stack: contextlib.ExitStack
 ) -> soundfile.SoundFile:
     """Opens a file anew if its header has no length, or it cannot seek; warns if it is cut off."""
-    if cut := _lengths.describe_cut(path, source, file):
-        _warn(path, f"is cut off {cut}")
+    _report_cut(path, source, file)
     if file.frames == 0:
         whole_span = range(path.stat().st_size)
         return stack.enter_context(_open_span(source, whole_span))
@@ -242,7 +244,7 @@ def _open_parts(
     if not parts:
         raise errors[1]
     if errors:
-        _warn(
+        lost_sound.report(
             path,
             f"of its {len(spans)} joined files, {len(errors)} are damaged and left out, "
             f"from number {min(errors)} on",
@@ -258,8 +260,8 @@ def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
             yield from read_blocks(file, first, None, size)
 
     with _open_span(source, span) as file:
-        if file.format == "OGG" and (cut := _lengths.describe_cut(path, source, file)):
-            _warn(path, f"is cut off {cut}")
+        if file.format == "OGG":
+            _report_cut(path, source, file)
         return Part(file.samplerate, file.channels, file.frames, read)
 
 
@@ -271,6 +273,16 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
         return file
     file.close()
     return Sequential(Spliced(source, pieces))
+
+
+def _report_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> None:
+    if not (cut := _lengths.describe_cut(path, source, file)):
+        return
+    if file.format == "OGG" and ogg_chains.ends_with_page(source):
+        # Some recorders never mark their last page, so the sound may be whole.
+        _warn(path, f"is cut off {cut}")
+    else:
+        lost_sound.report(path, f"is cut off {cut}")
 
 
 def _warn(path: pathlib.Path, fault: str | None) -> None:

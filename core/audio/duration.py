@@ -4,7 +4,7 @@ import pathlib
 
 from ..guards import extras
 from ..guards.paths import as_bytes
-from . import containers, mp3
+from . import _lengths, containers, mp3
 from .blocks import MOST_FRAMES, AudioError
 
 with extras.needed("speech"):
@@ -26,3 +26,17 @@ def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | 
     except (soundfile.LibsndfileError, TypeError):  # the latter for a name in .raw
         headers = containers.read_headers(path, is_upload=is_upload)
         return sum(header.seconds or 0 for header in headers) or None
+
+
+def find_sure_seconds(path: pathlib.Path) -> float | None:
+    """Reads the duration of a file that is plainly whole; None if only decoding could tell."""
+    if not path.is_file() or containers.may_end_early(path) or containers.needs_ffmpeg(path):
+        return None
+    try:
+        with path.open("rb") as source, soundfile.SoundFile(as_bytes(path)) as file:
+            is_whole = 0 < file.frames < MOST_FRAMES and not _lengths.describe_cut(
+                path, source, file
+            )
+            return file.frames / file.samplerate if is_whole else None
+    except (OSError, ValueError, soundfile.LibsndfileError, TypeError):  # see `estimate_seconds`
+        return None

@@ -103,10 +103,15 @@ def find_layout(path: pathlib.Path) -> Layout:
     return layout
 
 
-def describe_damage(layout: Layout) -> str | None:
-    """Describes what is missing of a file, if anything."""
+def describe_stray_bytes(layout: Layout) -> str | None:
+    """Describes the bytes of a file that are neither frames nor tags, if they are many."""
     if layout.stray_bytes > MAX_STRAY_BYTES:
         return f"is damaged: {layout.stray_bytes:,} of its bytes are no MP3, and are left out"
+    return None
+
+
+def describe_cut(layout: Layout) -> str | None:
+    """Describes where a file is truncated; None if it has all the frames that it declares."""
     present = sum(len(stream.starts) for stream in layout.streams)
     missing = [stream.declared - len(stream.starts) for stream in layout.streams]
     lost = sum(count for count in missing if count > _COUNT_TOLERANCE)

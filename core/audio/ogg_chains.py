@@ -14,6 +14,7 @@ from typing import Any, BinaryIO
 
 MARK = b"OggS"  # begins each page
 _HEADER_BYTES = 27  # of a page; the last one counts the lengths that follow it
+_MAX_PAGE_BYTES = _HEADER_BYTES + 255 + 255 * 255
 _FLAGS, _IS_FIRST = 5, 0x02  # the place of a page's flags, and that of a stream's first page
 _FIRST_PAGE = MARK + bytes([0, _IS_FIRST]) + bytes(8)  # version, flags, and the position 0
 _AUDIO_CODECS = (b"\x01vorbis", b"OpusHead", b"\x7fFLAC", b"Speex   ")  # begin a stream's data
@@ -26,9 +27,7 @@ def find_starts(content: mmap.mmap) -> list[int]:
         # Streams that play together, such as picture and sound, put all their first pages in front.
         if found.start() != end:
             starts.append(found.start())
-        table = found.start() + _HEADER_BYTES
-        lengths = content[table : table + int.from_bytes(content[table - 1 : table])]
-        end = table + len(lengths) + sum(lengths)
+        end = _find_page_end(content, found.start())
     return starts
 
 
@@ -41,6 +40,20 @@ def count_audio_streams(file: BinaryIO) -> int:
         data_start = _HEADER_BYTES + page[_HEADER_BYTES - 1]
         count += page.startswith(_AUDIO_CODECS, data_start)
     return count
+
+
+def ends_with_page(file: BinaryIO) -> bool:
+    """Tells whether the last bytes of a file complete a page."""
+    file.seek(max(0, file.seek(0, io.SEEK_END) - _MAX_PAGE_BYTES))
+    tail = file.read()
+    starts = (found.start() for found in re.finditer(MARK, tail))
+    return any(_find_page_end(tail, start) == len(tail) for start in starts)
+
+
+def _find_page_end(content: bytes | mmap.mmap, start: int) -> int:
+    table = start + _HEADER_BYTES
+    count = int.from_bytes(content[table - 1 : table])
+    return table + count + sum(content[table : table + count])
 
 
 def split(file: BinaryIO, head: bytes = b"") -> Iterator[BinaryIO]:

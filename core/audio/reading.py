@@ -22,7 +22,7 @@ with extras.needed("speech"):
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]
 # Times are printed to the millisecond, so an end may pass the last sample by half of one.
-_TIME_ROUNDING = 0.001  # s
+TIME_ROUNDING = 0.001  # s
 _MAX_CHANNELS = 32  # an array with more is probably [channels, samples]
 
 
@@ -68,14 +68,27 @@ def read(
         raise ValueError(f"`sample_rate` must be positive, got {sample_rate}.")
     path = pathlib.Path(path)
     with open_audio(path, audio_stream=audio_stream, whole=whole) as file:
-        first, last = _find_range(path, file, start, end, max_seconds)
-        chosen = _choose_channel(path, file.channels, channel)
-        blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
-        samples = np.concatenate([block[:, 0] for block in blocks])
+        return read_part(path, file, sample_rate, start, end, channel, max_seconds)
+
+
+def read_part(
+    path: pathlib.Path,
+    file: OpenRecording,
+    sample_rate: int,
+    start: float | None,
+    end: float | None,
+    channel: int | None,
+    max_seconds: float,
+) -> np.ndarray:
+    """Reads a part of an open recording; `read` describes the arguments and the result."""
+    first, last = _find_range(path, file, start, end, max_seconds)
+    chosen = _choose_channel(path, file.channels, channel)
+    blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
+    samples = np.concatenate([block[:, 0] for block in blocks])
     # What FFmpeg decodes has no known length before it is read. Resampling rounds it by a sample.
     seconds = (start or 0) + (len(samples) + 1) / sample_rate
-    if file.format == FFMPEG and end is not None and end > seconds + _TIME_ROUNDING:
-        raise _cannot_cut(path, start, end, seconds)
+    if file.format == FFMPEG and end is not None and end > seconds + TIME_ROUNDING:
+        raise cannot_cut(path, start, end, seconds)
     if len(samples) > max_seconds * sample_rate + 1:
         raise _too_long(path, f"more than {max_seconds:g}", max_seconds)
     return samples
@@ -229,17 +242,18 @@ def _find_range(
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:
         last = first + math.floor((max_seconds + 1) * file.samplerate)
-    is_past = is_known and end is not None and end > seconds + _TIME_ROUNDING
+    is_past = is_known and end is not None and end > seconds + TIME_ROUNDING
     if first < 0 or (last is not None and last <= first) or is_past:
-        raise _cannot_cut(path, start, end, seconds)
+        raise cannot_cut(path, start, end, seconds)
     if is_known and last is not None and last - first > max_seconds * file.samplerate:
         raise _too_long(path, f"{(last - first) / file.samplerate:.0f}", max_seconds)
     return first, last
 
 
-def _cannot_cut(
+def cannot_cut(
     path: pathlib.Path, start: float | None, end: float | None, seconds: float
 ) -> AudioError:
+    """Returns the error for a part that does not lie within a recording of `seconds`."""
     return AudioError(
         f"{path}: cannot cut from {start or 0} s to {seconds if end is None else end} s "
         f"out of {seconds:.3f} s; `start` and `end` must satisfy 0 <= start < end <= duration."
@@ -249,7 +263,7 @@ def _cannot_cut(
 def _too_long(path: pathlib.Path, seconds: str, max_seconds: float) -> AudioError:
     return AudioError(
         f"{path}: {seconds} s exceed the limit of {max_seconds:g} s; cut it with `start` and "
-        "`end`, or raise `max_seconds`."
+        "`end`, or leave it out."
     )
 
 

@@ -2,16 +2,19 @@
 
 import collections
 import concurrent.futures
+import contextlib
 import hashlib
+import itertools
 import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from ...core.audio import segments
+from ...core.audio.reading import MAX_SECONDS, AudioError
 from ...core.guards import extras, resources
 from ...core.guards.paths import as_bytes
-from .. import audio
 from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row
 
@@ -62,18 +65,23 @@ def check(path: str | os.PathLike[str], *, language: str | None = None) -> Check
         speakers=speakers,
     )
     kept, seconds, first = [], [], {}
+    by_path = collections.defaultdict(list)
+    for row in rows:
+        by_path[row.path].append(row)
     # Python's default formula, which by itself would count all cores of the host.
     num_threads = min(32, resources.count_cores() + 4)
     with concurrent.futures.ThreadPoolExecutor(num_threads) as pool:
-        for row, sound in zip(rows, pool.map(_listen, rows), strict=True):
-            row_faults = [sound.fault] if sound.fault else []
-            if sound.digest:
-                kept.append(row)
-                seconds.append(sound.seconds)
-                row_faults += _judge_speed(len(row.text), sound.seconds)
-                if (other := first.setdefault(sound.digest, row)) is not row:
-                    row_faults.append(f"sounds exactly like {other.source.rpartition(', ')[2]}")
-            faults += [f"{row.source}: {fault}" for fault in row_faults]
+        sounds = dict(itertools.chain.from_iterable(pool.map(_listen, by_path.values())))
+    for row in rows:
+        sound = sounds[row.name]
+        row_faults = [sound.fault] if sound.fault else []
+        if sound.digest:
+            kept.append(row)
+            seconds.append(sound.seconds)
+            row_faults += _judge_speed(len(row.text), sound.seconds)
+            if (other := first.setdefault(sound.digest, row)) is not row:
+                row_faults.append(f"sounds exactly like {other.source.rpartition(', ')[2]}")
+        faults += [f"{row.source}: {fault}" for fault in row_faults]
     return Check(kept, np.array(seconds), speakers, len(unsplit) < len(rows), faults)
 
 
@@ -111,18 +119,22 @@ def _range(name: str, values: np.ndarray) -> str:
     return f"{name:<20}{least:>8.1f}{median:>8.1f}{most:>8.1f}"
 
 
-def _listen(row: Row) -> Sound:
-    """Reads a recording at its own rate, and notes whether it is unreadable, silent or clipped."""
-    try:
-        try:
-            sample_rate = soundfile.info(as_bytes(row.path)).samplerate
-        except (soundfile.LibsndfileError, TypeError):  # `audio` may still decode it
-            sample_rate = 16000
-        samples = audio.read(
-            row.path, sample_rate, start=row.start, end=row.end, channel=row.channel
-        )
-    except audio.AudioError as error:
-        return Sound(0.0, str(error).removesuffix("."), b"")
+def _listen(rows: Sequence[Row]) -> list[tuple[str, Sound]]:
+    """Reads the rows of one file at its own rate; returns the name and the sound of each."""
+    path, sample_rate = rows[0].path, 16000
+    with contextlib.suppress(soundfile.LibsndfileError, TypeError):  # FFmpeg may still decode it
+        sample_rate = soundfile.info(as_bytes(path)).samplerate
+    wanted = [segments.Segment(row.start, row.end, row.channel) for row in rows]
+    found = segments.read(
+        path, wanted, sample_rate, max_seconds=MAX_SECONDS, whole=True, checks_end=True
+    )
+    return [(rows[index].name, _judge_sound(samples, sample_rate)) for index, samples in found]
+
+
+def _judge_sound(samples: np.ndarray | AudioError, sample_rate: int) -> Sound:
+    """Notes whether a row's audio is unreadable, silent or clipped."""
+    if isinstance(samples, AudioError):
+        return Sound(0.0, str(samples).removesuffix("."), b"")
     loudest = float(np.abs(samples).max())
     fault = ""
     if loudest < SILENT:

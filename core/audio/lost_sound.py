@@ -1,0 +1,32 @@
+"""Reports that some of a recording's sound is missing from its file, as when it is cut off.
+
+Whoever transcribes the file gets a warning, and the sound that is left. Whoever pairs it with a
+transcript collects the reports instead, since the text may have words that the sound has lost.
+"""
+
+import contextlib
+import contextvars
+import pathlib
+from collections.abc import Iterator
+
+from ..guards import user_warnings
+
+_reports: contextvars.ContextVar[list[str] | None] = contextvars.ContextVar("lost", default=None)
+
+
+def report(path: pathlib.Path, fault: str) -> None:
+    """Warns of a fault, such as "is cut off after 40%", unless this thread is within `collect`."""
+    if (reports := _reports.get()) is None:
+        user_warnings.warn(f"{path}: {fault}.")
+    else:
+        reports.append(f"{path}: {fault}")
+
+
+@contextlib.contextmanager
+def collect(reports: list[str]) -> Iterator[None]:
+    """Appends the reports of a block to a list, in place of warnings."""
+    token = _reports.set(reports)
+    try:
+        yield
+    finally:
+        _reports.reset(token)
