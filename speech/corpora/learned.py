@@ -11,10 +11,13 @@ A record is a JSON list with one `_Training` for each run, the earliest first. A
 stands for a model that has none.
 """
 
+import bisect
 import collections
 import contextlib
 import dataclasses
+import functools
 import hashlib
+import itertools
 import json
 import math
 from collections.abc import Mapping, Sequence
@@ -31,7 +34,7 @@ _UNLOCKING = 256  # recordings unlock the key, at most; a copy of the key for ea
 _CACHE = "fingerprints.json"  # in the folder of the prepared recordings
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Source:
     """Where the audio of a row comes from."""
 
@@ -44,7 +47,7 @@ class Source:
     @property
     def recording(self) -> str:
         """What stands for the recording in a record."""
-        return _hash("recording", self.fingerprint)
+        return _name_recording(self.fingerprint)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -99,16 +102,16 @@ def describe(sources: Sequence[Source]) -> str:
             recordings[parts[0].split].append(recording)
         else:
             segments[recording] = [
-                (part.start, None if part.end == math.inf else part.end, part.split)
+                (_round_time(part.start) or 0.0, _round_time(part.end), part.split)
                 for part in parts
             ]
 
     key = _hash("key", *(parts[0].fingerprint for parts in by_recording.values()))
     unlocking = list(by_recording.items())[:_UNLOCKING]
     locked_keys = {name: _toggle_lock(key, parts[0].fingerprint) for name, parts in unlocking}
-    named = [source for source in sources if source.speaker]
-    trained = {_hash(key, source.speaker) for source in named if source.split == "train"}
-    held_out = {_hash(key, source.speaker) for source in named if source.split != "train"}
+    named = {(source.speaker, source.split) for source in sources if source.speaker}
+    trained = {_hash(key, speaker) for speaker, split in named if split == "train"}
+    held_out = {_hash(key, speaker) for speaker, split in named if split != "train"}
     run = _Training(
         recordings, segments, locked_keys, sorted(trained - held_out), sorted(trained & held_out)
     )
@@ -159,13 +162,17 @@ def _find_earlier_splits(
 ) -> list[str | None]:
     """Finds the split that each row's audio had in a run; None for audio that is new to it."""
     whole = {name: split for split, names in run.recordings.items() for name in names}
+    timelines = {
+        recording: {split: _Timeline([x[:2] for x in parts if x[2] == split]) for split in SPLITS}
+        for recording, parts in run.segments.items()
+    }
 
     def find(source: Source) -> str | None:
         recording = source.recording
         if recording in whole:
             return whole[recording]
-        segments = run.segments.get(recording, ())
-        found = {split for start, end, split in segments if _is_same_speech(source, start, end)}
+        by_split = timelines.get(recording, {})
+        found = {split for split, timeline in by_split.items() if timeline.holds(source)}
         if has_splits and source.split == "dev" and "dev" in found:
             return "dev"  # its user chose to validate on training audio, as to check overfitting
         return next((split for split in ("train", "dev", "test") if split in found), None)
@@ -173,9 +180,25 @@ def _find_earlier_splits(
     return [find(source) for source in sources]
 
 
-def _is_same_speech(source: Source, start: float, end: float | None) -> bool:
+class _Timeline:
+    """Segments of one recording, ordered so that a row is compared only with its neighbors."""
+
+    def __init__(self, segments: Sequence[tuple[float, float | None]]):
+        self._segments = sorted(
+            (start, math.inf if end is None else end) for start, end in segments
+        )
+        self._starts = [start for start, _ in self._segments]
+        self._latest_ends = list(itertools.accumulate((end for _, end in self._segments), max))
+
+    def holds(self, source: Source) -> bool:
+        """Whether one of the segments has the speech of a row."""
+        first = bisect.bisect_left(self._latest_ends, source.start)
+        last = bisect.bisect_right(self._starts, source.end)
+        return any(_is_same_speech(source, *self._segments[i]) for i in range(first, last))
+
+
+def _is_same_speech(source: Source, start: float, end: float) -> bool:
     """Whether two segments share half of the shorter one; neighbors often overlap a little."""
-    end = math.inf if end is None else end
     overlap = min(source.end, end) - max(source.start, start)
     return overlap >= min(source.end - source.start, end - start) / 2
 
@@ -191,7 +214,7 @@ def _find_speakers(
     unlocking = next((source for source in sources if source.recording in run.locked_keys), None)
     if unlocking is not None:  # then names count too, whichever of their rows are left
         key = _toggle_lock(run.locked_keys[unlocking.recording], unlocking.fingerprint)
-        names = {_hash(key, source.speaker): source.speaker for source in sources}
+        names = {_hash(key, speaker): speaker for speaker in {x.speaker for x in sources}}
         trained |= {names[digest] for digest in run.trained_speakers if digest in names}
         shared = {names[digest] for digest in run.shared_speakers if digest in names}
     return trained - {""}, shared
@@ -219,6 +242,16 @@ def _digest_file(path: Path) -> str:
     return hashlib.sha256(b"%d " % path.stat().st_size + head).hexdigest() if head else ""
 
 
+def _round_time(seconds: float) -> float | None:
+    """Shortens a time for the record, as 0.30000000000000004 to 0.3; JSON has no infinity."""
+    return None if seconds == math.inf else round(seconds, 3)
+
+
+@functools.lru_cache(maxsize=1024)  # the segments of a file ask again and again
+def _name_recording(fingerprint: str) -> str:
+    return _hash("recording", fingerprint)
+
+
 def _hash(*parts: str) -> str:
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:_DIGITS]
 
@@ -239,4 +272,4 @@ def _read(record: str) -> list[_Training]:
 
 
 def _write(runs: Sequence[_Training]) -> str:
-    return json.dumps(cattrs.unstructure(runs), separators=(",", ":")) if runs else ""
+    return json.dumps([*map(vars, runs)], separators=(",", ":")) if runs else ""

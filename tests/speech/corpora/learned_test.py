@@ -111,3 +111,14 @@ def test_a_record_tells_no_name_not_even_to_who_guesses_it(first, tmp_path):
     # The same names and paths with other recordings have no hash in common.
     hashes = [{part for part in text.split('"') if part.isalnum()} for text in (record, other)]
     assert not [part for part in hashes[0] & hashes[1] if len(part) > len("recordings")]
+
+
+def test_a_segment_is_compared_only_with_its_neighbors(monkeypatch):
+    splits = ["train", "dev", "train", "test"] * 250
+    sources = [learned.Source("a/0", n / 10, n / 10 + 0.1, "", x) for n, x in enumerate(splits)]
+    calls, original = [], learned._is_same_speech
+    monkeypatch.setattr(learned, "_is_same_speech", lambda *x: calls.append(1) or original(*x))
+    record = learned.describe(sources)
+    assert learned.assign_splits(record, sources[::-1], has_splits=False) == splits[::-1]
+    assert len(calls) <= 3 * len(sources)
+    assert len(record) < 22 * len(sources)
