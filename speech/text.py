@@ -8,6 +8,7 @@ labels; 0 is the transducer's blank.
 """
 
 import dataclasses
+import functools
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
@@ -118,9 +119,15 @@ class Vocabulary:
         """Number of labels, the blank included."""
         return len(self.characters) + 1
 
+    @functools.cached_property
+    def _known(self) -> frozenset[str]:
+        """The characters as a set, made once: a loader checks millions of texts."""
+        return frozenset(self.characters)
+
     def unknown(self, text: str) -> str:
         """The characters of ``text`` that have no label, sorted and distinct."""
-        return "".join(sorted(set(text) - set(self.characters)))
+        known = self._known
+        return "" if known.issuperset(text) else "".join(sorted(set(text) - known))
 
     def encode(self, text: str) -> np.ndarray:
         """Maps normalized text to ``[len(text)]`` int32 labels in ``1..len(self) - 1``.

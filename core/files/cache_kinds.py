@@ -35,6 +35,7 @@ PROGRAMS = Kind(
 )
 DIGESTS = Kind("checksums of models' files", ("digests",), _DIGEST)
 GRAPHS = Kind("decoding graphs", ("graphs",), rf"{_DIGEST}\.safetensors")
+SOURCES = Kind("texts and lengths of data sources", ("sources",), rf"{_DIGEST}\.json")
 INDEXES = Kind(
     "index of training texts",
     (f"indexes/index-{_GLOB_16}-{_GLOB_16}",),
@@ -60,6 +61,7 @@ PREPARED = Kind(
     ("*", "texts/*"),
     # tensorflow-datasets writes VERSION or CONFIG/VERSION, and a draft beside VERSION.
     rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json"
-    r"|\d+\.\d+\.\d+/(side-moments\.npy|fingerprints\.json)",  # added to prepared recordings
+    # These are added to prepared recordings.
+    rf"|\d+\.\d+\.\d+/(side-moments\.npy|(fingerprints|(opened|rows)-{_DIGEST})\.json)",
 )
-KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED
+KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, SOURCES, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED

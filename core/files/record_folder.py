@@ -85,6 +85,12 @@ def store(name: str, generate: Generate, data_dir: str | os.PathLike[str]) -> Re
         with data_folder.preparing(folder.parent):
             if not folder.exists():  # the process that held the lock may have written it
                 _write_atomically(folder, generate)
+    return read(folder)
+
+
+def read(folder: Path) -> RecordFolder:
+    """Opens a folder ``NAME/VERSION`` that `store` has written."""
+    folder = folder.absolute()
     permissions.close_to_others(folder.parent)  # Older releases left it open.
     with _reporting_damage(folder):
         splits = json.loads((folder / _INFO).read_bytes())["splits"]

@@ -110,6 +110,19 @@ class TableRules(enum.IntEnum):
         """
         return self >= TableRules.V0_12
 
+    @property
+    def checks_recordings(self) -> bool:
+        """Whether a row is unusable if its recording is cut off, or far too short for its text."""
+        return self >= TableRules.V0_12
+
+    @property
+    def reads_lone_durations(self) -> bool:
+        """Whether a ``duration`` beside an empty ``start`` counts from the recording's beginning.
+
+        Otherwise such a row has the whole recording.
+        """
+        return self >= TableRules.V0_12
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

@@ -1,18 +1,16 @@
-"""What rows of recordings become: the name of their folder, and its records."""
+"""Rows of recordings, the options for reading them, and the name of their prepared folder."""
 
 import dataclasses
+import functools
 import hashlib
 import pathlib
-from collections.abc import Iterator, Sequence
-from typing import Any, Literal, NamedTuple
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
 
-import numpy as np
-
-from ...core.audio import containers, joined_files
-from ...core.audio.reading import MAX_SECONDS
-from .. import audio
-
-_FULL_SCALE = 32768  # of 16-bit samples
+from ...core.audio import containers, duration, joined_files
+from ...core.audio.reading import MAX_SECONDS, TIME_ROUNDING
+from ...core.files.table_rules import TableRules
+from . import speech_rate
 
 
 class Row(NamedTuple):
@@ -43,68 +41,22 @@ class Reading:
     whole_media: bool = dataclasses.field(default=True, repr=False)
     # False keeps the data that releases up to 0.11.0 prepared, in which joined clips may drift.
     follows_timestamps: bool = dataclasses.field(default=True, repr=False)
+    # False accepts recordings that are cut off, or too short for their texts, as 0.11.0 did.
+    checks_recordings: bool = dataclasses.field(default=True, repr=False)
+
+    def by_rules(self, rules: TableRules) -> "Reading":
+        """Returns these options as they apply to a manifest that is read by `rules`."""
+        return dataclasses.replace(
+            self,
+            whole_media=rules.decodes_with_pyav,
+            follows_timestamps=rules.follows_timestamps,
+            checks_recordings=rules.checks_recordings,
+        )
 
 
 def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
     """Returns the label with a digest of everything on which the records depend."""
     return f"{label}-{_digest(rows, reading)}"
-
-
-def generate(
-    rows: Sequence[Row], reading: Reading, split: str, skipped: list[str]
-) -> Iterator[dict[str, Any]]:
-    """Yields the records of a split; unusable recordings are refused, or noted in `skipped`."""
-    for row in (row for row in rows if row.split == split):
-        try:
-            waveform = _read(row, reading)
-        except audio.AudioError as error:
-            if reading.on_error == "raise":
-                raise
-            skipped.append(str(error))
-            continue
-        samples = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
-        yield {
-            "name": row.name.encode(errors="backslashreplace"),  # may be a file name
-            "text": row.text,
-            "waveform": samples.astype(np.int16),
-        }
-    if skipped and len(skipped) == len(rows):
-        raise audio.AudioError(f"no recording is usable, first reason: {skipped[0]}")
-
-
-def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
-    """Name, text and float32 waveform of a stored example."""
-    name, text = (
-        value.decode() if isinstance(value, bytes) else str(value)
-        for value in (example["name"], example["text"])
-    )
-    samples = example["waveform"]
-    if isinstance(samples, bytes):  # tensorflow-datasets gives an array
-        samples = np.frombuffer(samples, np.int16)
-    return name, text, samples.astype(np.float32) / _FULL_SCALE
-
-
-def _read(row: Row, reading: Reading) -> np.ndarray:
-    """The checked waveform of a row; errors name its manifest line."""
-    ends_early = not reading.whole_media and joined_files.is_media_container(row.path)
-    try:
-        waveform = audio.read(
-            row.path,
-            reading.sample_rate,
-            start=row.start,
-            end=row.end,
-            channel=reading.channel if row.channel is None else row.channel,
-            max_seconds=reading.max_seconds,
-            whole=reading.whole and not ends_early,
-        )
-    except audio.AudioError as error:
-        raise audio.AudioError(f"{row.source}: {error}") from None
-    if len(waveform) < reading.min_seconds * reading.sample_rate:
-        raise audio.AudioError(
-            f"{row.source}: {row.path}: {len(waveform) / reading.sample_rate:.3f} s are less than "
-            f"`min_seconds` = {reading.min_seconds:g}; leave it out or lower the limit."
-        )
-    return waveform
 
 
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
@@ -118,9 +70,28 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"whole media")
     if reading.follows_timestamps and any(map(containers.needs_ffmpeg, paths)):
         digest.update(b"timestamps")
+    if reading.checks_recordings and _may_fail_checks(rows):
+        digest.update(b"checked")
+    states = {path: _describe_state(path) for path in paths}
     for row in rows:
-        digest.update(repr(row).encode())
-        if row.path.is_file():
-            state = row.path.stat()
-            digest.update(f"{state.st_size} {state.st_mtime_ns}".encode())
+        digest.update(repr(row).encode() + states[row.path])
     return digest.hexdigest()[:16]
+
+
+def _describe_state(path: pathlib.Path) -> bytes:
+    if not path.is_file():
+        return b""
+    state = path.stat()
+    return f"{state.st_size} {state.st_mtime_ns}".encode()
+
+
+def _may_fail_checks(rows: Sequence[Row]) -> bool:
+    """Tells by the headers whether `Reading.checks_recordings` can make a difference."""
+    find_seconds = functools.cache(duration.find_sure_seconds)
+    for row in rows:
+        seconds = find_seconds(row.path)
+        if seconds is None or (row.end or 0) > seconds + TIME_ROUNDING:
+            return True
+        if speech_rate.describe_excess(row.text, (row.end or seconds) - (row.start or 0)):
+            return True
+    return False

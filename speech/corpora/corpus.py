@@ -32,6 +32,7 @@ from . import ldc, learned, manifest_file, records
 
 PROMPTS = pathlib.Path(__file__).parents[1] / "prompts"
 PROMPTS_SAMPLE_RATE = 8000  # Hz
+MIN_SECONDS, MAX_SECONDS = 0.1, 60.0  # of a manifest's utterances, by default
 ATTRIBUTION = (
     "Telephone prompts: Asterisk core sounds, US English, recorded by Allison Smith "
     "(theivrvoice.com), CC BY-SA 3.0"
@@ -202,6 +203,16 @@ class Corpus:
         )
 
 
+@dataclasses.dataclass(frozen=True)
+class Listed:
+    """What a manifest lists."""
+
+    rows: list[records.Row]
+    speakers: dict[str, str]  # by the name of a row
+    has_splits: bool  # whether the manifest assigns the splits
+    skipped: list[str]  # why lines were left out
+
+
 def telephone_prompts(
     data_dir: str | os.PathLike[str] | None = None, *, sample_rate: int = PROMPTS_SAMPLE_RATE
 ) -> Corpus:
@@ -241,8 +252,8 @@ def manifest(
     language: str | None = None,
     channel: int | None = None,
     vocabulary: Vocabulary | None = None,
-    min_seconds: float = 0.1,
-    max_seconds: float = 60.0,
+    min_seconds: float = MIN_SECONDS,
+    max_seconds: float = MAX_SECONDS,
     split_seed: int = 0,
     split_by: manifest_file.SplitBy = "texts",
     on_error: Literal["raise", "skip"] = "raise",
@@ -284,6 +295,30 @@ def manifest(
     """
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
+    listed = read_rows(
+        path,
+        language=language,
+        vocabulary=vocabulary,
+        split_seed=split_seed,
+        split_by=split_by,
+        on_error=on_error,
+        rules=rules,
+    )
+    reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error, whole)
+    return prepare_manifest(path, listed, reading.by_rules(rules), vocabulary, data_dir)
+
+
+def read_rows(
+    path: str | os.PathLike[str],
+    *,
+    language: str | None,
+    vocabulary: Vocabulary | None,
+    split_seed: int = 0,
+    split_by: manifest_file.SplitBy,
+    on_error: Literal["raise", "skip"],
+    rules: TableRules,
+) -> Listed:
+    """Parses a manifest without opening its recordings; `manifest` describes the arguments."""
     skipped: list[str] = []
     unsplit: list[str] = []
     speakers: dict[str, str] = {}
@@ -298,20 +333,22 @@ def manifest(
         speakers=speakers,
         rules=rules,
     )
-    reading = records.Reading(
-        sample_rate,
-        channel,
-        min_seconds,
-        max_seconds,
-        on_error,
-        whole,
-        whole_media=rules.decodes_with_pyav,
-        follows_timestamps=rules.follows_timestamps,
+    return Listed(rows, speakers, len(unsplit) < len(rows), skipped)
+
+
+def prepare_manifest(
+    path: str | os.PathLike[str],
+    listed: Listed,
+    reading: records.Reading,
+    vocabulary: Vocabulary | None,
+    data_dir: str | os.PathLike[str] | None = None,
+) -> Corpus:
+    """Opens the recordings of a parsed manifest, which are prepared first unless they are."""
+    name, rows = pathlib.Path(path).stem, listed.rows
+    corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=listed.skipped)
+    return dataclasses.replace(
+        corpus, has_splits=listed.has_splits, rows=rows, speakers=listed.speakers
     )
-    name = pathlib.Path(path).stem
-    corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
-    has_splits = len(unsplit) < len(rows)
-    return dataclasses.replace(corpus, has_splits=has_splits, rows=rows, speakers=speakers)
 
 
 def switchboard(
@@ -387,8 +424,23 @@ def load_rows(
     with the unusable recordings.
     """
     folder = records.store(name, rows, reading, data_dir or default_data_dir())
+    corpus = open_prepared(
+        name, folder, reading.sample_rate, vocabulary=vocabulary, skipped=skipped
+    )
+    return dataclasses.replace(corpus, attribution=attribution, sides=number_sides(rows))
+
+
+def open_prepared(
+    name: str,
+    folder: RecordFolder,
+    sample_rate: int,
+    *,
+    vocabulary: Vocabulary | None,
+    skipped: Sequence[str],
+) -> Corpus:
+    """Opens prepared recordings, and warns of those that were left out, and of `skipped` lines."""
     skipped = [*skipped, *folder.skipped]
-    splits = {split: _open(folder, split, reading.sample_rate) for split in records.SPLITS}
+    splits = {split: _open(folder, split, sample_rate) for split in records.SPLITS}
     texts = [text for utterances in splits.values() for text in utterances.texts]
     records.warn_of_skipped(skipped, len(texts) + len(skipped))
     return Corpus(
@@ -397,14 +449,13 @@ def load_rows(
         dev=splits["dev"],
         test=splits["test"],
         vocabulary=vocabulary or Vocabulary.of(texts),
-        sample_rate=reading.sample_rate,
-        attribution=attribution,
+        sample_rate=sample_rate,
         prepared=folder.path,
-        sides=_number_sides(rows),
     )
 
 
-def _number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
+def number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
+    """Numbers the files and channels of some rows; see `Corpus.sides`."""
     numbers: dict[tuple[pathlib.Path, int | None], int] = {}
     sides = {}
     for row in rows:

@@ -9,12 +9,14 @@
 Each is converted to the same columns, see `manifest_file`.
 """
 
+import contextlib
+import contextvars
 import html
 import json
 import os
 import pathlib
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from ...core.audio import suffixes
@@ -61,6 +63,25 @@ _CLOCK_TIME = re.compile(
     r"(?:(?P<days>\d{1,3}) days?, )?(?:(?P<hours>\d{1,3}):(?=[0-5]?\d:))?(?P<minutes>\d{1,4}):"
     r"(?P<seconds>[0-5]\d)(?:[.,](?P<fraction>\d{1,9}))?"
 )
+_lookups: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar("lookups", default=None)
+
+
+@contextlib.contextmanager
+def record_lookups() -> Iterator[set[str]]:
+    """Collects the paths that `open_list` looks for, outside the manifest's own file or folder."""
+    paths: set[str] = set()
+    token = _lookups.set(paths)
+    try:
+        yield paths
+    finally:
+        _lookups.reset(token)
+
+
+def _note_lookup(path: str | os.PathLike[str]) -> str:
+    """Returns a path whose presence or listing decides what a manifest means, and records it."""
+    if (paths := _lookups.get()) is not None:
+        paths.add(os.fspath(path))
+    return os.fspath(path)
 
 
 def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
@@ -91,9 +112,13 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     if not path.name.endswith(JSON):
         _set_points(parsed)
     if rules.follows_toolkits:
-        clips = path.parent / "clips" if (path.parent / "clips").is_dir() else None
+        clips = path.parent / "clips"
+        clips = clips if os.path.isdir(_note_lookup(clips)) else None
         for columns in parsed:
             _follow_toolkits(columns, clips)
+    if rules.reads_lone_durations and any("start" in columns for columns in parsed):
+        for columns in parsed:
+            _start_at_zero(columns)
     return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
 
 
@@ -159,6 +184,9 @@ def _json_lines(path: pathlib.Path, rules: TableRules) -> list[tuple[int, Column
                 cuts.append(columns)
             else:
                 columns = _rename(record)
+                has_null_start = None in (record.get("offset", 0), record.get("start", 0))
+                if has_null_start and rules.reads_lone_durations:
+                    _start_at_zero(columns)
             lines.append((number, columns))
         except ValueError as error:
             lines.append((number, error))
@@ -200,13 +228,13 @@ def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
     audio = columns.get("audio")
     if clips is None or not isinstance(audio, str) or os.path.dirname(audio):
         return
-    if not os.path.exists(os.path.join(clips.parent, audio)):
+    if not os.path.exists(_note_lookup(os.path.join(clips.parent, audio))):
         columns["audio"] = f"{clips.name}/{audio}"
 
 
 def _locate(audio: str, *folders: pathlib.Path) -> str:
     """Resolves a Kaldi or lhotse path: in the working directory as they do, then in `folders`."""
-    candidates = (os.path.join(folder, audio) for folder in ("", *folders))
+    candidates = (_note_lookup(os.path.join(folder, audio)) for folder in ("", *folders))
     resolved = next(filter(os.path.isfile, candidates), os.path.join(folders[0], audio))
     return audio if resolved == os.path.join(folders[0], audio) else os.path.abspath(resolved)
 
@@ -242,6 +270,16 @@ def _set_points(lines: list[Columns]) -> None:
     if not any("." in line[name] for line, name in times):
         for line, name in times:
             line[name] = line[name].replace(",", ".")
+
+
+def _start_at_zero(columns: Columns) -> None:
+    """Lets the ``duration`` of a line with an empty ``start`` count, in place.
+
+    A list with no such column at all has whole recordings, and their lengths in any unit. To NeMo,
+    a duration of 0 means the whole recording too.
+    """
+    if "end" not in columns and columns.get("duration", 0) not in (0, "0", "0.0"):
+        columns.setdefault("start", 0.0)
 
 
 def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
@@ -282,7 +320,8 @@ def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
     Each line is ``name|text|normalized text``; one without a bar has no text. Returns the line
     numbers, each with the columns name, audio and text.
     """
-    folder = path.parent / ("wavs" if (path.parent / "wavs").is_dir() else ".")
+    has_wavs = os.path.isdir(_note_lookup(path.parent / "wavs"))
+    folder = pathlib.Path(_note_lookup(path.parent / ("wavs" if has_wavs else ".")))
     lines = table_file.read_text(path).replace("\r\n", "\n").split("\n")
     cells = [
         (number, line.split("|")) for number, line in enumerate(lines, start=1) if line.strip()

@@ -193,8 +193,8 @@ def open_lines(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     """The lines of a manifest of any format."""
     if not path.exists():
         raise ManifestError(
-            f"{path}: there is no such file; give another with `--data`, or make it with "
-            "`gossamer corpus` (see docs/data.md)."
+            f"{path}: there is no such file; correct the path (`--data` of a command), or make "
+            "it with `gossamer corpus` (see docs/data.md)."
         )
     try:
         return open_list(path, rules)

@@ -3,14 +3,16 @@
 import dataclasses
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Literal
 
 from ...core.files.table_rules import CURRENT_RULES
 from ..config import private_paths
 from ..config.run import DataConfig
 from ..text import Vocabulary
-from . import corpus, data_sources, learned, manifest_file
+from . import corpus, data_sources, learned, reopening
 from .corpus import Corpus
+from .records import Reading
 
 SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then heard in training
 
@@ -34,7 +36,8 @@ def open_data(
             - the path of a manifest with the columns ``audio`` and ``text``. Without a column
               ``split``, a fifth of the speakers is held out. The audio is decoded once, and cached;
             - random-access data sources under the keys "train", "dev" and "test", such as those of
-              ``tfds.data_source``. Integer samples are read as 16-bit audio;
+              ``tfds.data_source``. Integer samples are read as 16-bit audio. If a source's
+              ``repr`` names its content, its texts and lengths are cached;
             - the data options of a run, as the training commands pass them. These replace the
               other arguments, except `vocabulary`.
         sample_rate: rate in Hz to which all recordings are resampled.
@@ -42,6 +45,7 @@ def open_data(
             "en", which keeps the letters a to z and spells numerals. Others keep all letters.
         vocabulary: the labels of a trained model; by default all characters of the texts.
         on_error: whether an unusable recording or text is an error, or is skipped with a warning.
+            Examples are a truncated recording, and a text that nobody could speak in its time.
         columns: for data sources, the keys of an example's samples and of its text.
         source_rate: for data sources, the sample rate in Hz if their `dataset_info` has none.
 
@@ -57,12 +61,9 @@ def open_data(
         ('all circuits are busy now', 29)
     """
     if isinstance(source, DataConfig):
-        return _read(source, vocabulary)
+        return _read(source, vocabulary).corpus
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
-    if language is None and isinstance(source, str | os.PathLike) and source != "prompts":
-        language = manifest_file.find_language(source)
-    language = language or "en"
     config = DataConfig(
         corpus=private_paths.HIDDEN,
         language=language,
@@ -73,6 +74,7 @@ def open_data(
         whole_recordings=True,
     )
     if isinstance(source, Mapping):
+        config = dataclasses.replace(config, language=config.text_language)
         opened = data_sources.read(source, config, vocabulary, columns, source_rate)
         return dataclasses.replace(opened, data_config=config)
     if not isinstance(source, str | os.PathLike):
@@ -84,30 +86,38 @@ def open_data(
     config = dataclasses.replace(
         config,
         corpus=private_paths.hide_corpus(os.fspath(source)),
-        learned=learned.describe(opened.find_sources()),
+        language=opened.language,
+        learned=opened.learned or learned.describe(opened.corpus.find_sources()),
     )
-    return dataclasses.replace(opened, data_config=config)
+    return dataclasses.replace(opened.corpus, data_config=config)
 
 
-def _read(config: DataConfig, vocabulary: Vocabulary | None) -> Corpus:
+def _read(config: DataConfig, vocabulary: Vocabulary | None) -> reopening.Opened:
     """Reads the bundled prompts or a manifest, by the rules in `config`."""
     if vocabulary is None and config.letters is not None:
         vocabulary = Vocabulary(tuple(sorted(set(config.letters))))
     if config.corpus == "prompts":
         prompts = corpus.telephone_prompts(sample_rate=config.sample_rate)
-        return dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
+        prompts = dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
+        return reopening.Opened(prompts, config.text_language)
     if private_paths.is_hidden(config.corpus):
         raise ValueError(
             "outside its run folder, a model does not tell which recordings it was trained on; "
             "name the run folder, or a list of recordings by `--data`."
         )
-    return corpus.manifest(
-        config.corpus,
-        sample_rate=config.sample_rate,
+    reading = Reading(
+        config.sample_rate,
+        min_seconds=corpus.MIN_SECONDS,
+        max_seconds=corpus.MAX_SECONDS,
+        on_error=config.on_error,
+        whole=config.whole_recordings,
+    )
+    request = reopening.Request(
+        path=Path(config.corpus),
         language=config.language,
         vocabulary=vocabulary,
         split_by=config.split_by or SPLIT_BY,
         rules=config.table_rules,
-        on_error=config.on_error,
-        whole=config.whole_recordings,
+        reading=reading.by_rules(config.table_rules),
     )
+    return reopening.open_manifest(request)

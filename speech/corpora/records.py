@@ -5,16 +5,17 @@ allow random access. The folder's name holds a digest of everything that went in
 recordings are never mistaken for prepared ones, and it appears only when it is complete.
 """
 
-import functools
+import contextlib
 import os
 from collections.abc import Sequence
 
 from ...core.files import record_folder
 from ...core.guards import user_warnings
+from ._preparation import Preparation
+from ._preparation import decode as decode
 from ._rows import Reading as Reading
 from ._rows import Row as Row
-from ._rows import decode as decode
-from ._rows import folder_name, generate
+from ._rows import folder_name
 
 SPLITS = record_folder.SPLITS
 
@@ -34,7 +35,8 @@ def store(
         AudioError: if all recordings are unusable, or any with ``reading.on_error="raise"``.
     """
     name = folder_name(label, rows, reading)
-    return record_folder.store(name, functools.partial(generate, rows, reading), data_dir)
+    with contextlib.closing(Preparation(rows, reading, data_dir)) as preparation:
+        return record_folder.store(name, preparation.generate, data_dir)
 
 
 def warn_of_skipped(messages: Sequence[str], of: int) -> None:

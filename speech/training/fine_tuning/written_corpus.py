@@ -93,9 +93,7 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
         max_seconds=30.0,
         on_error=data.on_error,
         whole=data.whole_recordings,
-        whole_media=data.table_rules.decodes_with_pyav,
-        follows_timestamps=data.table_rules.follows_timestamps,
-    )
+    ).by_rules(data.table_rules)
     recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
         rows,

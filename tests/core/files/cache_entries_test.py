@@ -13,6 +13,7 @@ FAMILIAR = {
     cache_kinds.MODELS: (f"whisper/{A}", "4-bits.safetensors"),
     cache_kinds.PROGRAMS: ("compiled/0-1.0", f"{A}.program"),
     cache_kinds.DIGESTS: ("digests", A),
+    cache_kinds.SOURCES: ("sources", f"{A}.json"),
     cache_kinds.GRAPHS: ("graphs", f"{A}.safetensors"),
     cache_kinds.INDEXES: (f"indexes/index-{A[:16]}-{A[:16]}", "basis.safetensors"),
     cache_kinds.EXPORTS: (f"onnx/{A}", "model.onnx"),

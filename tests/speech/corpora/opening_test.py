@@ -1,5 +1,7 @@
 """`open_data` on manifests and on data sources."""
 
+import importlib.util
+import shutil
 import socket
 
 import numpy as np
@@ -25,36 +27,62 @@ def test_a_manifest_is_split_by_speakers(tmp_path):
     assert all(text.startswith("number ") for text in corpus.train.texts)
 
 
+needs_tensorflow = pytest.mark.skipif(
+    importlib.util.find_spec("tensorflow") is None, reason="the extra tfds-speech is missing"
+)
+
+
 @pytest.mark.slow
-def test_a_set_of_tensorflow_datasets_is_scaled_resampled_and_normalized(tmp_path, monkeypatch):
+@pytest.mark.parametrize("feature", ["tensor", pytest.param("audio", marks=needs_tensorflow)])
+def test_a_set_of_tensorflow_datasets_is_scaled_resampled_and_normalized(
+    tmp_path, monkeypatch, feature
+):
     import tensorflow_datasets as tfds
 
     monkeypatch.delattr(socket, "getaddrinfo")
+    # TensorFlow has a client of its own for Google's storage, which needs no Python socket.
+    monkeypatch.setattr("tensorflow_datasets.core.utils.gcs_utils._is_gcs_disabled", True)
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
 
     class Tones(tfds.core.GeneratorBasedBuilder):
+        name = f"tones_{feature}"
         VERSION = tfds.core.Version("1.0.0")
 
         def _info(self):
-            # `tfds.features.Audio` stores the same int64 samples, but needs TensorFlow.
-            samples = tfds.features.Tensor(shape=(None,), dtype=np.int64)
+            if feature == "audio":
+                samples, metadata = tfds.features.Audio(sample_rate=16000), None
+            else:  # the same int64 samples
+                samples = tfds.features.Tensor(shape=(None,), dtype=np.int64)
+                metadata = tfds.core.MetadataDict(sample_rate=16000)
             features = tfds.features.FeaturesDict({"speech": samples, "text": tfds.features.Text()})
-            metadata = tfds.core.MetadataDict(sample_rate=16000)
             return tfds.core.DatasetInfo(builder=self, features=features, metadata=metadata)
 
         def _split_generators(self, dl_manager):
             return {"train": self._generate_examples()}
 
         def _generate_examples(self):
-            yield 0, {"speech": np.int64(32768 * tone(16000)), "text": "TONE 4"}
+            for key, text in enumerate(texts):
+                yield key, {"speech": np.int64(32768 * tone(16000)), "text": text}
 
-    builder = Tones(data_dir=tmp_path, file_format="array_record")
-    builder.download_and_prepare(
-        download_config=tfds.download.DownloadConfig(try_download_gcs=False)
-    )
-    (utterance,) = speech.open_data(builder.as_data_source()).train
+    def prepare():
+        shutil.rmtree(tmp_path / Tones.name, ignore_errors=True)
+        builder = Tones(data_dir=tmp_path, file_format="array_record")
+        builder.download_and_prepare(
+            download_config=tfds.download.DownloadConfig(try_download_gcs=False)
+        )
+        return builder
+
+    texts = 50 * ["TONE 4"]
+    builder = prepare()
+    for _ in range(2):
+        utterance = speech.open_data(builder.as_data_source()).train[0]
+        assert len([*(tmp_path / "cache" / "sources").glob("*.json")]) == 1
     assert utterance.text == "tone four"
     # Away from the ends, the resampler and 16-bit samples are this accurate.
     np.testing.assert_allclose(utterance.waveform[200:-200], tone(8000)[200:-200], atol=1e-3)
+    # A set that is prepared anew has the same repr.
+    texts[7] = "TONE 5"
+    assert "tone five" in speech.open_data(prepare().as_data_source()).train.texts
 
 
 GOOD = {"speech": tone(8000), "text": "a"}

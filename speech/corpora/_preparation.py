@@ -1,0 +1,162 @@
+"""Turns rows into records, and opens each recording only once.
+
+Records follow the manifest's order within each split, whereas a compressed file can only be read
+from front to back. So when the first row of a file is due, all its rows are read, and the others
+wait in a temporary file.
+"""
+
+import collections
+import functools
+import os
+import pathlib
+import tempfile
+from collections.abc import Iterator, Sequence
+from typing import IO, Any
+
+import numpy as np
+
+from ...core.audio import joined_files, segments
+from ...core.audio.reading import AudioError
+from ...core.files.record_folder import SPLITS
+from . import speech_rate
+from ._rows import Reading, Row
+
+_FULL_SCALE = 32768  # of 16-bit samples
+
+
+class Preparation:
+    """The records of some rows; close it after use.
+
+    Args:
+        rows: of all splits.
+        reading: options for loading the audio.
+        data_dir: has the temporary files, which may be too large for the system's folder of those.
+    """
+
+    def __init__(self, rows: Sequence[Row], reading: Reading, data_dir: str | os.PathLike[str]):
+        self._rows, self._reading = rows, reading
+        # One for each split, so that held-out rows do not keep the training rows' space in use.
+        self._spools = {split: _Spool(os.path.expanduser(data_dir)) for split in SPLITS}
+
+    def generate(self, split: str, skipped: list[str]) -> Iterator[dict[str, Any]]:
+        """Yields the records of a split; unusable rows are refused, or noted in `skipped`."""
+        spool = self._spools[split]
+        for index, row in enumerate(self._rows):
+            if row.split != split:
+                continue
+            outcome = spool.take(index) if index in spool else self._read_file(index)
+            if isinstance(outcome, bytes):
+                name = row.name.encode(errors="backslashreplace")  # may be a file name
+                yield {"name": name, "text": row.text, "waveform": outcome}
+            elif self._reading.on_error == "raise":
+                raise AudioError(outcome)
+            else:
+                skipped.append(outcome)
+        if skipped and len(skipped) == len(self._rows):
+            raise AudioError(f"no recording is usable, first reason: {skipped[0]}")
+
+    def close(self) -> None:
+        """Removes the temporary files."""
+        for spool in self._spools.values():
+            spool.close()
+
+    @functools.cached_property
+    def _indices_by_path(self) -> dict[pathlib.Path, list[int]]:
+        indices = collections.defaultdict(list)
+        for index, row in enumerate(self._rows):
+            indices[row.path].append(index)
+        return indices
+
+    def _read_file(self, due: int) -> bytes | str:
+        """Reads all rows of a row's file; returns the samples of that one, or its fault."""
+        indices = self._indices_by_path[self._rows[due].path]
+        result = ""
+        for number, outcome in _read_rows([self._rows[index] for index in indices], self._reading):
+            if indices[number] == due:
+                result = outcome
+            else:
+                self._spools[self._rows[indices[number]].split].put(indices[number], outcome)
+        return result
+
+
+class _Spool:
+    """Keeps the samples or the faults of rows that were read before their turn."""
+
+    def __init__(self, folder: str):
+        self._folder = folder
+        self._file: IO[bytes] | None = None
+        self._places: dict[int, range | str] = {}  # by the index of a row: its bytes, or its fault
+
+    def __contains__(self, index: int) -> bool:
+        return index in self._places
+
+    def put(self, index: int, outcome: bytes | str) -> None:
+        if isinstance(outcome, str):
+            self._places[index] = outcome
+            return
+        if self._file is None:
+            self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
+        start = self._file.seek(0, os.SEEK_END)
+        self._file.write(outcome)
+        self._places[index] = range(start, start + len(outcome))
+
+    def take(self, index: int) -> bytes | str:
+        outcome = self._places.pop(index)
+        if isinstance(outcome, range):
+            assert self._file is not None
+            self._file.seek(outcome.start)
+            outcome = self._file.read(len(outcome))
+        if not self._places:  # as after each file of a sorted manifest
+            self.close()
+        return outcome
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+
+def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
+    """Name, text and float32 waveform of a stored example."""
+    name, text = (
+        value.decode() if isinstance(value, bytes) else str(value)
+        for value in (example["name"], example["text"])
+    )
+    samples = example["waveform"]
+    if isinstance(samples, bytes):  # tensorflow-datasets gives an array
+        samples = np.frombuffer(samples, np.int16)
+    return name, text, samples.astype(np.float32) / _FULL_SCALE
+
+
+def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:
+    """Yields the index of each row of one file, with its 16-bit samples or its fault."""
+    path = rows[0].path
+    ends_early = not reading.whole_media and joined_files.is_media_container(path)
+    channels = (reading.channel if row.channel is None else row.channel for row in rows)
+    waveforms = segments.read(
+        path,
+        [segments.Segment(row.start, row.end, x) for row, x in zip(rows, channels, strict=True)],
+        reading.sample_rate,
+        max_seconds=reading.max_seconds,
+        whole=reading.whole and not ends_early,
+        checks_end=reading.checks_recordings,
+    )
+    for index, waveform in waveforms:
+        row = rows[index]
+        if isinstance(waveform, AudioError):
+            yield index, f"{row.source}: {waveform}"
+        elif fault := _describe_shortness(row, len(waveform), reading):
+            yield index, f"{row.source}: {path}: {fault}."
+        else:
+            samples = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
+            yield index, samples.astype(np.int16).tobytes()
+
+
+def _describe_shortness(row: Row, num_samples: int, reading: Reading) -> str | None:
+    """Says that a row's audio is too short to train on, if it is."""
+    seconds = num_samples / reading.sample_rate
+    if num_samples < reading.min_seconds * reading.sample_rate:
+        return f"{seconds:.3f} s are less than the least of {reading.min_seconds:g} s; leave it out"
+    if reading.checks_recordings and (excess := speech_rate.describe_excess(row.text, seconds)):
+        return f"{excess}; correct the row, or leave it out"
+    return None

@@ -1,0 +1,24 @@
+"""The most text that a recording can hold, in any language.
+
+Ordinary speech has 10 to 20 letters a second, and the fastest talkers on record, at 650 words a
+minute, about 45. A text beyond the bound here is proof that the row is wrong.
+"""
+
+import unicodedata
+
+_MAX_LETTERS_PER_SECOND = 60
+_CLIPPED_SECONDS = 0.25  # by which a segment's bounds may cut into its first and last words
+_LETTERS_PER_WIDE = 2  # a character of Chinese, Japanese or Korean is a syllable, or a mora
+
+
+def describe_excess(text: str, seconds: float) -> str | None:
+    """Says that a text cannot be spoken in some seconds, if that is so."""
+    most = _MAX_LETTERS_PER_SECOND * (seconds + _CLIPPED_SECONDS)
+    # Nearly all texts are so short that they need no closer look.
+    if len(text) * (1 if text.isascii() else _LETTERS_PER_WIDE) <= most:
+        return None
+    letters = [x for x in text if unicodedata.category(x)[0] in "LMN"]
+    weights = (_LETTERS_PER_WIDE if unicodedata.east_asian_width(x) == "W" else 1 for x in letters)
+    if sum(weights) <= most:
+        return None
+    return f"nobody speaks the {len(letters)} letters of its text in {seconds:.2f} s"
