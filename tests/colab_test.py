@@ -29,6 +29,7 @@ MINIATURES = {  # replacements in the code of the notebooks that take long
     "images": {"steps=60": "steps=10", "linspace(-1, 1, 9)": "linspace(-1, 1, 2)"},
     "first_steps": {"STEPS = 420": "STEPS = 28"},
     "spins": {"measurements=200": "measurements=50", "steps=100": "steps=10"},
+    "transducer": {"STEPS = 60": "STEPS = 2"},
     "whisper": {"steps=50": "steps=5", '== "test"]': '== "test"][:3]'},
 }
 T4_PROGRAMS = ("ring", "sparse_adamw", "power_sgd", "codes_of_policy", "codes_by_1_row")
