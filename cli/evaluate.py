@@ -172,7 +172,7 @@ def _evaluate_transducer(arguments: Arguments, options: dict[str, Any], command:
             config, data=training_data.with_corpus(config.data, arguments.data)
         )
     if arguments.tune:
-        weights = _tune(arguments, config, corpus)
+        weights: dict[str, Any] = _tune(arguments, config, corpus)
         arguments = dataclasses.replace(arguments, **weights)
         engine = api.load(arguments.run, **options | weights).engine
     utterances = getattr(corpus, arguments.split)
@@ -257,7 +257,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments, options: dict[str, Any]
         for scale, error in zip(SCALES, errors, strict=True):
             show(f"{scale:>16g}{100 * error:>11.1f}")
         show(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
-        tuned = options | {"acoustic_scale": search.acoustic_scale}
+        tuned: dict[str, Any] = options | {"acoustic_scale": search.acoustic_scale}
         engine = api.load(arguments.run, **tuned).engine
     utterances = getattr(corpus, arguments.split)
     written = training_data.find_numerals(config, utterances)

@@ -95,7 +95,7 @@ def main(data, text, run, steps, seed):
     corpus, key = speech.open_data(data), jax.random.key(seed)
     batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.9, 1.1))
     sentences = text.read_text(encoding="utf-8").splitlines() if text else []
-    audio = [hashlib.sha256(utterance.waveform).digest() for utterance in corpus.train]
+    audio = [hashlib.sha256(utterance.waveform.tobytes()).digest() for utterance in corpus.train]
     claim(run, audio, corpus.train.texts, corpus.vocabulary, sentences, steps, seed)
     files = {x: run / f"{x}.safetensors" for x in ("source", "external", "start", "float", "int4")}
     source = train_language_model(files["source"], corpus, corpus.train.texts, steps // 10, key)

@@ -133,7 +133,7 @@ def train_step(
     loss: Loss,
     optimizer: optax.GradientTransformation,
     *,
-    axis_name: str | None = None,
+    axis_name: Any = None,
     num_parts: int = 1,
     diagnostics: Diagnostics | None = None,
     consensus_every: int | None = None,
@@ -150,7 +150,8 @@ def train_step(
         optimizer: an optax transform, which may use collectives over `axis_name`. The gradient is
             evaluated at `gossip.gradient_params`: the current parameters, unless the optimizer
             requests delayed parameters.
-        axis_name: the name of the replica axis, or None for a single replica.
+        axis_name: the name of the replica axis, a tuple of a mesh's axes as for `parallelize`, or
+            None for a single replica.
         num_parts: the number of microbatches per replica for gradient accumulation. See
             `gradient_in_parts`.
         diagnostics: a function ``diagnostics(state, batch, key, gradients) -> {name: scalar}`` that

@@ -156,7 +156,8 @@ def of_recognizer(model: Recognizer, *, cached: bool = False) -> Transcriber:
 
     With `cached`, a frozen encoder's frames are kept on disk, for recordings that are read again.
     """
-    config, programs = model.config, _find_programs(model.model)
+    module: Any = model.model
+    config, programs = model.config, _find_programs(module)
     manifest = description.describe(config, model.vocabulary)
     if config.model.trunk is None:
         return programs.make_transcriber(model.params, manifest, description.front_end(config.data))

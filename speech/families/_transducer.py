@@ -93,7 +93,7 @@ def add_language_models(
     transcriber: Transcriber, options: SearchOptions, *, in_jax: bool = False
 ) -> Transcriber:
     """Returns a transducer with the language models that the options name; see `make_search`."""
-    networks = {
+    networks: dict[str, Any] = {
         name: _read_language_model(path, transcriber.vocabulary, in_jax)
         for name, (path, _) in options.weighted_paths.items()
     }
