@@ -34,7 +34,8 @@ def download(repository: str, name: str, *, revision: str | None = None) -> Path
         ValueError: if it cannot be downloaded.
 
     Example:
-        >>> gossamer.core.download("distilbert/distilbert-base-uncased", "model.safetensors").name
+        >>> model = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+        >>> gossamer.core.download(model, "model.safetensors").name
         'model.safetensors'
     """
     if (path := find_file(repository, name, revision)) is None:
@@ -48,7 +49,8 @@ def find_file(repository: str, name: str, revision: str | None = None) -> Path |
     It takes the arguments of `download`, but returns None if the repository has no such file.
 
     Example:
-        >>> gossamer.core.find_file("distilbert/distilbert-base-uncased", "model.safetensors").name
+        >>> model = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+        >>> gossamer.core.find_file(model, "model.safetensors").name
         'model.safetensors'
     """
     revision = revision or REVISIONS.get(repository)

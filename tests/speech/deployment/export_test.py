@@ -113,6 +113,7 @@ def test_four_bits_make_small_files(make_recognizer, tmp_path):
 def test_refusals_leave_nothing(make_recognizer, tmp_path):
     made = make_recognizer()
     (tmp_path / "there").mkdir()
+    (tmp_path / "there/notes.txt").touch()
     with pytest.raises(ValueError, match="there: exists, and is no export; choose another folder"):
         export(made, tmp_path / "there")
     other = language_model(Vocabulary.of(["xyz"]), 0)
