@@ -113,8 +113,8 @@ def test_arrays_that_do_not_fit_are_not_read():
     if not calls.register():
         pytest.skip("no C++ compiler was there")
     w = pack(weight(4, 8, 40))
-    short = w.replace(PackedCodes(w.codes.lines[:1], w.shape, 4))
+    short = PackedCodes(w.codes.lines[:1], w.shape, 4)
     with pytest.raises(jax.errors.JaxRuntimeError, match="do not fit its shape"):
-        matmul(rows(3, 8), short).block_until_ready()
+        short.multiply(rows(3, 8).codes, 64).block_until_ready()
     with pytest.raises(ValueError, match="`x` must have 8 features"):
         matmul(rows(3, 12), w)
