@@ -9,6 +9,7 @@ the first has its 95% interval by a paired bootstrap over recordings.
 
 import argparse
 from pathlib import Path
+from typing import Any
 
 from gossamer import speech
 from gossamer.benchmarks._harness import plain_errors
@@ -25,7 +26,8 @@ def main() -> None:
     parser.add_argument("--greedy", action="store_true", help="no beam and no language model")
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     options = parser.parse_args()
-    search = {"beam": 1} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
+    shipped = bundled.shipped_search(bundled.ENGLISH)
+    search: dict[str, Any] = {"beam": 1} if options.greedy else shipped
     engines = [speech.load(name, **search).engine for name in options.models]
     data = corpus.manifest(options.list, sample_rate=engines[0].sample_rate)
     spoken = getattr(data, options.split)

@@ -52,6 +52,7 @@ def test_options_of_transducers_are_refused(tmp_path, capsys):
 @pytest.mark.parametrize("name", ["notes", "few.arpa"])
 def test_other_folders_are_left_alone(tmp_path, capsys, name):
     (tmp_path / name).mkdir()
+    (tmp_path / name / "mine.txt").touch()
     assert main(["export", "hybrid", "--output", str(tmp_path / name), "--overwrite"]) == 2
     assert "is no export; choose another folder" in capsys.readouterr().err
 
