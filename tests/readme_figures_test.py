@@ -192,10 +192,9 @@ def test_time_to_loss():
 
 
 def test_the_word_error_rates_of_the_speech_system():
-    runs = read_json("benchmarks/speech/speech_system.json")
-    means = {name: sum(rates) / 3 for name, rates in runs["test_wer_percent"].items()}
-    minutes = sum(runs["cpu_minutes"]) / 3
-    assert_says(README, f"{means['int4']:.1f}% after {minutes:.0f} CPU", f"{means['float']:.1f}%")
+    run = read_json("benchmarks/speech/speech_system.json")
+    rates, minutes = run["test_wer_percent"], run["cpu_minutes"]
+    assert_says(README, f"{rates['int4']}%", f"{rates['float']}%", f"{minutes:.0f} CPU minutes")
 
 
 def read_row(page, label):
