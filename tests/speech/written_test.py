@@ -65,7 +65,7 @@ def test_manifests_data_sources_and_texts_have_the_same_targets(tmp_path, monkey
     written, said = "Up 3.5%.", "up three point five percent"
     manifest = tmp_path / "list.tsv"
     manifest.write_text(f"audio\ttext\n{PROMPTS}/added.flac\t{written}\n")
-    source = {"train": [{"speech": np.zeros(800, np.float32), "text": written}]}
+    source = {"train": [{"speech": np.zeros(8000, np.float32), "text": written}]}
     for data in manifest, source:
         assert gossamer.speech.open_data(data, source_rate=8000).train.texts == (said,)
     (text := tmp_path / "text.txt").write_text(f"held out\n{written}\n")
