@@ -1,7 +1,7 @@
 """The most text that a recording can hold, in any language.
 
-Ordinary speech has 10 to 20 letters a second, and the fastest talkers on record, at 650 words a
-minute, about 45. A text beyond the bound here is proof that the row is wrong.
+Ordinary speech has 10 to 20 letters a second. The bound here is three times the upper end, or about
+800 English words a minute, so a text beyond it shows that the row is wrong.
 """
 
 import unicodedata
