@@ -3,7 +3,6 @@
 import ast
 import importlib.metadata
 import os
-import platform
 import re
 from pathlib import Path
 from typing import NamedTuple
@@ -52,7 +51,7 @@ def find(folder: Path | None = None) -> dict[str, Script]:
 def describe_host() -> dict[str, str]:
     """Describes the processor, the cores that this process may use, memory and load."""
     return {
-        "processor": _processor(),
+        "processor": resources.describe_processor(),
         "cores": str(resources.count_cores()),
         "memory": f"{resources.count_memory() / 2**30:.0f} GiB",
         "load": f"{os.getloadavg()[0]:.1f}",
@@ -75,18 +74,3 @@ def _version(package: str) -> str:
         return importlib.metadata.version(package)
     except importlib.metadata.PackageNotFoundError:
         return ""
-
-
-def _processor() -> str:
-    """Returns the name, family and model of the processor where Linux reports them."""
-    try:
-        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        return platform.processor() or platform.machine()
-    fields = {
-        key.strip(): value.strip()
-        for key, _, value in (line.partition(":") for line in lines if line)
-    }
-    if "model name" not in fields:
-        return platform.machine()
-    return f"{fields['model name']} (family {fields['cpu family']}, model {fields['model']})"

@@ -16,7 +16,7 @@ from ._parsing import parse
 DESCRIPTION = """Test the claims of one of the ten implemented papers, and write a report with a
 verdict on each claim.
 
-Without an arXiv ID, lists the papers. By default, a short version of the experiment runs on bundled
+Without an arXiv ID, lists the papers. By default, a quick version of the experiment runs on bundled
 or generated data and takes a few minutes on two cores. Rerun the same command to resume an
 interrupted experiment. Measurements are repeated if the code has changed.
 
@@ -25,7 +25,7 @@ examples:
   gossamer paper 2110.11199
   gossamer paper 2203.15176 --full --data an4.tsv"""
 
-_OUTPUTS = "report.html", "figure.png", "result.json"
+_PAGE, _RECORD = "report.html", "result.json"
 _SEEDS = range(1000)  # tests derive a key for each step from the seed, within 32 bits
 
 
@@ -34,7 +34,11 @@ class _Arguments:
     number: tyro.conf.Positional[str | None] = None
     """The paper's arXiv ID."""
     full: bool = False
-    """Run the full experiment, with more seeds and longer training runs. Takes up to an hour."""
+    """Run the full experiment, with more seeds and longer training runs. Takes up to a few
+    hours."""
+    pilot: bool = False
+    """Run the pilot instead, which tunes the methods and estimates the full experiment's power on
+    validation data."""
     data: str | None = None
     """Dataset to use instead of the bundled data. `gossamer paper` lists the kind of data that each
     paper accepts."""
@@ -59,24 +63,33 @@ def main(words: list[str]) -> int:
         raise ValueError(f"{arguments.run} is a file; give `--run` a folder for the pages.")
     if arguments.seed not in _SEEDS:
         raise ValueError(f"`--seed` must be from 0 to {_SEEDS[-1]}, got {arguments.seed}.")
+    if arguments.full and arguments.pilot:
+        raise ValueError("`--pilot` and `--full` are separate runs; pass one of them.")
     from ..papers import report  # after parsing, for quick help
 
-    plan = paper.load().FULL if arguments.full else paper.load().SHORT
-    folder = folder_of(paper, arguments.run, is_full=arguments.full, seed=arguments.seed)
-    with own_files.protect([folder / name for name in _OUTPUTS], overwrite=arguments.overwrite):
+    form = "pilot" if arguments.pilot else "full" if arguments.full else ""
+    folder = folder_of(paper, arguments.run, form=form, seed=arguments.seed)
+    outputs = [_RECORD] if arguments.pilot else [_PAGE, "figure.png", _RECORD]
+    with own_files.protect([folder / name for name in outputs], overwrite=arguments.overwrite):
         show(f"arXiv:{paper.number}  {paper.subject}\n")
-        command = shlex.join(["gossamer", "paper", *words])
-        claims = report.run(paper, plan, arguments.data, folder, command, arguments.seed)
-    show(report.for_terminal(paper, claims, is_full=arguments.full))
-    show(f"Report: {folder / 'report.html'}")
+        if arguments.pilot:
+            results = report.run_pilot(paper, arguments.data, folder, arguments.seed)
+            summary = "\n".join(paper.load().describe_design(results))
+        else:
+            plan = paper.load().FULL if arguments.full else paper.load().SHORT
+            command = shlex.join(["gossamer", "paper", *words])
+            results = report.run(paper, plan, arguments.data, folder, command, arguments.seed)
+            summary = report.for_terminal(paper, results, is_full=arguments.full)
+    show(summary)
+    show(f"Report: {folder / outputs[0]}")
     return 0
 
 
 def folder_of(
-    paper: catalog.Paper, run: Path = _Arguments.run, *, is_full: bool = False, seed: int = 0
+    paper: catalog.Paper, run: Path = _Arguments.run, *, form: str = "", seed: int = 0
 ) -> Path:
-    """Returns where the page of a paper goes."""
-    name = f"{paper.number}-full" if is_full else paper.number
+    """Returns where the results of a paper go; `form` is "full", "pilot", or empty if quick."""
+    name = f"{paper.number}-{form}" if form else paper.number
     return run / (f"{name}-seed-{seed}" if seed else name)
 
 

@@ -81,6 +81,21 @@ def over_seeds(values: ArrayLike, *, comparisons: int = 1) -> Estimate:
     return Estimate(mean, low, high, (bound + shift) * error, comparisons)
 
 
+def power(effect: float, deviation: float, repetitions: int, *, comparisons: int = 1) -> float:
+    """Returns the chance that the interval of `over_seeds` clears a bar.
+
+    Args:
+        effect: distance of the true mean from the bar.
+        deviation: standard deviation of one repetition, from a pilot.
+        repetitions: number of independent repetitions.
+        comparisons: as in `over_seeds`.
+    """
+    freedom = repetitions - 1
+    bound = scipy.stats.t.ppf(1 - (1 - CONFIDENCE) / (2 * comparisons), freedom)
+    standard_errors = abs(effect) / deviation * math.sqrt(repetitions)
+    return float(scipy.stats.nct.sf(bound, freedom, standard_errors))
+
+
 def over_range(values: ArrayLike) -> Estimate:
     """Returns the last of some deterministic results, with the range of all as its interval."""
     values = np.atleast_1d(np.asarray(values, float))
@@ -132,6 +147,14 @@ def at_most(bar: float) -> Rule:
     return Rule(-1, bar, bar)
 
 
+class Row(NamedTuple):
+    """A quantity, with the paper's figure and ours in a few words each."""
+
+    quantity: str
+    paper: str
+    ours: str
+
+
 class Control(NamedTuple):
     """A claim's quantity, measured in a case where the claim is false."""
 
@@ -172,6 +195,13 @@ class Claim(NamedTuple):
         if self.estimate is None:
             return self.quantity
         return f"{self.quantity}: {self.estimate.describe(self.unit, self.digits)}"
+
+    @property
+    def figure(self) -> str:
+        """The measured value with its unit and interval, for a `Row`; empty if there is none."""
+        if self.estimate is None:
+            return ""
+        return self.estimate._replace(comparisons=1).describe(self.unit, self.digits)
 
     @property
     def control_result(self) -> str:

@@ -18,7 +18,16 @@ _PACKAGE = Path(__file__).resolve().parents[1]
 _LIBRARY = ("core", "language", "physics", "speech", "vision")
 _SOURCES = (".py", ".cpp", ".h")
 _PRESENTING_FILES = ("catalog.py", "claims.py", "figures.py", "report.py", "wording.py")
-_PRESENTING_NAMES = {"judge", "describe", "tabulate", "draw", "CAPTION", "CHANGED_RULES"}
+_PRESENTING_NAMES = {
+    "judge",
+    "compare",
+    "describe",
+    "describe_design",
+    "tabulate",
+    "draw",
+    "CAPTION",
+    "CHANGED_RULES",
+}
 
 
 @functools.cache  # a process keeps running the code that it has imported

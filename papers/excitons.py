@@ -13,7 +13,7 @@ import numpy as np
 
 from ..physics.excitons import Basis, absorption, find, free_step, photocurrent, solve_exciton
 from . import claims, figures
-from .claims import Claim, Control, over_range
+from .claims import Claim, Control, Row, over_range
 from .trials import Trials
 
 
@@ -33,7 +33,8 @@ FULL = Plan(
 CAPTION = (
     "Absorption and photocurrent spectra of WSe2 in hBN at increasing fields (tallest peaks "
     "truncated), and the change in integrated absorption in three energy ranges. Dots mark the "
-    "energies of the labeled states."
+    "energies of the labeled states. Above 2 V/\u03bcm (shaded), the broad tail of 2s fills the "
+    "range above n = 2, so the verdict stops there."
 )
 CHANGED_RULES = (
     "The 10% threshold was chosen after seeing the integrated spectra.",
@@ -170,6 +171,17 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     ]
 
 
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns our figures beside the abstract's words, which give none."""
+    mixing, activity, absorbed, collected = (claim.figure for claim in judge(results))
+    return [
+        Row("Share of 2s in the 2p state", "the two mix", f"up to {mixing}"),
+        Row("Oscillator strength of 2p, relative to 2s", "2p becomes active", f"up to {activity}"),
+        Row("Absorption that n > 2 gains from the continuum", "rises", absorbed),
+        Row("Photocurrent that n > 2 gains", "rises", collected),
+    ]
+
+
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
@@ -203,6 +215,9 @@ def draw(results: dict[str, Any]) -> Any:
     gains = _gains(results["bases"][-1], "absorption")
     for (name, changes), color in zip(gains.items(), figures.COLORS, strict=False):
         last.plot(fields, changes, ".-", color=color, label=name)
+    last.axvspan(
+        HIGHEST_FIELD, max(fields), color=figures.GRAY, alpha=0.2, lw=0, label="not judged"
+    )
     last.set(xlabel="V/\u03bcm", ylabel="% of the area above n = 2")
     last.legend(frameon=False)
     return figure

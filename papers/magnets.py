@@ -16,7 +16,7 @@ import numpy as np
 from ..physics.spins import find
 from ..physics.spins.crystals import Bond, Crystal, Shell, join_ends, scan_transition, with_shells
 from . import claims, figures
-from .claims import Claim, Control, over_seeds
+from .claims import Claim, Control, Row, over_seeds
 from .trials import Trials
 
 
@@ -175,6 +175,16 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         thinnest_is_best("J / 10"),
         thinnest_is_best("J / 100"),
+    ]
+
+
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns our figures beside the abstract's words."""
+    monolayer, anisotropy, thinning, _ = (claim.figure for claim in judge(results) if claim.rule)
+    return [
+        Row("Transition temperature of 2H-VSe2", "above room temperature", monolayer),
+        Row("Its change with four times the anisotropy", "rises", anisotropy),
+        Row("Monolayer minus bilayer, at J / 10", "only thin flakes order", thinning),
     ]
 
 

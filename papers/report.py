@@ -3,6 +3,7 @@
 A folder of papers holds
 
     NUMBER/ or NUMBER-full/    report.html, figure.png, and result.json with results and verdicts
+    NUMBER-pilot/              result.json of the pilot, from which the full plan was chosen
     NUMBER-seed-3/             the same of a run with another seed than 0
     trials/                    every measurement made so far, see `trials`
 """
@@ -15,12 +16,13 @@ from typing import Any
 
 from ..core.files import page, whole_file
 from ..core.guards.texts import show
-from . import wording
+from . import origin, wording
 from .catalog import Paper
-from .claims import Claim
+from .claims import Claim, Row
 from .trials import Trials
 
-LONG_FORMS = Path(__file__).with_name("long_forms")  # the verdicts that the manual has
+LONG_FORMS = Path(__file__).with_name("long_forms")  # the figures and verdicts that the manual has
+COMPARISON = "The paper and our results"
 CHANGED_RULES = "Criteria changed after seeing results"
 
 _INTERVALS = (
@@ -33,50 +35,91 @@ _INTERVALS = (
 
 def run(
     paper: Paper, plan: Any, data: str | None, folder: Path, command: str, seed: int = 0
-) -> list[Claim]:
-    """Runs a paper's test, and writes the results into `folder`.
+) -> dict[str, Any]:
+    """Runs a paper's test, writes its page, figure and JSON file, and returns its results.
 
     Only what the neighboring folder trials/ lacks is measured.
     """
+    trials = _open_trials(paper, data, folder, seed)
+    results = paper.load().measure(plan, data, trials)
+    is_full = plan is paper.load().FULL
+    folder.mkdir(parents=True, exist_ok=True)
+    _write_record(paper, "long" if is_full else "short", data, trials, results, folder)
+    _write_page(paper, results, trials.origins(), folder, command, is_full=is_full)
+    return results
+
+
+def run_pilot(paper: Paper, data: str | None, folder: Path, seed: int = 0) -> dict[str, Any]:
+    """Runs a paper's pilot, writes its JSON file into `folder`, and returns its results."""
+    if not hasattr(paper.load(), "pilot"):
+        raise ValueError(f"the test of {paper.number} has no pilot; leave out `--pilot`.")
+    trials = _open_trials(paper, data, folder, seed)
+    results = paper.load().pilot(data, trials)
+    folder.mkdir(parents=True, exist_ok=True)
+    _write_record(paper, "pilot", data, trials, results, folder)
+    return results
+
+
+def _open_trials(paper: Paper, data: str | None, folder: Path, seed: int) -> Trials:
+    """Checks that the test has a use for `data` and `seed`, and returns the run's trials."""
     if data is not None and not paper.data:
         raise ValueError(f"the test of {paper.number} is a simulation; leave out `--data`.")
     if seed and not paper.is_random:
         raise ValueError(f"the test of {paper.number} draws nothing at random; leave out `--seed`.")
+    origin.of_this_process()  # now, since the checkout may change while the test runs
     trials = Trials(folder.parent / "trials", seed)
     if trials.are_outdated():
         show(f"Other code measured what is in {trials.folder}; measuring anew.", file=sys.stderr)
-    results = paper.load().measure(plan, data, trials)
-    return write(paper, results, folder, command, is_full=plan is paper.load().FULL, seed=seed)
+    return trials
 
 
-def write(
+def _write_record(
+    paper: Paper, form: str, data: str | None, trials: Trials, results: dict[str, Any], folder: Path
+) -> None:
+    """Writes result.json, which names the data without its path, so that it can be published."""
+    record = {
+        "paper": paper.number,
+        "form": form,
+        "data": data and Path(data).absolute().name,
+        "seed": trials.seed,
+        "origins": trials.origins(),
+        "results": results,
+    }
+    if form != "pilot":
+        record["verdicts"] = wording.as_json(paper.load().judge(results))
+    whole_file.write_text(folder / "result.json", json.dumps(record) + "\n")
+
+
+def _write_page(
     paper: Paper,
     results: dict[str, Any],
+    origins: Sequence[origin.Origin],
     folder: Path,
     command: str,
     *,
-    is_full: bool = False,
-    seed: int = 0,
-) -> list[Claim]:
-    """Judges results, and writes their page, figure and JSON file."""
+    is_full: bool,
+) -> None:
+    """Judges results, and writes their page and figure."""
     test = paper.load()
     claims = test.judge(results)
-    form, long_form = _beside_long_form(paper, is_full)
-    folder.mkdir(parents=True, exist_ok=True)
+    long_form = _read_long_form(paper)
+    header, *rows = wording.beside_paper(rows_of(paper, results), long_form["figures"])
+    form = _describe_form(long_form, is_full)
     png = page.write_figure(test.draw(results), folder / "figure")
-    cards = [_card(claim, long_form) for claim in claims]
+    cards = [_card(claim, long_form["verdicts"]) for claim in claims]
     tables = [
-        [page.lead(caption), page.table(rows[0], rows[1:])]
-        for caption, rows in tables_of(paper, results).items()
+        [page.lead(caption), page.table(table[0], table[1:])]
+        for caption, table in tables_of(paper, results).items()
     ]
+    figure = [page.image(png, test.CAPTION), page.lead(test.CAPTION)]
+    notes = [*test.describe(results), origin.describe(origins)]
     sections = [
-        page.section("The figure", page.lead(test.CAPTION), page.image(png, test.CAPTION)),
-        page.section("The claims", page.lead(page.with_code(form)), page.lead(_INTERVALS), cards),
-        page.section("The test", tables, page.bullets(map(page.with_code, test.describe(results)))),
+        page.section(COMPARISON, page.lead(page.with_code(form)), page.table(header, rows), figure),
+        page.section("The claims", page.lead(_INTERVALS), cards),
+        page.section("The test", tables, page.bullets(map(page.with_code, notes))),
     ]
     if changes := changed_rules_of(paper):
         sections.append(page.section(CHANGED_RULES, page.bullets(map(page.with_code, changes))))
-    length = "long" if is_full else "short"
     text = page.render(
         *sections,
         title=f"arXiv:{paper.number}",
@@ -88,21 +131,23 @@ def write(
         style=Path(__file__).with_name("report.css"),
     )
     whole_file.write_text(folder / "report.html", text)
-    record = {
-        "paper": paper.number,
-        "form": length,
-        "seed": seed,
-        "verdicts": wording.as_json(claims),
-        "results": results,
-    }
-    whole_file.write_text(folder / "result.json", json.dumps(record) + "\n")
-    return claims
 
 
-def for_terminal(paper: Paper, claims: Sequence[Claim], *, is_full: bool) -> str:
-    """Formats the verdicts of a run, beside those of the manual's long form."""
-    form, long_form = _beside_long_form(paper, is_full)
-    return wording.as_text(form, claims, long_form)
+def for_terminal(paper: Paper, results: dict[str, Any], *, is_full: bool) -> str:
+    """Formats the main figures of a run, beside those of the paper and of the manual."""
+    long_form = _read_long_form(paper)
+    table = wording.beside_paper(rows_of(paper, results), long_form["figures"])
+    return wording.as_text(table, _describe_form(long_form, is_full), paper.load().judge(results))
+
+
+def rows_of(paper: Paper, results: dict[str, Any]) -> list[Row]:
+    """Returns the paper's figures beside ours; by default, those of the claims that have both."""
+    test = paper.load()
+    if hasattr(test, "compare"):
+        return test.compare(results)
+    return [
+        Row(x.text, x.published or "claimed", x.verdict) for x in test.judge(results) if x.rule
+    ][:3]
 
 
 def tables_of(paper: Paper, results: dict[str, Any]) -> dict[str, list[list[str]]]:
@@ -116,14 +161,17 @@ def changed_rules_of(paper: Paper) -> Sequence[str]:
     return getattr(paper.load(), "CHANGED_RULES", ())
 
 
-def _beside_long_form(paper: Paper, is_full: bool) -> tuple[str, dict[str, str]]:
-    """Returns words on which form was run, and the manual's verdict for each claim's text."""
-    stored = json.loads((LONG_FORMS / f"{paper.number}.json").read_text(encoding="utf-8"))
+def _read_long_form(paper: Paper) -> dict[str, Any]:
+    """Returns the "data", the "figures" and the "verdicts" of the manual's full experiment."""
+    return json.loads((LONG_FORMS / f"{paper.number}.json").read_text(encoding="utf-8"))
+
+
+def _describe_form(long_form: dict[str, Any], is_full: bool) -> str:
+    """Says which experiment was run, and which one the manual reports."""
     form = "This is the quick experiment, which is less conclusive; `--full` runs the full one."
     if is_full:
         form = "This is the full experiment."
-    origin = f'"Our full experiment" is the run reported in the manual ({stored["data"]}).'
-    return f"{form} {origin}", stored["verdicts"]
+    return f'{form} "Our full experiment" is the run reported in the manual ({long_form["data"]}).'
 
 
 def _name_of(function: Callable[..., Any]) -> str:

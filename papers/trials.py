@@ -1,14 +1,15 @@
 """Measurements that are made once: a test resumes by looking up what it has measured already.
 
-A trial is a call of a function. Its result is kept in a file of its own, in a folder that is named
-by all that the study depends on. So papers that share a study share its trials, and other code,
-other data, another plan or another seed can never find the results of this one.
+A trial is a call of a function. Its result is kept in a file of its own, with its origin and its
+CPU time, in a folder that is named by all that the study depends on. So papers that share a study
+share its trials, and other code, data, plans or seeds can never find the results of this one.
 
     code-DIGEST/STUDY-DIGEST/    the first digest is of the code, the second of all the rest
 """
 
 import hashlib
 import json
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from ..core.files import whole_file
 from ..core.jax_tools import trees
 from ..core.runs import data_digest
 from ..core.runs.progress import Amount
-from . import code_digest
+from . import code_digest, origin
 
 SEEDS_OF_A_RUN = 1000  # far more than a test has repetitions, so two runs share none
 _LINES = 6  # of progress that a log gets for each group of trials
@@ -34,6 +35,11 @@ class Trials:
     def __init__(self, folder: Path, seed: int = 0):
         self.folder = folder
         self.seed = seed
+        self._used: dict[Path, tuple[origin.Origin, float]] = {}  # shared with the studies
+
+    def origins(self) -> list[origin.Origin]:
+        """Returns the code, machines and CPU time behind the results that were asked for so far."""
+        return origin.summarize(self._used.values())
 
     @property
     def first_seed(self) -> int:
@@ -47,7 +53,9 @@ class Trials:
     def of(self, study: str, plan: Any, data: Iterable[Any] = ()) -> "Trials":
         """Returns the trials of a study, for a plan and the strings and arrays of its data."""
         digests = data_digest.digest({"plan": [self.seed, repr(plan)], "data": data})
-        return Trials(self._of_this_code() / f"{study}-{_digest(json.dumps(digests))}", self.seed)
+        trials = Trials(self._of_this_code() / f"{study}-{_digest(json.dumps(digests))}", self.seed)
+        trials._used = self._used
+        return trials
 
     def are_outdated(self) -> bool:
         """Tells whether the folder has trials, but only such as other code measured."""
@@ -68,18 +76,30 @@ class Trials:
         """
         cases, script = list(cases), code_digest.outside_package(measure)
         paths = [self.folder / f"{_digest(script + repr((doing, case)))}.json" for case in cases]
-        results = [_read(path) for path in paths]
-        missing = [number for number, result in enumerate(results) if result is None]
-        if not missing:
-            return results
-        self.folder.mkdir(parents=True, exist_ok=True)  # or fails now, and not after the work
-        with Amount(len(missing), doing, lines=_LINES) as amount:
-            for number in missing:
-                text = json.dumps(measure(*cases[number]), default=lambda x: np.asarray(x).tolist())
-                whole_file.write_text(paths[number], text)
-                results[number] = json.loads(text)  # as a resumed run will find it
-                amount.advance(1)
-        return results
+        missing = [(case, path) for case, path in zip(cases, paths, strict=True) if not _read(path)]
+        if missing:
+            self.folder.mkdir(parents=True, exist_ok=True)  # or fails now, and not after the work
+            with Amount(len(missing), doing, lines=_LINES) as amount:
+                for case, path in missing:
+                    self._measure(measure, case, path)
+                    amount.advance(1)
+        # New results are read from their files too, so that a resumed run finds the same values.
+        return [self._use(path) for path in paths]
+
+    def _measure(self, measure: Callable[..., Any], case: tuple[Any, ...], path: Path) -> None:
+        """Makes a trial, and writes its file."""
+        made_by = origin.of_this_process()
+        started = time.process_time()
+        result = measure(*case)
+        cpu_seconds = round(time.process_time() - started, 2)
+        record = {"result": result, "origin": made_by, "cpu_seconds": cpu_seconds}
+        whole_file.write_text(path, json.dumps(record, default=lambda x: np.asarray(x).tolist()))
+
+    def _use(self, path: Path) -> Any:
+        """Returns a trial's result, and notes its origin."""
+        record = _read(path)
+        self._used[path] = record["origin"], record["cpu_seconds"]
+        return record["result"]
 
     def arrays(self, name: Any, compute: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         """Returns nested dicts of arrays, such as trained weights; `compute` makes them once."""
@@ -107,7 +127,7 @@ def _digest(text: str) -> str:
 
 
 def _read(path: Path) -> Any:
-    """Reads a result; None if its file is missing or damaged, so that it is measured again."""
+    """Reads a trial; None if its file is missing or damaged, so that it is measured again."""
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):

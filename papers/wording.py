@@ -6,10 +6,10 @@ import re
 import textwrap
 from collections.abc import Mapping, Sequence
 
-from .claims import Claim, Verdict
+from .claims import Claim, Row, Verdict
 
-_WIDTH = 96  # of a line in the terminal
-_INDENT = "    "
+_WIDTH = 100  # of a line in the terminal
+_GAP = "   "  # between its columns
 _AS_ABOVE = "as above"
 
 
@@ -34,15 +34,40 @@ def remarks(claim: Claim, long_form: Mapping[str, str]) -> list[str]:
     return [f"{name}: {words}" for name, words in named.items() if words]
 
 
-def as_text(form: str, claims: Sequence[Claim], long_form: Mapping[str, str]) -> str:
-    """Formats the verdicts for a terminal, with a sentence on the `form` of the test."""
-    paragraphs = []
-    for claim in claims:
-        details = claim.result, f"-> {claim.verdict}", *remarks(claim, long_form)
-        lines = f"({claim.letter}) {claim.text}", *(_INDENT + x for x in details)
-        wrapped = (textwrap.fill(line, _WIDTH, subsequent_indent=_INDENT) for line in lines)
-        paragraphs.append("\n".join(wrapped))
-    return "\n\n".join([*paragraphs, textwrap.fill(form, _WIDTH), summarize(claims)])
+def beside_paper(
+    rows: Sequence[Row], long_form: Mapping[str, str] | None = None
+) -> list[list[str]]:
+    """Returns the table "the paper / ours", the header first.
+
+    Args:
+        rows: the figures of a run.
+        long_form: the manual's figures by their quantities, for a further column.
+    """
+    if long_form is None:
+        return [["", "The paper", "Ours"], *map(list, rows)]
+    header = ["", "The paper", "This run", "Our full experiment"]
+    return [header, *([*row, long_form.get(row.quantity, "")] for row in rows)]
+
+
+def as_text(table: Sequence[Sequence[str]], form: str, claims: Sequence[Claim]) -> str:
+    """Formats a run for a terminal: a table, a sentence on its `form`, and the verdicts' counts."""
+    return "\n\n".join([_text_table(table), textwrap.fill(form, _WIDTH), summarize(claims)])
+
+
+def _text_table(rows: Sequence[Sequence[str]]) -> str:
+    """Aligns the columns, and wraps the widest ones until the table fits the terminal."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    while sum(widths) + len(_GAP) * (len(widths) - 1) > _WIDTH:
+        widths[widths.index(max(widths))] -= 1
+    lines = []
+    for row in rows:
+        cells = [
+            textwrap.wrap(cell, width, subsequent_indent=" ")
+            for cell, width in zip(row, widths, strict=True)
+        ]
+        for parts in itertools.zip_longest(*cells, fillvalue=""):
+            lines.append(_GAP.join(map(str.ljust, parts, widths)).rstrip())
+    return "\n".join(lines)
 
 
 def as_markdown(claims: Sequence[Claim]) -> str:

@@ -1,12 +1,12 @@
-"""Brings the results of the papers' long forms into the manual.
+"""Brings the results of the papers' full experiments into the manual.
 
-    python tools/paper_pages.py 2110.11199 --run runs/papers    takes the results of a new run
+    python tools/paper_pages.py 2110.11199 --run runs/papers    takes a new full run, and its pilot
     python tools/paper_pages.py 2110.11199                      judges the stored results anew
 
-It rewrites the section "Verdicts" of the paper's page, its figure, the results in
-docs/papers/results, and the verdicts in papers/long_forms that a short form prints beside its own.
+It rewrites two sections of the paper's page, its figure, the results in docs/papers/results, and
+the figures and verdicts in papers/long_forms that a quick experiment prints beside its own.
 The other sections and the table of docs/papers/index.md are not generated; a test holds that table
-to these. After a change of what is measured, run the long form again: judging anew is not enough.
+to these. After a change of what is measured, run the experiment again: judging anew is not enough.
 """
 
 import argparse
@@ -22,51 +22,94 @@ import PIL.Image
 
 from gossamer.cli.paper import folder_of
 from gossamer.core.files import page
-from gossamer.papers import catalog, report, wording
+from gossamer.papers import catalog, origin, report, wording
 
 DOCS = Path(__file__).parents[1] / "docs"
 WIDTH = 120  # of a line of the manual
 COLORS = 64  # of a figure, which then takes a quarter of the room
 
 
-def section(paper: catalog.Paper, results: dict[str, Any]) -> str:
-    """Returns the section "Verdicts" of a paper's page."""
-    test = paper.load()
-    parts = [
-        "## Verdicts",
-        f"![{test.CAPTION}](../figures/{paper.number}.png)",
+def sections(paper: catalog.Paper) -> dict[str, str]:
+    """Returns the generated sections of a paper's page by their headings, from stored results."""
+    test, full = paper.load(), _read(_stored_path(paper, "full"))
+    results = full["results"]
+    comparison = [
+        wording.markdown_table(wording.beside_paper(report.rows_of(paper, results))),
+        f"![Our results for arXiv:{paper.number}](../figures/{paper.number}.png)",
+        textwrap.fill(test.CAPTION, WIDTH),
+    ]
+    verdicts = [
+        f"    {full['command']}",
         wording.as_markdown(test.judge(results)),
-        _bullets([f"{results['data']}.", *test.describe(results)]),
+        _bullets(
+            [f"{results['data']}.", *test.describe(results), origin.describe(full["origins"])]
+        ),
     ]
     for caption, rows in report.tables_of(paper, results).items():
-        parts += [textwrap.fill(caption, WIDTH), wording.markdown_table(rows)]
+        verdicts += [textwrap.fill(caption, WIDTH), wording.markdown_table(rows)]
+    if (path := _stored_path(paper, "pilot")).exists():
+        pilot = _read(path)
+        design = [*test.describe_design(pilot["results"]), origin.describe(pilot["origins"])]
+        verdicts += ["### Design", f"    {pilot['command']}", _bullets(design)]
     if changes := report.changed_rules_of(paper):
-        parts += [f"### {report.CHANGED_RULES}", _bullets(changes)]
-    return "\n\n".join(parts) + "\n\n"
+        verdicts += [f"### {report.CHANGED_RULES}", _bullets(changes)]
+    parts = {report.COMPARISON: comparison, "Verdicts": verdicts}
+    return {name: "\n\n".join([f"## {name}", *part, ""]) for name, part in parts.items()}
 
 
-def verdicts(paper: catalog.Paper, results: dict[str, Any]) -> str:
+def long_form(paper: catalog.Paper, results: dict[str, Any]) -> str:
     """Returns the text of a paper's file in papers/long_forms."""
-    by_text = {claim.text: claim.verdict for claim in paper.load().judge(results)}
-    return json.dumps({"data": results["data"], "verdicts": by_text}, indent=1) + "\n"
-
-
-def update(paper: catalog.Paper, run: Path | None) -> None:
-    """Judges the results of a run, or else the stored ones, and writes all that shows them."""
-    stored = DOCS / f"papers/results/{paper.number}.json"
-    source = stored if run is None else folder_of(paper, run, is_full=True) / "result.json"
-    results = json.loads(source.read_text(encoding="utf-8"))["results"]
-    manual = DOCS / f"papers/{paper.number}.md"
-    before, after = re.split(r"(?ms)^## Verdicts\n.*?(?=^## )", manual.read_text(encoding="utf-8"))
-    texts = {
-        stored: json.dumps({"paper": paper.number, "results": results}) + "\n",
-        manual: before + section(paper, results) + after,
-        report.LONG_FORMS / stored.name: verdicts(paper, results),
+    stored = {
+        "data": results["data"],
+        "figures": {row.quantity: row.ours for row in report.rows_of(paper, results)},
+        "verdicts": {claim.text: claim.verdict for claim in paper.load().judge(results)},
     }
+    return json.dumps(stored, indent=1) + "\n"
+
+
+def store(paper: catalog.Paper, run: Path) -> None:
+    """Copies the results of a folder's full run and pilot, or of one of them, into the manual."""
+    sources = {x: folder_of(paper, run, form=x) / "result.json" for x in ("full", "pilot")}
+    records = {form: _read(path) for form, path in sources.items() if path.exists()}
+    if not records:
+        raise SystemExit(f"{run} has no full run or pilot of {paper.number}; run one first.")
+    for record in records.values():
+        commits = [made_by["commit"] for made_by in record["origins"]]
+        if not all(commit and not commit.endswith("-dirty") for commit in commits):
+            raise SystemExit(f"no commit has the code behind {run}; run from a clean checkout.")
+    for form, record in records.items():
+        data = f" --data {record['data']}" if record["data"] else ""
+        stored = {
+            "paper": paper.number,
+            "command": f"gossamer paper {paper.number} --{form}{data}",
+            "origins": record["origins"],
+            "results": record["results"],
+        }
+        _stored_path(paper, form).write_text(json.dumps(stored) + "\n", encoding="utf-8")
+
+
+def update(paper: catalog.Paper) -> None:
+    """Judges the stored results, and writes all that shows them."""
+    results = _read(_stored_path(paper, "full"))["results"]
+    manual = DOCS / f"papers/{paper.number}.md"
+    text = manual.read_text(encoding="utf-8")
+    for heading, section in sections(paper).items():
+        before, after = re.split(rf"(?ms)^## {heading}\n.*?(?=^## )", text)
+        text = before + section + after
+    texts = {manual: text, report.LONG_FORMS / f"{paper.number}.json": long_form(paper, results)}
     figure = PIL.Image.open(io.BytesIO(page.to_png(paper.load().draw(results)))).convert("RGB")
     figure.quantize(COLORS).save(DOCS / f"figures/{paper.number}.png", optimize=True)
     for path, text in texts.items():
         path.write_text(text, encoding="utf-8")
+
+
+def _stored_path(paper: catalog.Paper, form: str) -> Path:
+    name = paper.number if form == "full" else f"{paper.number}-{form}"
+    return DOCS / f"papers/results/{name}.json"
+
+
+def _read(path: Path) -> dict[str, Any]:
+    return json.loads(path.read_text(encoding="utf-8"))
 
 
 def _bullets(notes: Iterable[str]) -> str:
@@ -81,7 +124,9 @@ def main() -> None:
     parser.add_argument("--run", type=Path, help="the folder of `gossamer paper --full`")
     arguments = parser.parse_args()
     for paper in arguments.papers:
-        update(paper, arguments.run)
+        if arguments.run is not None:
+            store(paper, arguments.run)
+        update(paper)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import contextlib
 import functools
 import math
 import os
+import platform
 import re
 import shutil
 from collections.abc import Iterable, Iterator
@@ -48,6 +49,21 @@ def check_memory(size: float, purpose: str, remedy: str) -> None:
             f"{purpose} needs {size / 1e9:.1f} GB of memory, and this machine has "
             f"{memory / 1e9:.1f} GB; {remedy}."
         )
+
+
+def describe_processor() -> str:
+    """Returns the name, family and model of the processor where Linux reports them."""
+    try:
+        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
+    except OSError:
+        return platform.processor() or platform.machine()
+    fields = {
+        key.strip(): value.strip()
+        for key, _, value in (line.partition(":") for line in lines if line)
+    }
+    if "model name" not in fields:
+        return platform.machine()
+    return f"{fields['model name']} (family {fields['cpu family']}, model {fields['model']})"
 
 
 def count_memory() -> float:

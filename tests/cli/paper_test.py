@@ -21,6 +21,8 @@ def test_the_list_has_the_ten(capsys):
         (["1706.03762"], "no paper '1706.03762'; choose from 2108.12074"),
         (["2110.11199", "--seed", "-1"], "`--seed` must be from 0 to 999, got -1"),
         (["2302.11373", "--seed", "1"], "draws nothing at random; leave out `--seed`"),
+        (["2302.11373", "--pilot"], "has no pilot; leave out `--pilot`"),
+        (["2110.11199", "--pilot", "--full"], "pass one of them"),
         (["--full"], "name a paper by its number"),
         (["2110.11199", "--data", "missing"], "or the path of a folder, got 'missing'"),
         (["2203.15176", "--data", "missing.tsv"], "missing.tsv"),
@@ -37,7 +39,7 @@ def test_bad_input_gets_one_line_and_leaves_nothing(words, message, capsys, tmp_
 def test_the_long_form_has_a_page_of_its_own(capsys, tmp_path, monkeypatch):
     monkeypatch.setattr(excitons, "FULL", excitons.Plan((0.0, 1.0, 2.0), ((14, 5),)))
     assert main.main(["paper", "2302.11373", "--full", "--run", str(tmp_path)]) == 0
-    assert "(b) This mixing makes 2p optically active." in capsys.readouterr().out
+    assert "2p becomes active" in capsys.readouterr().out
     assert (tmp_path / "2302.11373-full/report.html").exists()
 
 
@@ -61,9 +63,10 @@ def quick_rings(tmp_path, monkeypatch):
 def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tmp_path):
     assert main.main(["paper", "2110.11199", "--seed", "3"]) == 0
     folder = tmp_path / "runs/papers/2110.11199-seed-3"
-    for text in capsys.readouterr().out, (folder / "report.html").read_text(encoding="utf-8"):
-        assert "This is the quick experiment" in text
-        assert "Our full experiment: shown" in text
+    page = (folder / "report.html").read_text(encoding="utf-8")
+    assert "This is the quick experiment" in capsys.readouterr().out
+    assert "This is the quick experiment" in page
+    assert "Our full experiment: shown" in page
     results = json.loads((folder / "result.json").read_text(encoding="utf-8"))["results"]
     for setting in results["epochs"]["4"], results["slow"]:
         assert [x[-1] for x in setting["fixed ring"]["losses"][:2]] == [3001, 3002]

@@ -81,3 +81,11 @@ def test_results_in_words():
     assert say(2.0, 2.0, 2.0) == "Gain: 2.0%"
     assert say(2.0, -math.inf, 3.0) == "Gain: 2.0% (at most 3.0)"
     assert Claim("a", "", None, "A theorem").verdict == Verdict.NOT_TESTABLE
+
+
+@pytest.mark.parametrize("comparisons", [1, 6])
+def test_the_power_is_the_share_of_simulated_experiments_that_show_the_gain(comparisons):
+    experiments = np.random.default_rng(0).normal(2.0, 2.5, (400, 12))
+    share = np.mean([claims.over_seeds(x, comparisons=comparisons).low > 0 for x in experiments])
+    expected = claims.power(2.0, 2.5, 12, comparisons=comparisons)
+    assert share == pytest.approx(expected, abs=0.075)  # three standard errors of 400 draws

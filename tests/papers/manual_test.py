@@ -29,9 +29,12 @@ def results(paper):
 
 def test_the_page_and_the_wheel_have_the_stored_long_form(paper, results):
     tool = runpy.run_path(str(ROOT / "tools/paper_pages.py"))
-    assert tool["section"](paper, results) in read(f"{paper.number}.md")
+    page = read(f"{paper.number}.md")
+    assert all(section in page for section in tool["sections"](paper).values())
+    headings = re.findall(r"(?m)^## (.*)", page)
+    assert headings[:3] == ["The paper and our results", "The call", "The method"]
     shipped = (report.LONG_FORMS / f"{paper.number}.json").read_text(encoding="utf-8")
-    assert shipped == tool["verdicts"](paper, results)
+    assert shipped == tool["long_form"](paper, results)
     assert len(json.loads(shipped)["verdicts"]) == len(paper.load().judge(results))
 
 
@@ -44,6 +47,25 @@ def test_the_page_has_every_value_and_marks_the_corrected_intervals(paper, resul
             comparisons = claim.estimate.comparisons
             assert f": {value}{'†' * (comparisons > 1)} |" in row
             assert comparisons == 1 or f"is corrected for {comparisons} comparisons." in page
+
+
+def test_stored_results_name_their_command_and_code(paper):
+    paths = list((ROOT / "docs/papers/results").glob(f"{paper.number}*.json"))
+    assert paths
+    for path in paths:
+        stored = json.loads(path.read_text(encoding="utf-8"))
+        assert re.match(rf"gossamer paper {paper.number} --(full|pilot)\b", stored["command"])
+        assert stored["origins"]
+        for origin in stored["origins"]:
+            assert re.fullmatch(r"[0-9a-f]{8,}", origin["commit"])
+            assert origin["processor"]
+
+
+def test_the_terminal_gets_one_screen(paper, results):
+    lines = report.for_terminal(paper, results, is_full=True).splitlines()
+    assert lines[0].split()[:2] == ["The", "paper"]
+    assert len(lines) <= 22
+    assert max(map(len, lines)) <= 100
 
 
 def test_the_overview_counts_the_verdicts(paper, results):

@@ -61,7 +61,8 @@ def test_the_magnets_write_their_page_and_resume(root, monkeypatch):
 
 def assert_writes_its_page_and_resumes(paper, root, monkeypatch):
     def run():
-        return report.run(paper, MINIATURES[paper.number], None, root / paper.number, "a <command>")
+        plan, folder = MINIATURES[paper.number], root / paper.number
+        return paper.load().judge(report.run(paper, plan, None, folder, "a <command>"))
 
     claims = run()
     page = (root / paper.number / "report.html").read_text(encoding="utf-8")

@@ -5,7 +5,7 @@ import runpy
 import numpy as np
 import pytest
 
-from gossamer.papers import code_digest
+from gossamer.papers import code_digest, origin
 from gossamer.papers.trials import Trials, by_key
 
 
@@ -54,6 +54,18 @@ def test_what_other_code_measured_is_measured_again(tmp_path, monkeypatch):
     monkeypatch.setattr(code_digest, "of_package", lambda: "edited")
     assert trials.are_outdated()
     assert trials.of("study", "plan").each("one", lambda: 2, [()]) == [2]
+
+
+def test_a_run_that_moves_to_another_machine_names_both(tmp_path, monkeypatch):
+    def run_on(processor, repetitions):
+        monkeypatch.setattr(origin, "of_this_process", lambda: {"processor": processor})
+        trials = Trials(tmp_path)
+        trials.of("study", "plan").each("seeds", abs, zip(range(repetitions)))
+        return [(x["processor"], x["trials"]) for x in trials.origins()]
+
+    assert run_on("first", 2) == [("first", 2)]
+    assert run_on("second", 5) == [("first", 2), ("second", 3)]
+    assert run_on("third", 1) == [("first", 1)]
 
 
 def test_an_edited_copy_of_a_script_measures_again(tmp_path):
