@@ -60,7 +60,7 @@ def test_a_run_that_moves_to_another_machine_names_both(tmp_path, monkeypatch):
     def run_on(processor, repetitions):
         monkeypatch.setattr(origin, "of_this_process", lambda: {"processor": processor})
         trials = Trials(tmp_path)
-        trials.of("study", "plan").each("seeds", abs, zip(range(repetitions)))
+        trials.of("study", "plan").each("seeds", lambda seed: seed, zip(range(repetitions)))
         return [(x["processor"], x["trials"]) for x in trials.origins()]
 
     assert run_on("first", 2) == [("first", 2)]
