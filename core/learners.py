@@ -138,7 +138,9 @@ def parallelize(
     if placement is None:
         return jitted
     jitted = keep_programs(jitted, placement.mesh, static)
-    return _MovingArguments(jitted, placement, static) if is_auto else jitted
+    mapped: Any = _MovingArguments(jitted, placement, static) if is_auto else jitted
+    mapped.learner_sharding = placement  # by which `training.fit` reads only this host's rows
+    return mapped
 
 
 def place(

@@ -26,7 +26,7 @@ from ..guards import resources
 from ..guards.texts import show
 from ..jax_tools import trees
 from ..learners_config import LearnersConfig
-from . import asynchronous, distribute, host_memory, loop
+from . import asynchronous, distribute, host_memory, host_shares, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
 
@@ -74,10 +74,12 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         step = functools.partial(with_loss, task.loss)
     else:
         step = program(task.loss)
+    batch_sharding = getattr(step, "learner_sharding", None)
     if task.first is not None:
         loss, num_first = task.first
         step = loop.staged(program(loss), num_first, step)
-    yield Engine(step, place(state), task.batches, _as_it_is, place, dict)
+    with host_shares.reading_shares(task.batches, batch_sharding):
+        yield Engine(step, place(state), task.batches, _as_it_is, place, dict)
 
 
 def step_of_learner(task: Task, config: RunConfig, loss: Callable[..., Any]) -> Callable[..., Any]:

@@ -28,7 +28,7 @@ from ..guards.texts import show
 from ..runs import checkpoint, folder_lock, metrics, progress, run_start, shared_folder
 from ..runs.failed_saves import FailedSaves
 from ..runs.watchdog import Watchdog
-from . import preemption
+from . import host_shares, preemption
 from .step import TrainState as TrainState
 from .step import init_state as init_state
 from .step import staged as staged
@@ -38,6 +38,10 @@ State = TypeVar("State")  # `TrainState`, or whatever a step carries
 # What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
 _WORKER_ERRORS = RuntimeError, ChildProcessError
 _VALIDATIONS = itertools.count()  # gives each validation the same new number in all processes
+
+
+def _as_it_is(batch: Any) -> Any:
+    return batch
 
 
 @folder_lock.holding("run_folder")
@@ -56,7 +60,7 @@ def fit(
     best_mode: Literal["min", "max"] = "min",
     schedule: Callable[[int], Any] | None = None,
     read: Callable[[Any], Any] = lambda state: state,
-    place: Callable[[Any], Any] = lambda batch: batch,
+    place: Callable[[Any], Any] = _as_it_is,
     totals: Callable[[], Mapping[str, float]] = dict,
     max_skipped: int = 10,
     keep: int = 2,
@@ -75,7 +79,8 @@ def fit(
 
     Several processes (see `processes`) share the folder, in which the first writes; all stop at the
     next log line after any of them receives a signal.  A `TrainState` of another number of
-    learners than the checkpoint's goes on from their mean.
+    learners than the checkpoint's goes on from their mean.  If `step` is of `parallelize` and there
+    is no `place`, each process reads only its rows of `speech.batches` or `vision.batches`.
 
     Args:
         step: a jitted step, see `train_step`.
@@ -233,6 +238,8 @@ def fit(
         known_position, known_step = _position(batches), memory.step
         store()
 
+    # A `place` of the caller's may expect whole batches.
+    batch_sharding = getattr(step, "learner_sharding", None) if place is _as_it_is else None
     with (
         interruption.Interruption() as stop,  # before anything tells that the run has begun
         metrics.Log(folder, step=start, enabled=processes.is_first()) as log,
@@ -240,6 +247,7 @@ def fit(
             num_steps, start=start, enabled=show_progress and processes.is_first()
         ) as display,
         Watchdog(patience if processes.are_several() else None) as watchdog,
+        host_shares.reading_shares(batches, batch_sharding),
     ):
         if memory.is_validation_due and validate is not None:
             run_validation(validate)
@@ -269,7 +277,7 @@ def fit(
             if _is_computed(values):  # else the devices still had work meanwhile
                 display.note_wait(time.monotonic() - asked)
             if number == 1 and memory.start and memory.origin is not None:
-                memory.start |= run_start.describe(batches=batch)
+                memory.start |= _describe_batch(batch)
             state, values = step(state, place(batch))
             window.add(values)
             memory.step = number
@@ -392,7 +400,7 @@ def _resume(
             )
         if memory.origin is not None and hasattr(batches, "set_state"):
             batches.set_state(_decode_position(memory.origin))
-            fingerprint |= run_start.describe(batches=_next(batches, 1, num_steps))
+            fingerprint |= _describe_batch(_next(batches, 1, num_steps))
         run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
     elif fingerprint is not None:  # what the last call asks for is what the run will be
         memory.start = (memory.start or {}) | fingerprint
@@ -414,6 +422,11 @@ def _resume(
         for number in range(memory.step):
             _next(batches, number + 1, memory.step)
     return state, memory
+
+
+def _describe_batch(batch: Any) -> run_start.Start:
+    """The fingerprint of a whole batch, which is the same on any number of processes."""
+    return run_start.describe(batches=processes.gather_missing(batch))
 
 
 def _watch(memory, steps, max_skipped, schedule, folder) -> None:

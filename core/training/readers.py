@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import functools
 import itertools
+import math
 import os
 import pickle
 import shutil
@@ -42,6 +43,8 @@ _WORKER_DIED = "terminated unexpectedly"  # in grain's message; the error has no
 
 def count_readers(asked: int | None) -> int:
     """Returns the number of readers of a run: as asked, else one for each core."""
+    if asked is not None and asked < 0:
+        raise ValueError(f"`num_readers` must be at least 0, or None for all cores, got {asked}.")
     return count_cores() if asked is None else asked
 
 
@@ -171,8 +174,9 @@ class ReadAhead(grain.DatasetIterator):
         if self._waited < _NOTABLE_SHARE * (time.monotonic() - self._started):
             return
         self._may_change = False
-        number = min(self._num_readers, _count_room(sum(x.nbytes for x in jax.tree.leaves(batch))))
-        if number > _MOST_THREADS and _can_copy(self._read):
+        batch_bytes = sum(x.nbytes for x in jax.tree.leaves(batch))
+        number = min(self._num_readers, _count_room(batch_bytes, _measure_copy(self._read)))
+        if number > _MOST_THREADS:
             self.close()
             self.num_processes = number
             atexit.register(_close_at_exit, weakref.ref(self))
@@ -193,23 +197,25 @@ def _in_turn(first: list[Any], stream: Any) -> Iterator[Any]:
         yield from stream
 
 
-def _count_room(batch_bytes: int) -> int:
+def _count_room(batch_bytes: int, copy_bytes: float) -> int:
     """Counts the processes that fit into half of the memory, and of the shared memory."""
     if not os.path.isdir("/dev/shm"):  # through which batches travel; a container may have little
         return 0
     held = max(1, _BATCHES_OF_READER * batch_bytes)
-    in_memory = resources.count_memory() / (held + _PROCESS_BYTES)
+    # Python's objects take about twice the bytes of their pickle.
+    in_memory = resources.count_memory() / (held + max(_PROCESS_BYTES, 2 * copy_bytes))
     in_shared_memory = shutil.disk_usage("/dev/shm").free / held
     return int(min(in_memory, in_shared_memory)) // 2
 
 
-def _can_copy(load: Callable[[int], Any]) -> bool:
-    """Tells whether grain can send a function to a process: not with an open file or a lock."""
+def _measure_copy(load: Callable[[int], Any]) -> float:
+    """Returns the bytes of a function with its data; infinity with an open file or a lock."""
+    buffers: list[pickle.PickleBuffer] = []  # Arrays in memory are counted, but not copied.
     try:
-        cloudpickle.dumps(load)
+        pickled = cloudpickle.dumps(load, protocol=5, buffer_callback=buffers.append)
     except (pickle.PicklingError, TypeError, ValueError, RuntimeError):
-        return False
-    return True
+        return math.inf
+    return len(pickled) + sum(memoryview(buffer).nbytes for buffer in buffers)
 
 
 @contextlib.contextmanager

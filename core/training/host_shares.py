@@ -1,0 +1,76 @@
+"""The rows of a batch that one process reads, when the batch is sharded over several.
+
+Only the sharding that a step gives to its batch tells which rows a process needs. A loader must not
+guess it: processes may run independently, or cut their rows from a NumPy batch. On a global array,
+``batch[jax.process_index()]`` silently gives the sum of all processes' rows.
+"""
+
+import contextlib
+import dataclasses
+from collections.abc import Iterator
+from typing import Any
+
+import jax
+import numpy as np
+
+from .. import processes
+
+
+@dataclasses.dataclass(frozen=True)
+class Share:
+    """Some of the equal, consecutive shards of a batch's rows; by default the whole batch."""
+
+    num_shards: int = 1
+    shards: tuple[int, ...] = (0,)  # ascending
+
+    @classmethod
+    def of(cls, sharding: jax.NamedSharding | None) -> "Share":
+        """Returns the shards that this process's devices hold."""
+        if sharding is None:
+            return cls()
+        if not isinstance(sharding, jax.NamedSharding) or any(sharding.spec[1:]):
+            raise ValueError(
+                "`sharding` must be a NamedSharding of the first axis alone, such as "
+                f'`jax.NamedSharding(mesh, jax.P("data"))`, got {sharding}.'
+            )
+        if not sharding.addressable_devices:
+            raise ValueError(
+                f"`sharding` has no device of process {jax.process_index()}; use a mesh of all "
+                "devices, or load no batches in this process."
+            )
+        length = sharding.num_devices  # which any number of shards divides
+        first_axis = sharding.update(spec=jax.P(*sharding.spec[:1]))
+        (shard_length,) = first_axis.shard_shape((length,))
+        slices = [x[0] for x in first_axis.addressable_devices_indices_map((length,)).values() if x]
+        shards = {(part.start or 0) // shard_length for part in slices}
+        return cls(length // shard_length, tuple(sorted(shards)))
+
+    def select_rows(self, num_rows: int) -> np.ndarray:
+        """Returns the ascending positions of this share's rows in a batch of `num_rows`."""
+        if num_rows % self.num_shards:
+            raise ValueError(
+                f"`sharding` has {self.num_shards} shards, which must divide the rows of a batch, "
+                f"got {num_rows}; change `batch_size`."
+            )
+        return np.arange(num_rows).reshape(self.num_shards, -1)[list(self.shards)].ravel()
+
+
+@contextlib.contextmanager
+def reading_shares(batches: Any, sharding: jax.NamedSharding | None) -> Iterator[None]:
+    """Lets one of our loaders read only this process's share, while a step consumes its batches.
+
+    Nothing changes in a single process, for other iterators, or for a loader with a sharding.
+
+    Args:
+        batches: any iterator.
+        sharding: the sharding that the step gives to each array of a batch, if it is known.
+    """
+    is_ours = hasattr(batches, "set_sharding")
+    if sharding is None or not processes.are_several() or not is_ours or batches.sharding:
+        yield
+        return
+    batches.set_sharding(sharding)
+    try:
+        yield
+    finally:
+        batches.set_sharding(None)

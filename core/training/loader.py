@@ -1,0 +1,133 @@
+"""The iterator of `speech.batches` and `vision.batches`: sharded over hosts, and resumable.
+
+A batch depends only on the loader's arguments and on its number, and a row not on the other rows
+that are read with it. So the state is the same in all processes, and suits any number of them.
+"""
+
+import functools
+import json
+import sys
+import zlib
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import jax
+import numpy as np
+
+from .. import processes
+from ..guards import user_warnings
+from .host_shares import Share
+from .readers import ReadAhead
+
+Batch = dict[str, Any]
+Load = Callable[[int, Share], dict[str, np.ndarray]]
+
+_INT32_LIMIT = 2**31  # A state has only integers that every checkpoint format and JAX can hold.
+_TRAINING_BATCHES = 10  # Fewer are drawn to initialize or calibrate a model.
+
+
+class Loader(ReadAhead):
+    """An iterator over numbered batches, of which each process reads the rows of its devices.
+
+    Args:
+        load: ``load(number, share)`` returns arrays ``[rows, ...]`` of only the rows
+            ``share.select_rows(num_rows)`` of that batch. Threads call it at once.
+        num_readers: see `ReadAhead`.
+        num_devices: size of a leading device axis; None adds no axis.
+        sharding: of the first axis; batches are then global arrays. None gives whole NumPy batches.
+        arguments: all that the batches depend on, by the names that the user knows: JSON values or
+            NumPy arrays. A state with other values is refused.
+        length: see `ReadAhead`.
+        copies: see `ReadAhead`.
+    """
+
+    def __init__(
+        self,
+        load: Load,
+        num_readers: int,
+        *,
+        num_devices: int | None = None,
+        sharding: jax.NamedSharding | None = None,
+        arguments: Mapping[str, Any] | None = None,
+        length: int = sys.maxsize,
+        copies: bool = True,
+    ):
+        self._load, self._num_devices = load, num_devices
+        self._checksums = {name: _checksum(value) for name, value in (arguments or {}).items()}
+        self._whole_batches = 0
+        super().__init__(self._bind(Share()), num_readers, length=length, copies=copies)
+        self.set_sharding(sharding)
+
+    def __next__(self) -> Batch:
+        batch = super().__next__()
+        if self.sharding is None:
+            self._count_whole_batch()
+        return {name: self._arrange(rows) for name, rows in batch.items()}
+
+    def set_sharding(self, sharding: jax.NamedSharding | None) -> None:
+        """Changes the sharding of the batches that follow."""
+        share = Share.of(sharding)
+        if self._num_devices is not None and self._num_devices % share.num_shards:
+            raise ValueError(
+                f"`num_devices` must be a multiple of the {share.num_shards} shards of `sharding`, "
+                f"got {self._num_devices}; it counts the devices of all hosts."
+            )
+        self.close()
+        self.sharding, self._share, self._read = sharding, share, self._bind(share)
+
+    def get_state(self) -> dict[str, Any]:
+        """Returns the position, and checksums of the arguments, for a checkpoint."""
+        state = super().get_state()
+        return state | {"arguments": dict(self._checksums)} if self._checksums else state
+
+    def set_state(self, state: dict[str, Any]) -> None:
+        """Goes to a position. States of releases up to 0.11.0 have no arguments to compare."""
+        stored = state.get("arguments", self._checksums)
+        names = sorted(stored.keys() | self._checksums.keys()) if self._checksums else []
+        differing = [f"`{name}`" for name in names if stored.get(name) != self._checksums.get(name)]
+        if differing:
+            raise ValueError(
+                f"`state` is of batches with another {', '.join(differing)}, so its position "
+                "would repeat or skip examples here. Pass the same arguments and data as then, or "
+                "start a new run. To go to that batch number anyway, pass "
+                '`batches.get_state() | {"next_index": state["next_index"]}`.'
+            )
+        super().set_state(state)
+
+    def _bind(self, share: Share) -> Callable[[int], dict[str, np.ndarray]]:
+        return functools.partial(_load_share, self._load, share)
+
+    def _arrange(self, rows: np.ndarray) -> Any:
+        """Adds the device axis to this process's rows, and joins them with the other processes'."""
+        num_shards, num_local = self._share.num_shards, len(self._share.shards)
+        if self._num_devices is not None:
+            local_devices = self._num_devices // num_shards * num_local
+            rows = rows.reshape(local_devices, len(rows) // local_devices, *rows.shape[1:])
+        if self.sharding is None:
+            return rows
+        shape = len(rows) // num_local * num_shards, *rows.shape[1:]
+        return jax.make_array_from_process_local_data(self.sharding, rows, shape)
+
+    def _count_whole_batch(self) -> None:
+        """Logs once if several processes seem to train on whole batches, as independent ones do."""
+        self._whole_batches += 1
+        is_training = self._whole_batches == _TRAINING_BATCHES and self._length == sys.maxsize
+        if is_training and jax.distributed.is_initialized() and processes.are_several():
+            user_warnings.log(
+                "every process reads whole batches, and with the same seed the same rows. If the "
+                "processes train one model, pass `sharding` to `batches`, so that each reads its "
+                "share."
+            )
+
+
+def _load_share(load: Load, share: Share, number: int) -> dict[str, np.ndarray]:
+    return load(number, share)
+
+
+def _checksum(value: Any) -> int:
+    """Returns a number that tells values apart, and is the same on every machine."""
+    if isinstance(value, np.ndarray):
+        content = value.astype("<f8").tobytes()
+    else:
+        content = json.dumps(value, sort_keys=True, default=lambda x: x.tolist()).encode()
+    return zlib.crc32(content) % _INT32_LIMIT

@@ -1,0 +1,74 @@
+"""Reads the rows of a batch: one after another, or all at once if their storage is slow.
+
+Remote storage answers after milliseconds, so many requests must be under way. But a thread costs
+more than a row from memory or a local disk, so such rows stay in the calling thread.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from ..guards import extras
+
+with extras.needed("datasets"):
+    import grain
+
+Row = TypeVar("Row")
+Result = TypeVar("Result")
+
+_THREADS = 16  # for each batch; grain's default for a whole dataset
+_SLOW_SECONDS = 1e-3  # of waiting for a row; a local SSD answers in a tenth of it
+_SLOW_SHARE = 0.5  # of a row's CPU time, below which waiting is the scheduler's noise
+_SLOW_ROWS = 3  # in succession; single rows also wait for Python's lock
+_CONCURRENT_BATCHES = 50  # until storage is timed again, since caches fill
+
+
+class RowReader:
+    """Maps a function over the rows of a batch. Threads may share one, and processes get a copy.
+
+    Args:
+        concurrent: whether rows may be read by other threads than the caller's.
+    """
+
+    def __init__(self, concurrent: bool = True):
+        self._may_use_threads = concurrent
+        self._concurrent_batches = 0  # that are left; a race only shifts the next timing
+
+    def __call__(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
+        """Returns ``[read(row) for row in rows]``; `read` must not depend on the order of calls."""
+        if not self._may_use_threads:
+            return [read(row) for row in rows]
+        results = self._read_while_fast(read, rows) if self._concurrent_batches <= 0 else []
+        if len(results) < len(rows):
+            self._concurrent_batches -= 1
+            results += _read_concurrently(read, rows[len(results) :])
+        return results
+
+    def _read_while_fast(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
+        """Reads rows in this thread, and stops early if the storage proves slow."""
+        results, slow_rows = [], 0
+        clock, cpu_clock = time.perf_counter(), time.thread_time()
+        for row in rows:
+            results.append(read(row))
+            start, clock = clock, time.perf_counter()
+            if clock - start < _SLOW_SECONDS:  # The CPU's clock is a system call; spare it.
+                slow_rows = 0
+                continue
+            cpu_start, cpu_clock = cpu_clock, time.thread_time()
+            worked = cpu_clock - cpu_start  # also for any fast rows since the last slow one
+            waited = clock - start - worked
+            slow_rows = slow_rows + 1 if waited > max(_SLOW_SECONDS, _SLOW_SHARE * worked) else 0
+            if slow_rows == min(_SLOW_ROWS, len(rows)):
+                self._concurrent_batches = _CONCURRENT_BATCHES
+                break
+        return results
+
+
+def _read_concurrently(read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
+    results = grain.MapDataset.range(len(rows)).map(lambda index: read(rows[index]))
+    options = grain.ReadOptions(min(_THREADS, len(rows)), prefetch_buffer_size=len(rows))
+    stream = iter(results.to_iter_dataset(options, allow_nones=True))
+    try:
+        return list(stream)
+    finally:
+        stream.close()
