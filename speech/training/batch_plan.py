@@ -2,8 +2,9 @@
 
 Every epoch draws for each utterance a speed, joins some with others, sorts these items into
 buckets of similar length, and cuts each bucket into batches of fixed size, whose order is
-shuffled. Leftover items open the first batch of their bucket in the next epoch, so that in the long
-run all utterances are used equally often; only after the last epoch are rows repeated as filler.
+shuffled. Every item comes in every epoch: a bucket's last batch is completed with items of the next
+shorter bucket. So only one batch of an epoch is left incomplete, and that repeats other items as
+filler. They are ordinary examples, and a loss needs no weights for them.
 
 All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Seeking to a
 batch plans all earlier epochs without loading audio: under a microsecond for each row and epoch.
@@ -21,6 +22,7 @@ import numpy as np
 
 JOINED = (2, 3)  # utterances in a joined item
 GAP_SECONDS = (0.1, 0.3)  # silence between them
+_SPEEDS_PER_UNIT = 100  # Speeds are hundredths, so that few resampling filters serve all rows.
 
 
 class Item(NamedTuple):
@@ -82,8 +84,7 @@ class _Epoch(NamedTuple):
     """The batches of an epoch."""
 
     rows: _Rows
-    batches: list[np.ndarray]  # the numbers of each one's rows
-    left_over: _Rows
+    batches: list[tuple[int, np.ndarray]]  # each one's bucket, and the numbers of its rows
 
 
 class BatchPlan(Sequence[PlannedBatch]):
@@ -91,16 +92,18 @@ class BatchPlan(Sequence[PlannedBatch]):
 
     Args:
         lengths: of the utterances; each must fit the last bucket.
-        buckets: by ascending seconds.
+        buckets: ascending in seconds and in labels.
         seed: of all random choices.
         num_epochs: how often every utterance is used; ``None``: forever.
         shuffle: in the given order if false (without joining).
-        speed: range of the speed, drawn uniformly.
+        speed: range of the speed, drawn uniformly in hundredths.
         tempo: range of the tempo, drawn uniformly.
         join_probability: that an utterance is joined with the next one or two, if they fit.
         replicas: in place of drawing speed and tempo, an epoch has every utterance as it is, and
             at each end of the two ranges (arXiv:2103.09935, section 5.1).
         shortest_first: each epoch goes from short rows to long ones (arXiv:2108.10803, 4.1).
+        every_shape: each epoch has a batch of each bucket, even if no row needs it. Otherwise a
+            rare combination of speeds could bring a new shape late in a run.
     """
 
     def __init__(
@@ -116,6 +119,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         join_probability: float = 0.0,
         replicas: bool = False,
         shortest_first: bool = False,
+        every_shape: bool = False,
     ):
         # The last entries are those of the index -1, which stands for no utterance.
         self._seconds = np.append(lengths.seconds, 0.0)
@@ -129,9 +133,8 @@ class BatchPlan(Sequence[PlannedBatch]):
         self._join_probability = join_probability
         self._replicas = replicas
         self._shortest_first = shortest_first
-        # For each epoch so far, the number of its first batch, and the rows that it takes over.
-        self._first_batches = [0]
-        self._carried: list[_Rows | None] = [None]
+        self._every_shape = every_shape
+        self._first_batches = [0]  # for each epoch so far, the number of its first batch
         self._kept: dict[int, _Epoch] = {}
         self._lock = threading.Lock()  # a loader reads from several threads
         for _ in range(num_epochs or 0):
@@ -140,7 +143,7 @@ class BatchPlan(Sequence[PlannedBatch]):
     def __getstate__(self) -> dict[str, Any]:
         """For readers in other processes, which need not plan the earlier epochs again."""
         with self._lock:
-            known = {"_first_batches": [*self._first_batches], "_carried": [*self._carried]}
+            known = {"_first_batches": [*self._first_batches]}
         return vars(self) | known | {"_kept": {}, "_lock": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -158,15 +161,14 @@ class BatchPlan(Sequence[PlannedBatch]):
             while self._first_batches[-1] <= index:
                 self._extend()
             number = bisect.bisect_right(self._first_batches, index) - 1
-            rows, batches, _ = self._epoch(number)
-        chosen = batches[index - self._first_batches[number]]
-        return PlannedBatch(int(rows.bucket[chosen[0]]), tuple(map(rows.item, chosen)))
+            rows, batches = self._epoch(number)
+        bucket, chosen = batches[index - self._first_batches[number]]
+        return PlannedBatch(bucket, tuple(map(rows.item, chosen)))
 
     def _extend(self) -> None:
         """Plans the next epoch, and notes where the one after it starts."""
-        epoch = self._epoch(len(self._carried) - 1)
+        epoch = self._epoch(len(self._first_batches) - 1)
         self._first_batches.append(self._first_batches[-1] + len(epoch.batches))
-        self._carried.append(epoch.left_over)
 
     def _epoch(self, number: int) -> _Epoch:
         if number not in self._kept:
@@ -176,40 +178,45 @@ class BatchPlan(Sequence[PlannedBatch]):
         return self._kept[number]
 
     def _plan_epoch(self, epoch: int) -> _Epoch:
-        """Sorts rows into buckets, behind those left over from the epoch before, and cuts batches.
-
-        The last epoch leaves none over: it fills its short batches with repeated rows.
-        """
+        """Draws the rows of an epoch, cuts them into batches, and orders those."""
         random = np.random.default_rng((self._seed, epoch))
-        passes = [self._draw_rows(random, *ranges) for ranges in self._list_passes()]
-        count = sum(len(rows.speed) for rows in passes)
-        order = random.permutation(count) if self._replicas and self._shuffle else np.arange(count)
-        carried = self._carried[epoch]
-        rows = _concatenate(passes if carried is None else [*passes, carried])
+        rows = _concatenate([self._draw_rows(random, *ranges) for ranges in self._list_passes()])
         if np.any(rows.bucket == len(self._buckets)):
             raise ValueError("`lengths` must fit the last bucket; add a longer one.")
-        buckets_in_order = rows.bucket[order]
-        is_last_epoch = epoch + 1 == self._num_epochs
-
-        batches, left_over = [], []
-        for number, bucket in enumerate(self._buckets):
-            old = count + np.flatnonzero(rows.bucket[count:] == number)
-            new = order[buckets_in_order == number]
-            # No batch shall hold an utterance twice, once carried and once anew.
-            is_carried = np.zeros(len(self._seconds), bool)
-            is_carried[rows.indices[old]], is_carried[-1] = True, False
-            is_late = is_carried[rows.indices[new]].any(axis=1)
-            queue = np.concatenate([old, new[~is_late], new[is_late]])
-            num_used = len(queue) if is_last_epoch else len(queue) - len(queue) % bucket.rows
-            used = queue[:num_used]
-            left_over.append(queue[num_used:])
-            if self._shortest_first:
-                # Only what fills batches is sorted; else the longest would always be left over.
-                used = used[np.argsort(rows.seconds[used], kind="stable")]
-            batches += list(np.resize(used, (-(-num_used // bucket.rows), bucket.rows)))
+        count = len(rows.speed)
+        order = random.permutation(count) if self._replicas and self._shuffle else np.arange(count)
+        batches = self._cut_batches(rows, order)
         if self._shuffle and not self._shortest_first:
             batches = [batches[i] for i in random.permutation(len(batches))]
-        return _Epoch(rows, batches, rows.take(np.concatenate(left_over)))
+            if epoch == 0:
+                batches = _lead_with_each_shape(batches)
+        return _Epoch(rows, batches)
+
+    def _cut_batches(self, rows: _Rows, order: np.ndarray) -> list[tuple[int, np.ndarray]]:
+        """Cuts the rows into batches, which it lists by ascending bucket."""
+        counts = np.bincount(rows.bucket, minlength=len(self._buckets))
+        num_batches = count_batches(counts, self._buckets, every_shape=self._every_shape)
+        # The longest bucket is served first, since it can hold the rows that follow its own.
+        queue = np.argsort(-rows.seconds, kind="stable") if self._shortest_first else order
+        queue = queue[np.argsort(-rows.bucket[queue], kind="stable")]
+
+        batches = []
+        for number, bucket in reversed(list(enumerate(self._buckets))):
+            room = num_batches[number] * bucket.rows
+            chosen, queue = queue[:room], queue[room:]
+            if not self._shuffle:
+                chosen = np.sort(chosen)
+            if len(chosen) < room:
+                fitting = order[rows.bucket[order] <= number]
+                last_rows = chosen[room - bucket.rows :]
+                others = fitting[~np.isin(fitting, last_rows)]
+                filler = np.resize(np.concatenate([others, last_rows]), room - len(chosen))
+                chosen = np.concatenate([chosen, filler])
+            cut = chosen.reshape(-1, bucket.rows)
+            if self._shortest_first:
+                cut = cut[::-1, ::-1]
+            batches = [(number, batch) for batch in cut] + batches
+        return batches
 
     def _list_passes(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
         """Lists the ranges of speed and tempo of an epoch's one pass, or of each replica."""
@@ -232,16 +239,15 @@ class BatchPlan(Sequence[PlannedBatch]):
         """
         count = len(self._seconds) - 1
         order = random.permutation(count) if self._shuffle else np.arange(count)
-        speeds = random.uniform(*speed_range, count)
+        # A slowed utterance must still fit where its original does.
+        least_speeds = self._seconds[order] / self._buckets[-1].seconds
+        speeds = draw_speeds(random, speed_range, least_speeds)
         gaps = random.uniform(*GAP_SECONDS, count)
         joins = random.random(count) < self._join_probability
         sizes = np.where(joins, random.integers(JOINED[0], JOINED[1] + 1, count), 1)
         tempos = np.ones(count)
         if tempo_range != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
             tempos = random.uniform(*tempo_range, count)
-        # A slowed utterance must still fit where its original does.
-        least_speeds = self._seconds[order] / self._buckets[-1].seconds
-        speeds = np.maximum(speeds, least_speeds)
         tempos = np.maximum(tempos, least_speeds / speeds)
         if not self._join_probability:
             return self._measure(order[:, None], np.zeros((count, 0)), speeds, tempos)
@@ -269,6 +275,46 @@ class BatchPlan(Sequence[PlannedBatch]):
         for number, bucket in reversed(list(enumerate(self._buckets))):
             first[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = number
         return _Rows(indices, gaps, speed, tempo, seconds, first)
+
+
+def draw_speeds(
+    random: np.random.Generator, speed_range: tuple[float, float], least_speeds: np.ndarray
+) -> np.ndarray:
+    """Draws a speed in hundredths, or an end of the range, for each of `least_speeds`."""
+    drawn = random.uniform(*speed_range, least_speeds.shape)
+    speeds = np.clip(np.round(drawn * _SPEEDS_PER_UNIT) / _SPEEDS_PER_UNIT, *speed_range)
+    least_of_grid = np.ceil(least_speeds * _SPEEDS_PER_UNIT - 1e-9) / _SPEEDS_PER_UNIT
+    return np.where(speeds < least_speeds, least_of_grid, speeds)
+
+
+def count_batches(counts: np.ndarray, buckets: Sequence[Bucket], *, every_shape: bool) -> list[int]:
+    """Counts each bucket's batches in an epoch, given how many rows each is the first to hold.
+
+    A bucket completes its last batch with rows of shorter ones. See `BatchPlan` for `every_shape`.
+    """
+    num_fitting = np.cumsum(counts).tolist()
+    num_batches, num_left = [0] * len(buckets), num_fitting[-1]
+    for number, bucket in reversed(list(enumerate(buckets))):
+        num_shorter = num_fitting[number - 1] if number else 0
+        are_too_few = num_shorter < min(buckets[number - 1].rows, num_fitting[-1])
+        if are_too_few and not every_shape:
+            num_shorter = 0  # They stay here, since a batch of their own would be mostly copies.
+        needed = math.ceil((num_left - num_shorter) / bucket.rows)
+        num_batches[number] = max(needed, 1 if every_shape else 0)
+        num_left -= num_batches[number] * bucket.rows
+    return num_batches
+
+
+def _lead_with_each_shape(batches: list[tuple[int, np.ndarray]]) -> list[tuple[int, np.ndarray]]:
+    """Moves a batch of each bucket to the front, so that a lack of memory shows at once.
+
+    The most frequent bucket is first, since scripts calibrate their models on the first batch.
+    """
+    buckets = np.array([bucket for bucket, _ in batches])
+    _, firsts, counts = np.unique(buckets, return_index=True, return_counts=True)
+    leading = firsts[np.argsort(-counts, kind="stable")]
+    others = np.delete(np.arange(len(batches)), leading)
+    return [batches[i] for i in (*leading, *others)]
 
 
 def _concatenate(parts: list[_Rows]) -> _Rows:

@@ -1,6 +1,6 @@
 """Batches of a corpus for a training script, with buckets that are fitted to the recordings.
 
-Each bucket is one batch shape, and so costs one compilation. `loader` plans and reads the batches.
+`bucket_fitting` chooses the shapes, and `loader` plans and reads the batches.
 """
 
 import math
@@ -13,6 +13,8 @@ from ...core.guards import extras
 from ..corpora.corpus import Corpus, Utterances
 from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..runtime import trunk
+from . import bucket_fitting
+from .batch_plan import Lengths
 from .batch_reading import Batch, Encode
 
 with extras.needed("speech"):
@@ -21,8 +23,7 @@ with extras.needed("speech"):
     from . import loader  # which would name another extra that has grain
 
 _SPLITS = "train", "dev", "test"
-_BOUNDS_PER_SECOND = 10  # Buckets end at tenths of a second.
-_FITTING_TEXTS = 0.98  # share of texts that fit the bucket of their audio; the others move up
+_DEFAULT_PADDING = 0.3  # s per second of speech, which takes four to eight shapes
 
 
 def batches(
@@ -31,7 +32,9 @@ def batches(
     *,
     batch_size: int,
     num_devices: int | None = None,
-    num_buckets: int = 3,
+    batch_seconds: float | None = None,
+    max_padding: float | None = None,
+    num_buckets: int | None = None,
     max_seconds: float = math.inf,
     seed: int = 0,
     shuffle: bool = True,
@@ -43,22 +46,32 @@ def batches(
 ) -> grain.DatasetIterator[Batch]:
     """Returns padded batches of recordings of similar length, loaded in the background.
 
+    The batches have few shapes, which are fitted to the recordings and their texts. Each shape
+    costs a compilation, and comes within the first steps. An epoch has every recording, and repeats
+    a few to fill one batch; no row is empty, so a loss needs no weights.
+
     The batches depend only on the arguments. To resume a run, store the iterator's `get_state()`
     in the checkpoint, and pass it to `set_state`.
 
     Args:
         corpus: the result of `open_data`.
         split: the split to read.
-        batch_size: recordings in a batch, over all devices.
+        batch_size: recordings in a batch, over all devices; fewer in a bucket of long ones.
         num_devices: size of a leading device axis, for `pmap` or `shard_map`; by default there is
             no such axis. It must divide `batch_size`.
-        num_buckets: most batch shapes. More buckets mean less padding and more compilations.
+        batch_seconds: most padded audio in a batch, of at least one row for each device. By
+            default, only buckets of over three times the median duration have fewer rows. With
+            `math.inf`, every batch has `batch_size` rows.
+        max_padding: seconds of padding per second of speech; the fewest shapes that reach it are
+            used. The default is 0.3, unless `num_buckets` is given. For a long run pass 0.15,
+            which takes about twice the shapes. A split of a few batches may not reach it.
+        num_buckets: most batch shapes, for a short run whose compilations outweigh its padding.
         max_seconds: longer recordings are left out, with a warning that counts them.
         seed: seed of the order and of the speeds.
         shuffle: whether to shuffle each epoch.
-        num_epochs: passes over the split; by default the iterator never ends. The last batch of
-            each bucket is filled with repeated recordings, so collect results by ``index``.
-        speed: range of the speed perturbation, such as (0.9, 1.1).
+        num_epochs: passes over the split; by default the iterator never ends. Since recordings
+            are repeated as filler, collect results by ``index``.
+        speed: range of the speed perturbation, such as (0.9, 1.1); speeds are hundredths.
         alternatives: n-best lists for `nbest_smooth`, as texts by the name of the utterance.
         frozen_encoder: the ``config.trunk`` of a transducer that reads a frozen encoder's frames.
         alignment: the result of `align_frames`, for the frame targets of an `AcousticModel`.
@@ -83,7 +96,7 @@ def batches(
     """
     if split not in _SPLITS:
         raise ValueError(f"`split` must be one of {', '.join(_SPLITS)}, got {split!r}.")
-    if batch_size < 1 or num_buckets < 1:
+    if batch_size < 1 or (num_buckets is not None and num_buckets < 1):
         raise ValueError(
             f"`batch_size` and `num_buckets` must be positive, got {batch_size} and {num_buckets}."
         )
@@ -91,6 +104,13 @@ def batches(
         raise ValueError(
             f"`num_devices` must divide `batch_size`, got {num_devices} and {batch_size}."
         )
+    if batch_seconds is not None and not batch_seconds > 0:
+        raise ValueError(f"`batch_seconds` must be positive, got {batch_seconds}.")
+    if max_padding is None:
+        max_padding = _DEFAULT_PADDING if num_buckets is None else 0.0
+    if not max_padding >= 0:
+        raise ValueError(f"`max_padding` must be at least 0, such as 0.15, got {max_padding}.")
+    loader.check_factors("speed", speed)
     utterances: Utterances = getattr(corpus, split)
     if alignment is not None and alignment.texts != tuple(utterances.texts):
         raise ValueError(
@@ -101,15 +121,24 @@ def batches(
     if not is_kept.any():
         remedy = "raise `max_seconds`" if len(utterances) else "name some in the column `split`"
         raise ValueError(f"the split {split} of {corpus.name} has no recording to read; {remedy}.")
-    seconds = utterances.seconds[is_kept]
-    bounds = np.minimum(fit_bounds(seconds, num_buckets), max_seconds)
-    text_lengths = np.array([len(text) for text in utterances.texts])[is_kept]
+    text_lengths = np.array([len(text) for text in utterances.texts])
+    is_fitted = is_kept & (utterances.seconds > 0)  # The loader names an empty recording.
+    shapes = bucket_fitting.fit_buckets(
+        Lengths(utterances.seconds[is_fitted], text_lengths[is_fitted]),
+        batch_size=batch_size,
+        num_devices=num_devices,
+        batch_seconds=batch_seconds,
+        max_padding=max_padding,
+        num_buckets=num_buckets or bucket_fitting.MOST_BUCKETS,
+        speed=speed,
+    )
+    # Rounding must not let in a recording that is to be left out.
+    shapes = tuple(shape._replace(seconds=min(shape.seconds, max_seconds)) for shape in shapes)
     return loader.batches(
         utterances,
         corpus.vocabulary,
         sample_rate=corpus.sample_rate,
-        buckets=[(bound, batch_size) for bound in bounds],
-        labels_per_second=_fit_label_rate(seconds, text_lengths, bounds),
+        buckets=loader.FittedBuckets(shapes),
         on_error="raise" if is_kept.all() else "skip",
         num_learners=num_devices,
         seed=seed,
@@ -121,30 +150,6 @@ def batches(
         targets=None if alignment is None else alignment.targets,
         encode=_find_encoder(frozen_encoder, corpus, is_perturbed=tuple(speed) != (1, 1)),
     )
-
-
-def fit_bounds(seconds: np.ndarray, num_buckets: int) -> np.ndarray:
-    """Returns the ascending lengths of buckets in seconds, of which the last holds any recording.
-
-    Bounds are added one at a time, each where it saves the most padding.
-    """
-    rounded = np.ceil(seconds * _BOUNDS_PER_SECOND) / _BOUNDS_PER_SECOND
-    lengths, counts = np.unique(rounded, return_counts=True)
-
-    def padded_seconds(bounds: np.ndarray) -> float:
-        return float(counts @ bounds[np.searchsorted(bounds, lengths)])
-
-    bounds = lengths[-1:]
-    for _ in range(num_buckets - 1):
-        bounds = min((np.union1d(bounds, [length]) for length in lengths), key=padded_seconds)
-    return bounds
-
-
-def _fit_label_rate(seconds: np.ndarray, text_lengths: np.ndarray, bounds: np.ndarray) -> float:
-    """Returns the labels per second of a bucket, such that the last bucket holds any text."""
-    bucket_seconds = bounds[np.searchsorted(bounds[:-1], seconds)]
-    usual = np.quantile(text_lengths / bucket_seconds, _FITTING_TEXTS)
-    return float(max(usual, text_lengths.max() / bounds[-1]))
 
 
 def _find_encoder(name: str | None, corpus: Corpus, *, is_perturbed: bool) -> Encode | None:

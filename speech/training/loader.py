@@ -29,6 +29,7 @@ if asked for
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
 """
 
+import dataclasses
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
@@ -52,12 +53,19 @@ DEFAULT_BUCKETS = ((1.5, 64), (3.0, 32), (5.5, 16), (12.0, 8))
 LABELS_PER_SECOND = 18.0
 
 
+@dataclasses.dataclass(frozen=True)
+class FittedBuckets:
+    """Shapes that were chosen for the utterances, so that every epoch has a use for each."""
+
+    shapes: tuple[Bucket, ...]
+
+
 def batches(
     utterances: Utterances,
     vocabulary: Vocabulary | None,
     *,
     sample_rate: int,
-    buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
+    buckets: Sequence[tuple[float, int]] | FittedBuckets = DEFAULT_BUCKETS,
     num_learners: int | None = None,
     seed: int = 0,
     shuffle: bool = True,
@@ -83,13 +91,14 @@ def batches(
         vocabulary: maps characters to labels. With None, batches have no labels, and hold only the
             utterances that have `targets` and fit the last bucket.
         sample_rate: Hz of the utterances.
-        buckets: longest row in seconds and number of rows (over all learners), ascending.
+        buckets: longest row in seconds and number of rows (over all learners), ascending; or
+            whole shapes, with their numbers of labels.
         num_learners: adds the leading axis; must divide every number of rows.
         seed: of the order and of all augmentation.
         shuffle: anew each epoch.
-        num_epochs: ``None`` never ends. Rows that fill no batch are carried to the next epoch;
-            after the last one, rows are repeated to fill the last batch of each bucket.
-        speed: range of the uniformly drawn speed; (1, 1) leaves recordings as they are.
+        num_epochs: ``None`` never ends. Each epoch has every utterance, and repeats a few to fill
+            one batch.
+        speed: range of the speed, drawn in hundredths; (1, 1) leaves recordings as they are.
         tempo: range of the uniformly drawn tempo, which leaves the pitch as it is.
         join_probability: that an utterance is joined with one or two others, 0.1 to 0.3 s apart.
         replicas: in place of drawing speed and tempo, an epoch has every utterance as it is, and
@@ -184,7 +193,7 @@ def _prepare(
     vocabulary: Vocabulary | None,
     *,
     sample_rate: int,
-    buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
+    buckets: Sequence[tuple[float, int]] | FittedBuckets = DEFAULT_BUCKETS,
     num_learners: int | None = None,
     seed: int = 0,
     shuffle: bool = True,
@@ -207,7 +216,10 @@ def _prepare(
     Returns the plan, a sequence that tells the rows of each batch, and the function
     ``load(step, planned, num_learners=...)``, which reads one planned batch into arrays.
     """
-    shapes = batch_plan.make_buckets(buckets, labels_per_second=labels_per_second)
+    if isinstance(buckets, FittedBuckets):
+        shapes = buckets.shapes
+    else:
+        shapes = batch_plan.make_buckets(buckets, labels_per_second=labels_per_second)
     if num_learners is not None and any(
         num_learners < 1 or shape.rows % num_learners for shape in shapes
     ):
@@ -217,9 +229,8 @@ def _prepare(
         )
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
-    for name, factors in (("speed", speed), ("tempo", tempo)):
-        if not 0 < factors[0] <= factors[1]:
-            raise ValueError(f"`{name}` must be a range of positive factors, got {factors}.")
+    check_factors("speed", speed)
+    check_factors("tempo", tempo)
     if not 0 <= join_probability <= 1:
         raise ValueError(f"`join_probability` must be in [0, 1], got {join_probability}.")
     if num_epochs is not None and num_epochs < 1:
@@ -246,6 +257,7 @@ def _prepare(
         join_probability=join_probability,
         replicas=replicas,
         shortest_first=shortest_first,
+        every_shape=isinstance(buckets, FittedBuckets),
     )
     load = functools.partial(
         read_batch,
@@ -262,6 +274,12 @@ def _prepare(
         num_alternatives=count_alternatives(alternatives or {}),
     )
     return plan, load
+
+
+def check_factors(name: str, factors: tuple[float, float]) -> None:
+    """Refuses a range of speeds or tempos that is empty, or not positive."""
+    if not 0 < factors[0] <= factors[1]:
+        raise ValueError(f"`{name}` must be a range of positive factors, got {factors}.")
 
 
 def evaluation_batches(
@@ -284,8 +302,8 @@ def evaluation_batches(
         encode: see `batches`.
 
     Yields:
-        ``[batch]`` int32 indices into ``utterances`` and their batch. Rows that only fill up the
-        last batch of a bucket repeat others and have the index -1.
+        ``[batch]`` int32 indices into ``utterances`` and their batch. Rows that only fill up a
+        batch repeat others and have the index -1.
     """
     plan, load = _prepare(
         utterances,

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from gossamer.speech.training.batch_plan import BatchPlan, Item, PlannedBatch
+
 HERE = Path(__file__).parent
 # README.md has the words that release 0.1.0 understood.
 RENAMED = {
@@ -43,3 +45,18 @@ def commands() -> dict[str, list[str]]:
         text = text.replace(f" {earlier} ", f" {today} ")
     lines = r"^ *(?:both |stop )?gossamer (train .*) --run runs/(\S+)"
     return {name: words.split() for words, name in re.findall(lines, text, re.MULTILINE)}
+
+
+@pytest.fixture
+def released_speech_batches(monkeypatch):
+    """Gives a transducer on `recordings.tsv` the batches that releases up to 0.11.0 gave it.
+
+    Today's epochs are cut differently. With these batches, a resumed run must match stored losses.
+    """
+    released = [(2, 4, 3, 0), (1, 4, 3, 0), (2, 1, 4, 0), (4, 3, 2, 1), (3, 2, 1, 0), (2, 1, 0, 4)]
+
+    def plan(_, number):
+        indices = released[number % len(released)]  # The loader reads beyond the last step.
+        return PlannedBatch(0, tuple(Item((index,), (), 1.0) for index in indices))
+
+    monkeypatch.setattr(BatchPlan, "__getitem__", plan)

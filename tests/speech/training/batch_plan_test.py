@@ -1,5 +1,6 @@
 import collections
 import concurrent.futures
+import itertools
 import sys
 
 import numpy as np
@@ -31,11 +32,11 @@ def count_utterances(batches):
 def test_without_augmentation_every_utterance_is_heard_once_per_epoch():
     plan = make_plan(num_epochs=3)
     counts = count_utterances(plan)
-    # The last batch of each of three buckets may repeat up to rows - 1 of its rows.
+    # One batch of each epoch may repeat up to rows - 1 rows.
     extra = sum(counts.values()) - 3 * 53
     assert all(count >= 3 for count in counts.values())
     assert len(counts) == 53
-    assert 0 <= extra <= sum(bucket.rows - 1 for bucket in BUCKETS)
+    assert 0 <= extra <= 3 * (BUCKETS[0].rows - 1)
 
 
 @pytest.mark.slow
@@ -77,13 +78,34 @@ def test_a_batch_repeats_no_utterance_while_data_last():
         assert max(counts.values()) == 1
 
 
-def test_carried_rows_keep_the_counts_even():
-    plan = make_plan()
-    heard = count_utterances(plan[index] for index in range(400))
-    epochs = sum(heard.values()) / 53
-    assert len(heard) == 53
-    # An utterance is behind the mean by the current epoch and by what is carried into it.
-    assert max(abs(count - epochs) for count in heard.values()) <= 2
+@pytest.mark.parametrize("every_shape", [False, True])
+@pytest.mark.parametrize("count", [1, 7, 53, 200])
+def test_each_epoch_of_an_endless_plan_has_every_row_and_one_batch_with_filler(count, every_shape):
+    options = {"lengths": make_lengths(count), "speed": (0.9, 1.1), "every_shape": every_shape}
+    ends = [0, *(len(make_plan(num_epochs=number, **options)) for number in (1, 2, 3))]
+    plan = make_plan(**options)
+    for first, end in itertools.pairwise(ends):
+        heard = count_utterances(plan[index] for index in range(first, end))
+        assert set(heard) == set(range(count))
+        if count >= 53:
+            assert heard.total() - count < BUCKETS[0].rows
+
+
+def test_a_lone_short_row_does_not_fill_a_batch_with_its_copies():
+    plan = make_plan(batch_plan.Lengths(np.array([0.5, *[5.0] * 6]), np.full(7, 5)), num_epochs=1)
+    assert all(max(count_utterances([batch]).values()) == 1 for batch in plan)
+
+
+def test_the_first_batches_have_every_shape_and_begin_with_the_most_frequent():
+    seconds = np.array([*[1.5] * 400, *[0.5] * 40, 5.0])
+    plan = make_plan(batch_plan.Lengths(seconds, np.full(441, 5)))
+    assert [plan[index].bucket for index in range(3)] == [1, 0, 2]
+
+
+def test_speeds_are_all_hundredths_of_their_range():
+    plan = make_plan(make_lengths(300), num_epochs=2, speed=(0.9, 1.1))
+    speeds = {item.speed for batch in plan for item in batch.items}
+    assert speeds == {hundredths / 100 for hundredths in range(90, 111)}
 
 
 def test_access_is_random_and_seeded():
@@ -111,16 +133,18 @@ def test_threads_see_the_same_plan():
 
 def test_unshuffled_plan_keeps_the_order():
     plan = make_plan(num_epochs=1, shuffle=False)
+    num_filler = count_utterances(plan).total() - 53
     for bucket in range(len(BUCKETS)):
         rows = [i.indices[0] for batch in plan if batch.bucket == bucket for i in batch.items]
-        once = list(dict.fromkeys(rows))
-        assert once == sorted(once)
+        if bucket == 0:
+            rows = rows[: len(rows) - num_filler]
+        assert rows == sorted(set(rows))
 
 
 def test_slowing_never_pushes_an_utterance_out():
     plan = make_plan(batch_plan.Lengths(np.full(4, 5.9), np.full(4, 9)), speed=(0.5, 0.5))
-    # 5.9 s may become 6 s at most: the speed is 5.9 / 6.
-    assert all(item.speed == pytest.approx(5.9 / 6) for item in plan[0].items)
+    # 5.9 s may become 6 s at most: the speed is 5.9 / 6, rounded up.
+    assert all(item.speed == 0.99 for item in plan[0].items)
 
 
 def test_length_and_bounds():
@@ -157,16 +181,18 @@ def test_replicas_change_speed_or_tempo_but_never_both():
 
 def test_each_epoch_of_a_curriculum_goes_from_short_to_long():
     lengths = batch_plan.Lengths(np.linspace(5.5, 0.2, 53), np.full(53, 5))
-    plan = make_plan(lengths, shortest_first=True)
-    indices = [item.indices[0] for step in range(70) for item in plan[step].items]
-    restarts = np.sum(np.diff(lengths.seconds[indices]) < 0)
-    assert restarts == len(indices) // 53
-    assert len(set(indices)) == 53
+    plan = make_plan(lengths, shortest_first=True, num_epochs=2)
+    assert len(plan) % 2 == 0
+    for steps in np.split(np.arange(len(plan)), 2):
+        indices = [item.indices[0] for step in steps for item in plan[step].items]
+        assert set(indices) == set(range(53))
+        # The first batch also has the filler.
+        assert np.all(np.diff(lengths.seconds[indices[BUCKETS[0].rows :]]) > 0)
+        assert plan[steps[0]].bucket == 0
 
 
-def test_resuming_makes_the_rows_of_one_batch_and_those_of_release_0_6(monkeypatch):
+def test_resuming_makes_the_rows_of_one_batch(monkeypatch):
     made, make = [], batch_plan.Item
     monkeypatch.setattr(batch_plan, "Item", lambda *x: made.append(x) or make(*x))
     batch = make_plan(speed=(0.9, 1.1), replicas=True, join_probability=0.5)[2001]
-    assert [(x.indices, x.speed) for x in batch.items] == [((5,), 0.9), ((33,), 1.1)]
     assert len(made) == len(batch.items)

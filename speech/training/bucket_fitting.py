@@ -1,0 +1,166 @@
+"""Chooses the batch shapes of a corpus: as few as keep the padding within a bound.
+
+Each shape costs a compilation, and each second of padding costs its share of every epoch. A row's
+size is its duration or, if that is more, the time that a fast speaker needs for its text. Dynamic
+programming finds the cuts between sizes that pad least, for one bucket, for two, and so on. A
+bucket is as long and as wide as its rows need, so an outlier gets a shape of its own.
+"""
+
+import dataclasses
+import math
+from collections.abc import Iterator
+
+import numpy as np
+
+from .batch_plan import Bucket, Lengths, count_batches, draw_speeds
+
+MOST_BUCKETS = 24  # unless more are asked for; a padding of 0.15 takes 8 to 16
+_BOUNDS_PER_SECOND = 10  # Buckets end at tenths of a second.
+_BIN_RATIO = 1.02  # of neighboring sizes between which a bucket may end
+_FITTING_TEXTS = 0.98  # share of the audio whose texts leave their rows' sizes as they are
+_FASTEST_TEXT = 3.0  # times the median labels per second; in a small corpus, one text is over 2%
+# A bucket has all rows up to this many times the median duration. That includes the longest
+# recordings of AN4 and of the bundled prompts.
+_USUAL_DURATIONS = 3.0
+_SAMPLED_ROWS, _MOST_DRAWS = 100_000, 16  # for the mean padding of epochs with random speeds
+_MARGIN = 0.01  # of padding: what a run's epochs may differ from that mean, or not worth a shape
+
+
+@dataclasses.dataclass(frozen=True)
+class _Bins:
+    """The rows of some sample epochs, by ascending size."""
+
+    counts: np.ndarray  # [epochs, bins]
+    sizes: np.ndarray  # [bins] s: the most in this bin
+    seconds: np.ndarray  # [bins]: the most in this bin or an earlier one
+    labels: np.ndarray  # [bins]: likewise
+    speech: float  # s in all these epochs
+    total_size: float  # s in all these epochs
+
+
+def fit_buckets(
+    lengths: Lengths,
+    *,
+    batch_size: int,
+    num_devices: int | None = None,
+    batch_seconds: float | None = None,
+    max_padding: float,
+    num_buckets: int = MOST_BUCKETS,
+    speed: tuple[float, float] = (1.0, 1.0),
+) -> tuple[Bucket, ...]:
+    """Returns ascending batch shapes, of which the last holds any row.
+
+    `batching.batches` describes the arguments. If no number of buckets reaches `max_padding`, as
+    in a corpus of a few batches, the result is the fewest that come near the least padding.
+    """
+    bins = _sort_into_bins(lengths, speed)
+    usual_seconds = _USUAL_DURATIONS * _quantile_of_audio(lengths.seconds, lengths, 0.5)
+
+    def make_bucket(last_bin: int, is_first: bool) -> Bucket:
+        seconds = float(bins.seconds[last_bin])
+        if batch_seconds is not None:
+            rows = batch_seconds / seconds
+        elif is_first:
+            rows = batch_size
+        else:  # A transducer's lattice grows with the product of frames and labels.
+            rows = batch_size * usual_seconds**2 / (seconds * bins.sizes[last_bin])
+        rows = _round_rows(rows, batch_size, num_devices)
+        return Bucket(seconds, int(bins.labels[last_bin]), rows)
+
+    tried = []
+    for last_bins in _cut_bins(bins, num_buckets):
+        buckets = tuple(make_bucket(last, last == last_bins[0]) for last in last_bins)
+        if len(set(buckets)) < len(buckets):
+            continue
+        padding = _measure_padding(bins, last_bins, buckets)
+        if padding <= max_padding - _MARGIN:
+            return buckets
+        tried.append((padding, buckets))
+    least = min(padding for padding, _ in tried)
+    return next(buckets for padding, buckets in tried if padding <= least + _MARGIN)
+
+
+def _quantile_of_audio(values: np.ndarray, lengths: Lengths, share: float) -> float:
+    """Returns the value at or below which the rows with a share of all seconds lie."""
+    return float(np.quantile(values, share, weights=lengths.seconds, method="inverted_cdf"))
+
+
+def _sort_into_bins(lengths: Lengths, speed: tuple[float, float]) -> _Bins:
+    rates = lengths.labels / lengths.seconds
+    fast_rate = min(
+        _quantile_of_audio(rates, lengths, _FITTING_TEXTS),
+        _FASTEST_TEXT * _quantile_of_audio(rates, lengths, 0.5),
+    )
+    longest = _round_up(lengths.seconds.max())
+
+    # The seed is fixed, so that runs of all seeds share their shapes and compiled steps.
+    random = np.random.default_rng(0)
+    num_epochs = min(_MOST_DRAWS, math.ceil(_SAMPLED_ROWS / len(rates)))
+    least_speeds = np.tile(lengths.seconds / longest, (num_epochs, 1))
+    seconds = lengths.seconds / draw_speeds(random, speed, least_speeds)  # [epochs, rows]
+    sizes = np.maximum(seconds, lengths.labels / max(fast_rate, 1e-9))
+
+    steps = np.ceil(np.log(_round_up(sizes)) / np.log(_BIN_RATIO)).astype(np.intp)
+    steps -= steps.min()
+    is_used = np.bincount(steps.ravel()) > 0
+    numbers, num_bins = (np.cumsum(is_used) - 1)[steps], int(is_used.sum())
+
+    def find_most(values: np.ndarray) -> np.ndarray:
+        most = np.zeros(num_bins, values.dtype)
+        np.maximum.at(most, numbers.ravel(), np.broadcast_to(values, numbers.shape).ravel())
+        return np.maximum.accumulate(most)
+
+    bounds = _round_up(find_most(seconds))
+    bounds[-1] = longest  # also where all speeds are above 1
+    return _Bins(
+        counts=np.stack([np.bincount(epoch, minlength=num_bins) for epoch in numbers]),
+        sizes=np.maximum(find_most(sizes), bounds),
+        seconds=bounds,
+        labels=find_most(lengths.labels),
+        speech=float(seconds.sum()),
+        total_size=float(sizes.sum()),
+    )
+
+
+def _round_up(seconds: np.ndarray) -> np.ndarray:
+    nearest = np.round(seconds * _BOUNDS_PER_SECOND)
+    return (nearest + (nearest / _BOUNDS_PER_SECOND < seconds)) / _BOUNDS_PER_SECOND
+
+
+def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
+    """Yields each bucket's last bin, for the least padded size with 1, 2, ... buckets."""
+    num_bins = len(bins.sizes)
+    rows_up_to = np.cumsum(bins.counts.sum(axis=0))
+    # costs[i, j] is the padded size of a bucket that begins after bin i, and ends with bin j.
+    costs = (rows_up_to[None, :] - rows_up_to[:, None]) * bins.sizes
+    costs[np.tril_indices(num_bins)] = np.inf
+
+    # For each bin, the best buckets that end with it, and their cost.
+    best, least = [[last] for last in range(num_bins)], rows_up_to * bins.sizes
+    for _ in range(min(num_buckets, num_bins)):
+        yield best[-1]
+        totals = least[:, None] + costs
+        best = [[*best[before], last] for last, before in enumerate(totals.argmin(axis=0))]
+        least = totals.min(axis=0)
+
+
+def _round_rows(rows: float, batch_size: int, num_devices: int | None) -> int:
+    """Rounds down to at most `batch_size` rows, which the devices can share."""
+    if rows >= batch_size:
+        return batch_size
+    if num_devices is not None:
+        return max(1, int(rows / num_devices)) * num_devices
+    # The script may shard the batch itself, usually over 2, 4 or 8 devices.
+    unit = next((unit for unit in (8, 4, 2) if unit <= rows and batch_size % unit == 0), 1)
+    return max(1, int(rows / unit)) * unit
+
+
+def _measure_padding(bins: _Bins, last_bins: list[int], buckets: tuple[Bucket, ...]) -> float:
+    """Returns the padding and filler per second of speech or, if that is more, of the sizes."""
+    first_bins = [0, *(last + 1 for last in last_bins[:-1])]
+    epochs = np.add.reduceat(bins.counts, first_bins, axis=1)
+    num_batches = [count_batches(counts, buckets, every_shape=True) for counts in epochs]
+    rows = np.sum(num_batches, axis=0) * [bucket.rows for bucket in buckets]
+    of_audio = rows @ bins.seconds[last_bins] / bins.speech
+    of_sizes = rows @ bins.sizes[last_bins] / bins.total_size
+    return float(max(of_audio, of_sizes)) - 1
