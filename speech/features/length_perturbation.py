@@ -90,11 +90,12 @@ def length_perturb(
     apply = jax.random.bernoulli(apply_key, probability, (batch,))
     least = jnp.ones(batch, jnp.int32) if min_frames is None else jnp.maximum(min_frames, 1)
 
-    valid = paddings == 0
-    drops = _draw(drop_key, valid, apply, drop_fraction, with_replacement)
-    dropped = _cover(drops, _run_lengths(drop_key, drop_run, valid.shape, drawn_runs))
-    kept = valid & ~dropped
-    kept = jnp.where((jnp.sum(kept, axis=1) >= least)[:, None], kept, valid)
+    kept = valid = paddings == 0
+    if drop_run:  # XLA would not see that empty runs delete nothing, and would sort for them.
+        drops = _draw(drop_key, valid, apply, drop_fraction, with_replacement)
+        dropped = _cover(drops, _run_lengths(drop_key, drop_run, valid.shape, drawn_runs))
+        kept = valid & ~dropped
+        kept = jnp.where((jnp.sum(kept, axis=1) >= least)[:, None], kept, valid)
 
     inserts = _draw(insert_key, kept, apply, insert_fraction, with_replacement)
     inserted = inserts * _run_lengths(insert_key, insert_run, valid.shape, drawn_runs)

@@ -19,6 +19,7 @@ import jax.numpy as jnp
 from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 from ..text import resolve_blank_id
+from .lattice import add_logs
 
 _LOG_ZERO = -1e5  # optax's default; finite, since inf - inf is NaN
 _LOG_NEGLIGIBLE = -60.0  # of a posterior; float32 is slow where it underflows
@@ -155,9 +156,9 @@ def _sum_paths(
     def advance(entering: _States, emitted: _States) -> tuple[_States, _States]:
         blank, label = entering.blank + emitted.blank, entering.label + emitted.label
         before = jnp.pad(label, [(0, 0)] * (label.ndim - 1) + [(1, 0)], constant_values=_LOG_ZERO)
-        next_blank = _add(blank, before)
+        next_blank = add_logs(blank, before)
         # A label follows its blank, or also the label before it if the two differ.
-        next_label = _add(label, jnp.where(is_repeat, blank[..., :-1], next_blank[..., :-1]))
+        next_label = add_logs(label, jnp.where(is_repeat, blank[..., :-1], next_blank[..., :-1]))
         return _States(next_blank, next_label), entering
 
     is_first = jax.nn.one_hot(first_blank, labels.shape[-1] + 1, dtype=bool)
@@ -168,13 +169,6 @@ def _sum_paths(
         start, emitted, cpu=scan, default=functools.partial(scan, unroll=_UNROLL)
     )
     return end.blank, entering
-
-
-def _add(left: jax.Array, right: jax.Array) -> jax.Array:
-    """`jnp.logaddexp` of finite values, in half its time on a CPU, where `log1p` is slow."""
-    # Unlike those of `maximum` and `abs`, these derivatives are also right at a tie.
-    larger, smaller = jnp.where(left > right, left, right), jnp.where(left > right, right, left)
-    return larger + jnp.log(1 + jnp.exp(smaller - larger))
 
 
 def _read_loss(ends: jax.Array, is_label: jax.Array) -> jax.Array:

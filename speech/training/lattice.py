@@ -156,7 +156,14 @@ def _cross(alpha: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     # A blank keeps the row u, and a label moves to u + 1; no label leads into row 0.
     dead = jnp.full_like(alpha[:1], DEAD)
     from_label = jnp.concatenate([dead, alpha[:-1] + arcs.label])
-    return jnp.logaddexp(alpha + arcs.blank, from_label), alpha
+    return add_logs(alpha + arcs.blank, from_label), alpha
+
+
+def add_logs(left: jax.Array, right: jax.Array) -> jax.Array:
+    """`jnp.logaddexp` of finite values, in half its time on a CPU, where `log1p` is slow."""
+    # Unlike those of `maximum` and `abs`, these derivatives are also right at a tie.
+    larger, smaller = jnp.where(left > right, left, right), jnp.where(left > right, right, left)
+    return larger + jnp.log(1 + jnp.exp(smaller - larger))
 
 
 def _scan_with_shifts(

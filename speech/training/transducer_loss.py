@@ -309,11 +309,9 @@ def _arcs_backward(blank_id, residuals, gradients):
     logits, next_labels, normalizer = residuals
     total = gradients.blank + gradients.label
     # A node without posterior has no gradient whatever its logits: padding may hold NaN.
-    gradient = jnp.where(
-        total[..., None] == 0,
-        0,
-        -total[..., None] * jnp.exp(trees.widen(logits) - normalizer[..., None]),
-    )
+    # Replacing that NaN takes half the time of masking the node, which a CPU may not vectorize.
+    log_probs = trees.widen(logits) - normalizer[..., None]
+    gradient = -total[..., None] * jnp.exp(jnp.where(log_probs <= 0, log_probs, 0))
     # Two scatters touch two symbols of a node; comparing every symbol with the label takes longer.
     gradient = gradient.at[..., blank_id].add(gradients.blank)
     frame, node = jnp.indices(total.shape[1:], sparse=True)
