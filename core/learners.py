@@ -32,6 +32,7 @@ from jax.core import Tracer
 from . import processes
 from .guards import user_warnings
 from .jax_tools import annotations
+from .programs import split_step
 from .programs.cluster_programs import keep_programs
 from .replicas import shared_devices
 
@@ -85,6 +86,10 @@ def parallelize(
         >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
     """
+    if isinstance(function, split_step.SplitStep) and not static_argnums:
+        options: Any = {"engine": engine, "axis_name": axis_name, "devices": devices, "mesh": mesh}
+        map_part = functools.partial(parallelize, num_learners=num_learners, **options)
+        return split_step.jit_parts(function, map_part, donate_argnums)
     is_auto = engine == "auto"
     mesh = _find_mesh_of_axes(axis_name, mesh, engine)
     engine, num_devices = choose_engine(num_learners, engine, devices, mesh)

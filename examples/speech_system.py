@@ -29,9 +29,7 @@ def train(folder, loss, variables, stream, peak_rate, steps, key):
     tx = optax.chain(optax.clip_by_global_norm(5.0), tx)
     # In the papers' order, each host adds its own update to the mean, so the replicas differ.
     tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name="host", order="awc")
-    step = gossamer.train_step(
-        lambda x, batch, key: (loss(x, key, batch), {}), tx, axis_name=AXES, consensus_every=20
-    )
+    step = gossamer.train_step(loss, tx, axis_name=AXES, consensus_every=20, varying_shapes=True)
     step = gossamer.parallelize(step, MESH.size, engine="shard_map", axis_name=AXES, mesh=MESH)
     state = gossamer.init_state(variables, tx, key, num_learners=MESH.size)
     state = jax.device_put(state, jax.NamedSharding(MESH, jax.P(AXES)))
@@ -40,7 +38,7 @@ def train(folder, loss, variables, stream, peak_rate, steps, key):
     return jax.device_get(gossamer.average(state.params))
 
 
-def transducer_loss(model, source, variables, key, batch):
+def transducer_loss(model, source, variables, batch, key):
     """Returns one device's loss; `source` is a language model for scheduled sampling, or None."""
     keys, size = jax.random.split(key, 6), model.vocabulary_size
     x, paddings = speech.log_mel(batch["waveform"], waveform_paddings=batch["waveform_paddings"])
@@ -60,7 +58,7 @@ def transducer_loss(model, source, variables, key, batch):
     predicted = net.predict(history, deterministic=False)
     losses = speech.joint_transducer_loss(net.join, encoded, predicted, paddings, *targets)
     losses += 0.3 * speech.ctc_loss(net.connect(encoded), paddings, *targets)
-    return losses.sum() / (1 - targets[1]).sum()
+    return losses.sum() / (1 - targets[1]).sum(), {}
 
 
 def train_language_model(path, corpus, texts, steps, key):
@@ -71,9 +69,9 @@ def train_language_model(path, corpus, texts, steps, key):
     model = speech.LanguageModel(LANGUAGE_MODEL, len(corpus.vocabulary))
     model = gossamer.quantize(model, "int4_bac")
 
-    def loss(variables, key, y):
+    def loss(variables, y, key):
         logits = model.bind(variables)(y)[:, :-1]
-        return optax.softmax_cross_entropy_with_integer_labels(logits, y).mean(where=y > 0)
+        return optax.softmax_cross_entropy_with_integer_labels(logits, y).mean(where=y > 0), {}
 
     variables = jax.jit(model.init)(key, labels[:64])
     variables = train(path.with_suffix(""), loss, variables, stream, 1e-2, steps, key)

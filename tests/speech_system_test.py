@@ -16,6 +16,8 @@ from safetensors.numpy import load_file
 from gossamer import speech
 from gossamer.speech.corpora.corpus import PROMPTS
 
+from . import compilations
+
 pytestmark = pytest.mark.checkout
 
 ROOT = Path(__file__).parents[1]
@@ -45,14 +47,26 @@ def write_digits(path, words):
 
 @pytest.mark.release
 def test_its_replicas_differ_and_it_writes_curves(example, tmp_path):
-    def loss(weights, key, x):
-        return ((x @ (weights["kernel"] - 1)) ** 2).mean()
+    def loss(weights, x, key):
+        return ((x @ (weights["kernel"] - 1)) ** 2).mean(), {}
 
     rows = np.random.default_rng(0).normal(size=(40, 4, 8, 64)).astype(np.float32)
     start = {"kernel": np.zeros((64, 64), np.float32)}
     example["train"](tmp_path, loss, start, iter(rows), 1e-2, 40, jax.random.key(0))
     halfway = json.loads((tmp_path / "metrics.jsonl").read_text().splitlines()[0])
     assert halfway["consensus_distance"] > 1e-4  # An exact average gives 0, but for rounding.
+
+
+@pytest.mark.release
+def test_a_further_shape_compiles_only_the_gradient(example, tmp_path):
+    def loss(weights, x, key):
+        return x.mean() * (weights["kernel"] ** 2).sum(), {}
+
+    batches = (np.ones((4, 2, length), np.float32) for length in [8, 16, 24] * 7)
+    start = {"kernel": np.ones((64, 64), np.float32)}
+    with compilations.record() as names:
+        example["train"](tmp_path, loss, start, batches, 1e-3, 20, jax.random.key(0))
+    assert (names.count("jit(differentiate)"), names.count("jit(update)")) == (3, 1)
 
 
 @pytest.mark.slow

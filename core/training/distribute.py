@@ -26,6 +26,7 @@ from ..gradient_compression.diloco_recipe import diloco
 from ..gradient_compression.local_muon import count_local_steps, muloco
 from ..gradient_compression.optimizers import low_rank_adamw, sparse_adamw, sparse_sgd
 from ..learners_config import CompressionConfig, LearnersConfig
+from ..programs.split_step import SplitStep
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise
 from .moving_average import moving_average
 from .step import Loss, sampled_consensus_distance
@@ -220,6 +221,7 @@ def learner_step(
     statistics_decay: float | None = None,
     consensus_every: int | None = None,
     global_messages: bool = True,
+    varying_shapes: bool = False,
 ) -> Callable[..., Any]:
     """One learner's step, see `training.train_step`, with the configured diagnostics.
 
@@ -245,12 +247,16 @@ def learner_step(
         consensus_every=every,
         statistics_decay=statistics_decay,
         global_messages=global_messages,
+        varying_shapes=varying_shapes,
     )
+    if global_messages:
+        return step
+    advance = step.update if isinstance(step, SplitStep) else step
 
-    def measured(state: Any, batch: Any) -> tuple[Any, dict[str, Any]]:
-        state, metrics = step(state, batch)
+    def measured(state: Any, inputs: Any) -> tuple[Any, dict[str, Any]]:
+        state, metrics = advance(state, inputs)
         return state, metrics | {
             "consensus_distance": sampled_consensus_distance(state, every, "learner")
         }
 
-    return step if global_messages else measured
+    return SplitStep(step.gradient, measured) if isinstance(step, SplitStep) else measured

@@ -26,6 +26,7 @@ from ..guards import resources
 from ..guards.texts import show
 from ..jax_tools import trees
 from ..learners_config import LearnersConfig
+from ..programs.split_step import SplitStep
 from . import asynchronous, distribute, host_memory, host_shares, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
@@ -66,12 +67,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
     if task.saves_memory and engine == "vmap":
-        with_loss = jax.jit(
-            lambda loss, state, batch: program(loss)(state, batch),
-            donate_argnums=1,
-            compiler_options=host_memory.frugal_options(),
-        )
-        step = functools.partial(with_loss, task.loss)
+        step = _jit_frugally(program, task)
     else:
         step = program(task.loss)
     batch_sharding = getattr(step, "learner_sharding", None)
@@ -80,6 +76,16 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         step = loop.staged(program(loss), num_first, step)
     with host_shares.reading_shares(task.batches, batch_sharding):
         yield Engine(step, place(state), task.batches, _as_it_is, place, dict)
+
+
+def _jit_frugally(program: Callable[..., Any], task: Task) -> Callable[..., Any]:
+    """Jits the step ``program(loss)`` with the loss as an argument, see `Task.saves_memory`."""
+    jit = functools.partial(jax.jit, compiler_options=host_memory.frugal_options())
+    if task.varying_shapes:
+        gradient = jit(lambda loss, state, batch: program(loss).gradient(state, batch))
+        return SplitStep(functools.partial(gradient, task.loss), program(task.loss).update)
+    step = jit(lambda loss, state, batch: program(loss)(state, batch), donate_argnums=1)
+    return functools.partial(step, task.loss)
 
 
 def step_of_learner(task: Task, config: RunConfig, loss: Callable[..., Any]) -> Callable[..., Any]:
@@ -97,6 +103,7 @@ def step_of_learner(task: Task, config: RunConfig, loss: Callable[..., Any]) -> 
         consensus_every=config.log_every,  # It costs as much as the mixing, or more.
         # A single learner skips a bad step, and has nobody to wait for.
         global_messages=config.learners.number == 1,
+        varying_shapes=task.varying_shapes,
     )
 
 

@@ -24,6 +24,8 @@ from .. import learners, processes
 from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..jax_tools import trees, varying
+from ..programs import collective_order
+from ..programs.split_step import SplitStep
 from ..replicas import collectives, surroundings
 from .diagnostics import Diagnostics, measure_if
 
@@ -90,6 +92,15 @@ class TrainState(NamedTuple):
     statistics: Any = ()  # pytree of arrays: running statistics, such as batch norm's
 
 
+class _Outcome(NamedTuple):
+    """What a step has learned from its batch; no shape depends on the batch's."""
+
+    gradients: Any  # like the parameters
+    finite: jax.Array  # [] bool: whether the loss and the gradients were finite
+    statistics: Any  # the running statistics, with those of this batch
+    metrics: dict[str, Any]
+
+
 def init_state(
     params: Any,
     optimizer: optax.GradientTransformation,
@@ -140,6 +151,7 @@ def train_step(
     statistics_decay: float | None = None,
     global_messages: bool = True,
     weight: Callable[[Any], jax.Array] | None = None,
+    varying_shapes: bool = False,
     **update_options: Any,
 ) -> Callable[[TrainState, Any], tuple[TrainState, dict[str, jax.Array]]]:
     """Builds the training step for one replica, as a pure function that is not yet jitted.
@@ -177,6 +189,9 @@ def train_step(
         weight: a function ``weight(batch) -> scalar``, such as the number of valid examples or
             tokens that the loss averages over. Replicas and microbatches are then weighted by this
             value instead of equally.
+        varying_shapes: whether batches have several shapes, such as length buckets. `parallelize`
+            then compiles the optimizer once, and only the gradient for each shape. In return, the
+            optimizer's communication cannot overlap with the gradient's computation.
         update_options: extra keyword arguments for the optimizer's ``update``, such as
             ``compress=False``.
 
@@ -217,7 +232,10 @@ def train_step(
     shared = axis_name if global_messages else None
     skips = axis_name is None or global_messages
 
-    def step(state, batch):
+    def differentiate(state, batch):
+        if varying_shapes and axis_name is not None:
+            # The optimizer does this too, but is traced only after the gradient has been compiled.
+            collective_order.disable_unsafe_cache(jax.sharding.get_abstract_mesh())
         key = jax.random.fold_in(state.key, state.step)
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)
@@ -240,6 +258,11 @@ def train_step(
         measured = {}
         if diagnostics is not None:
             measured = diagnostics(state, batch, key, gradients)
+        metrics = details | measured | {"loss": value, "grad_norm": grad_norm, "finite": finite}
+        return _Outcome(gradients, finite, statistics, metrics)
+
+    def update(state, outcome):
+        gradients, finite, statistics, metrics = outcome
         with surroundings.guarded():  # A bad gradient is zero here, or its step is undone below.
             updates, opt_state = optimizer.update(
                 gradients, state.opt_state, state.params, **update_options
@@ -257,8 +280,7 @@ def train_step(
             skipped=jnp.where(finite, 0, state.skipped + 1),
             statistics=statistics,
         )
-        report = details | measured | {"loss": value, "grad_norm": grad_norm, "finite": finite}
-        report = {name: jnp.asarray(x, trees.wide_dtype(x)) for name, x in report.items()}
+        report = {name: jnp.asarray(x, trees.wide_dtype(x)) for name, x in metrics.items()}
         if shared is not None:
             report = jax.lax.pmean(report, shared)
             if consensus_every is not None:
@@ -267,7 +289,10 @@ def train_step(
                 )
         return state, report
 
-    return step
+    def step(state, batch):
+        return update(state, differentiate(state, batch))
+
+    return SplitStep(differentiate, update) if varying_shapes else step
 
 
 def staged(

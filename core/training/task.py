@@ -62,6 +62,8 @@ class Task:
     """Decay of their moving averages."""
     curvature: bool = True
     """Whether the loss can be differentiated twice, see `landscape.diagnose`."""
+    varying_shapes: bool = False
+    """Whether the batches have several shapes, see `step.train_step`."""
     saves_memory: bool = False
     """For large frozen weights, which `loss` must hold as a ``jax.tree_util.Partial``. The step of
     simulated learners then takes them as arguments, so that not each shape of batches has a copy,

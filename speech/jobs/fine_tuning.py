@@ -154,6 +154,7 @@ def _make_task(
         batches=batches,
         validate=_validation(config, network, table, examples("dev")) if validates else None,
         validate_every=config.validate_every or None,
+        varying_shapes=len(config.data.windows) > 1,
         saves_memory=network.saves_memory,
     )
 

@@ -86,6 +86,7 @@ def fit(
         loss=loss_function(config, model, rivals, frozen),
         params=_select(variables, lambda layer: layer not in fixed),
         batches=batches,
+        varying_shapes=len(config.data.buckets) > 1,
     )
     return _merge(variables, runner.train(task, config, folder, keep=1).model.params)
 
