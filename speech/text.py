@@ -124,6 +124,11 @@ class Vocabulary:
         """The characters as a set, made once: a loader checks millions of texts."""
         return frozenset(self.characters)
 
+    @functools.cached_property
+    def _labels(self) -> dict[str, int]:
+        """The label of each character."""
+        return {character: label for label, character in enumerate(self.characters, start=1)}
+
     def unknown(self, text: str) -> str:
         """The characters of ``text`` that have no label, sorted and distinct."""
         known = self._known
@@ -140,8 +145,7 @@ class Vocabulary:
                 f"`text` must consist of the vocabulary's characters {''.join(self.characters)!r}, "
                 f"got {unknown!r} in {text!r}; normalize the text, or build the vocabulary from it."
             )
-        labels = {character: label for label, character in enumerate(self.characters, start=1)}
-        return np.array([labels[character] for character in text], np.int32)
+        return np.fromiter(map(self._labels.__getitem__, text), np.int32, len(text))
 
     def decode(self, labels: Iterable[int]) -> str:
         """Maps labels to text, dropping blanks (also used as padding).

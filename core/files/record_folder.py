@@ -74,7 +74,9 @@ class RecordFolder:
         return records
 
 
-def store(name: str, generate: Generate, data_dir: str | os.PathLike[str]) -> RecordFolder:
+def store(
+    name: str, generate: Generate, data_dir: str | os.PathLike[str], *, compress: bool = True
+) -> RecordFolder:
     """Opens a folder of `data_dir`, which is written first, atomically, unless it is there.
 
     `name` must hold a digest of everything on which the records depend.
@@ -84,7 +86,7 @@ def store(name: str, generate: Generate, data_dir: str | os.PathLike[str]) -> Re
     if not folder.exists():
         with data_folder.preparing(folder.parent):
             if not folder.exists():  # the process that held the lock may have written it
-                _write_atomically(folder, generate)
+                _write_atomically(folder, generate, compress)
     return read(folder)
 
 
@@ -100,12 +102,12 @@ def read(folder: Path) -> RecordFolder:
     return RecordFolder(folder, lengths, skipped)
 
 
-def _write_atomically(folder: Path, generate: Generate) -> None:
+def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
     with tempfile.TemporaryDirectory(prefix="incomplete.", dir=folder.parent) as private:
         draft = Path(private, VERSION)
         draft.mkdir()
         with data_folder.system_errors(folder):
-            _write(draft, folder.parent.name, generate)
+            _write(draft, folder.parent.name, generate, compress)
         try:
             draft.rename(folder)
         except OSError:
@@ -114,11 +116,11 @@ def _write_atomically(folder: Path, generate: Generate) -> None:
                 raise
 
 
-def _write(folder: Path, name: str, generate: Generate) -> None:
+def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
     splits, skipped = [], []
     for split in SPLITS:
         file = folder / _shard_name(name, split, 0, 1)
-        if length := _write_shard(file, generate(split, skipped), f"Preparing {split}"):
+        if length := _write_shard(file, generate(split, skipped), f"Preparing {split}", compress):
             splits.append({"name": split, "shardLengths": [length]})
         else:
             file.unlink()
@@ -134,13 +136,14 @@ def _write(folder: Path, name: str, generate: Generate) -> None:
     (folder / _METADATA).write_text(json.dumps({"skipped": skipped}), encoding="utf-8")
 
 
-def _write_shard(file: Path, records: Iterable[Record], description: str) -> int:
+def _write_shard(file: Path, records: Iterable[Record], description: str, compress: bool) -> int:
     """Writes records, which a terminal sees counted, and returns their number."""
     with extras.needed("datasets"):
         from array_record.python import array_record_module  # pyright: ignore[reportAttributeAccessIssue]
 
     # Each record is compressed alone, so that reading it decompresses no other.
-    writer = array_record_module.ArrayRecordWriter(os.fspath(file), "group_size:1")
+    options = "group_size:1" if compress else "group_size:1,uncompressed"
+    writer = array_record_module.ArrayRecordWriter(os.fspath(file), options)
     length, terminal = 0, Console(stderr=True, force_jupyter=False)
     with contextlib.closing(writer), terminal.status(description) as status:
         for record in records:

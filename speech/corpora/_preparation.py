@@ -125,7 +125,7 @@ def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
     samples = example["waveform"]
     if isinstance(samples, bytes):  # tensorflow-datasets gives an array
         samples = np.frombuffer(samples, np.int16)
-    return name, text, samples.astype(np.float32) / _FULL_SCALE
+    return name, text, np.multiply(samples, 1 / _FULL_SCALE, dtype=np.float32)
 
 
 def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:

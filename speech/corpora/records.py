@@ -36,7 +36,8 @@ def store(
     """
     name = folder_name(label, rows, reading)
     with contextlib.closing(Preparation(rows, reading, data_dir)) as preparation:
-        return record_folder.store(name, preparation.generate, data_dir)
+        # Compression would save 15% of the bytes, and make reading four times as slow.
+        return record_folder.store(name, preparation.generate, data_dir, compress=False)
 
 
 def warn_of_skipped(messages: Sequence[str], of: int) -> None:

@@ -1,6 +1,6 @@
 """Speech augmentation: speed perturbation, noise and SpecAugment.
 
-In the loader `speed_perturb` resamples a recording, and `tempo_perturb` changes its length but not
+On the host, `speed_perturb` resamples a recording, and `tempo_perturb` changes its length but not
 its pitch.  The others run on the device, in this order:
 
     sequence_noise    adds the scaled spectra of another recording,

@@ -20,9 +20,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from ..features.resampling import SPEEDS_PER_UNIT
+
 JOINED = (2, 3)  # utterances in a joined item
 GAP_SECONDS = (0.1, 0.3)  # silence between them
-_SPEEDS_PER_UNIT = 100  # Speeds are hundredths, so that few resampling filters serve all rows.
 
 
 class Item(NamedTuple):
@@ -165,6 +166,17 @@ class BatchPlan(Sequence[PlannedBatch]):
         bucket, chosen = batches[index - self._first_batches[number]]
         return PlannedBatch(bucket, tuple(map(rows.item, chosen)))
 
+    def locate(self, epochs: float) -> int:
+        """Returns the index of the batch that follows a fractional number of epochs."""
+        if self._num_epochs is not None and epochs >= self._num_epochs:
+            return len(self)
+        number = int(epochs)
+        with self._lock:
+            while len(self._first_batches) < number + 2:
+                self._extend()
+            first, end = self._first_batches[number : number + 2]
+        return first + round((epochs - number) * (end - first))
+
     def _extend(self) -> None:
         """Plans the next epoch, and notes where the one after it starts."""
         epoch = self._epoch(len(self._first_batches) - 1)
@@ -282,8 +294,8 @@ def draw_speeds(
 ) -> np.ndarray:
     """Draws a speed in hundredths, or an end of the range, for each of `least_speeds`."""
     drawn = random.uniform(*speed_range, least_speeds.shape)
-    speeds = np.clip(np.round(drawn * _SPEEDS_PER_UNIT) / _SPEEDS_PER_UNIT, *speed_range)
-    least_of_grid = np.ceil(least_speeds * _SPEEDS_PER_UNIT - 1e-9) / _SPEEDS_PER_UNIT
+    speeds = np.clip(np.round(drawn * SPEEDS_PER_UNIT) / SPEEDS_PER_UNIT, *speed_range)
+    least_of_grid = np.ceil(least_speeds * SPEEDS_PER_UNIT - 1e-9) / SPEEDS_PER_UNIT
     return np.where(speeds < least_speeds, least_of_grid, speeds)
 
 

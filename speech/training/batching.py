@@ -5,8 +5,9 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Literal
+from typing import Any, Literal
 
+import jax
 import numpy as np
 
 from ...core.guards import extras
@@ -15,12 +16,17 @@ from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..runtime import trunk
 from . import bucket_fitting
 from .batch_plan import Lengths
-from .batch_reading import Batch, Encode
 
 with extras.needed("speech"):
     import grain
 
-    from . import loader  # which would name another extra that has grain
+    # These would name another extra that has grain.
+    from ...core.training.host_shares import Share
+    from ...core.training.loader import Loader
+    from ...core.training.readers import count_readers
+    from ...core.training.row_reader import RowReader
+    from . import loader
+    from .batch_reading import Batch, Encode
 
 _SPLITS = "train", "dev", "test"
 _DEFAULT_PADDING = 0.3  # s per second of speech, which takes four to eight shapes
@@ -32,6 +38,7 @@ def batches(
     *,
     batch_size: int,
     num_devices: int | None = None,
+    sharding: jax.NamedSharding | None = None,
     batch_seconds: float | None = None,
     max_padding: float | None = None,
     num_buckets: int | None = None,
@@ -43,6 +50,7 @@ def batches(
     alternatives: Mapping[str, Sequence[str]] | None = None,
     frozen_encoder: str | None = None,
     alignment: FrameAlignment | None = None,
+    num_readers: int | None = None,
 ) -> grain.DatasetIterator[Batch]:
     """Returns padded batches of recordings of similar length, loaded in the background.
 
@@ -50,16 +58,20 @@ def batches(
     costs a compilation, and comes within the first steps. An epoch has every recording, and repeats
     a few to fill one batch; no row is empty, so a loss needs no weights.
 
-    The batches depend only on the arguments. To resume a run, store the iterator's `get_state()`
-    in the checkpoint, and pass it to `set_state`.
+    The batches do not depend on the number of readers, devices or hosts. To resume a run, store the
+    iterator's `get_state()` in the checkpoint, and pass it to `set_state`, which refuses the state
+    of other arguments or recordings.
 
     Args:
         corpus: the result of `open_data`.
         split: the split to read.
         batch_size: recordings in a batch, over all devices; fewer in a bucket of long ones.
         num_devices: size of a leading device axis, for `pmap` or `shard_map`; by default there is
-            no such axis. It must divide `batch_size`.
-        batch_seconds: most padded audio in a batch, of at least one row for each device. By
+            no such axis. It counts the devices of all hosts, and must divide `batch_size`. A
+            smaller batch that it does not divide repeats its rows.
+        sharding: of the first axis. Batches are then global JAX arrays, of which each process
+            reads only its devices' rows. `fit` sets it for a step of `parallelize`.
+        batch_seconds: most padded audio in a batch; its rows are halved until they fit. By
             default, only buckets of over three times the median duration have fewer rows. With
             `math.inf`, every batch has `batch_size` rows.
         max_padding: seconds of padding per second of speech; the fewest shapes that reach it are
@@ -75,6 +87,8 @@ def batches(
         alternatives: n-best lists for `nbest_smooth`, as texts by the name of the utterance.
         frozen_encoder: the ``config.trunk`` of a transducer that reads a frozen encoder's frames.
         alignment: the result of `align_frames`, for the frame targets of an `AcousticModel`.
+        num_readers: most background readers; by default one for each core. 0 reads in the calling
+            thread.
 
     Returns:
         An iterator of dictionaries of NumPy arrays, whose first axis is the batch, or whose first
@@ -104,6 +118,7 @@ def batches(
         raise ValueError(
             f"`num_devices` must divide `batch_size`, got {num_devices} and {batch_size}."
         )
+    Share.of(sharding).select_rows(batch_size)  # refuses a size that the shards cannot share
     if batch_seconds is not None and not batch_seconds > 0:
         raise ValueError(f"`batch_seconds` must be positive, got {batch_seconds}.")
     if max_padding is None:
@@ -126,7 +141,6 @@ def batches(
     shapes = bucket_fitting.fit_buckets(
         Lengths(utterances.seconds[is_fitted], text_lengths[is_fitted]),
         batch_size=batch_size,
-        num_devices=num_devices,
         batch_seconds=batch_seconds,
         max_padding=max_padding,
         num_buckets=num_buckets or bucket_fitting.MOST_BUCKETS,
@@ -134,13 +148,13 @@ def batches(
     )
     # Rounding must not let in a recording that is to be left out.
     shapes = tuple(shape._replace(seconds=min(shape.seconds, max_seconds)) for shape in shapes)
-    return loader.batches(
+    encode = _find_encoder(frozen_encoder, corpus, is_perturbed=tuple(speed) != (1, 1))
+    plan, load = loader.prepare(
         utterances,
         corpus.vocabulary,
         sample_rate=corpus.sample_rate,
         buckets=loader.FittedBuckets(shapes),
         on_error="raise" if is_kept.all() else "skip",
-        num_learners=num_devices,
         seed=seed,
         shuffle=shuffle,
         num_epochs=num_epochs,
@@ -148,8 +162,54 @@ def batches(
         alternatives=alternatives,
         with_index=True,
         targets=None if alignment is None else alignment.targets,
-        encode=_find_encoder(frozen_encoder, corpus, is_perturbed=tuple(speed) != (1, 1)),
+        encode=encode,
     )
+    arguments = {
+        "corpus": np.concatenate([utterances.seconds, text_lengths]),
+        "split": split,
+        "batch_size": batch_size,
+        "batch_seconds": batch_seconds and float(batch_seconds),
+        "max_padding": float(max_padding),
+        "num_buckets": num_buckets,
+        "max_seconds": float(max_seconds),
+        "seed": seed,
+        "shuffle": bool(shuffle),
+        "speed": [*map(float, speed)],
+    }
+    num_readers = count_readers(num_readers)
+    return _Batches(
+        loader.ShareReader(plan, load, num_devices, RowReader(concurrent=num_readers > 0)),
+        num_readers,
+        older_epoch=is_kept.sum() / batch_size,
+        num_devices=num_devices,
+        sharding=sharding,
+        arguments=arguments,
+        length=len(plan),
+        copies=encode is None,  # A frozen encoder has threads and a store of frames of its own.
+    )
+
+
+class _Batches(Loader):
+    """A loader that also finds its place by a state of release 0.11.0.
+
+    Args:
+        read: see `Loader`.
+        num_readers: see `Loader`.
+        older_epoch: the batches of an epoch in that release: all were full, and had no filler.
+        **options: of `Loader`.
+    """
+
+    def __init__(
+        self, read: loader.ShareReader, num_readers: int, *, older_epoch: float, **options: Any
+    ):
+        super().__init__(read, num_readers, **options)
+        self._plan, self._older_epoch = read.plan, older_epoch
+
+    def set_state(self, state: dict[str, Any]) -> None:
+        """Goes to a position; for an older state, to the same share of the same epoch."""
+        if "arguments" not in state:
+            state = {"next_index": self._plan.locate(int(state["next_index"]) / self._older_epoch)}
+        super().set_state(state)
 
 
 def _find_encoder(name: str | None, corpus: Corpus, *, is_perturbed: bool) -> Encode | None:

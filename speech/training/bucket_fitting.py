@@ -42,7 +42,6 @@ def fit_buckets(
     lengths: Lengths,
     *,
     batch_size: int,
-    num_devices: int | None = None,
     batch_seconds: float | None = None,
     max_padding: float,
     num_buckets: int = MOST_BUCKETS,
@@ -64,8 +63,7 @@ def fit_buckets(
             rows = batch_size
         else:  # A transducer's lattice grows with the product of frames and labels.
             rows = batch_size * usual_seconds**2 / (seconds * bins.sizes[last_bin])
-        rows = _round_rows(rows, batch_size, num_devices)
-        return Bucket(seconds, int(bins.labels[last_bin]), rows)
+        return Bucket(seconds, int(bins.labels[last_bin]), _halve_rows(batch_size, rows))
 
     tried = []
     for last_bins in _cut_bins(bins, num_buckets):
@@ -144,15 +142,12 @@ def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
         least = totals.min(axis=0)
 
 
-def _round_rows(rows: float, batch_size: int, num_devices: int | None) -> int:
-    """Rounds down to at most `batch_size` rows, which the devices can share."""
-    if rows >= batch_size:
-        return batch_size
-    if num_devices is not None:
-        return max(1, int(rows / num_devices)) * num_devices
-    # The script may shard the batch itself, usually over 2, 4 or 8 devices.
-    unit = next((unit for unit in (8, 4, 2) if unit <= rows and batch_size % unit == 0), 1)
-    return max(1, int(rows / unit)) * unit
+def _halve_rows(batch_size: int, most_rows: float) -> int:
+    """Halves a batch until it is small enough, so that 2, 4 or 8 devices can still share it."""
+    rows = batch_size
+    while rows > max(1, most_rows):
+        rows //= 2
+    return rows
 
 
 def _measure_padding(bins: _Bins, last_bins: list[int], buckets: tuple[Bucket, ...]) -> float:

@@ -31,13 +31,16 @@ and, with ``num_learners``, a leading axis that gives every learner its own shar
 
 import dataclasses
 import functools
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 
 import numpy as np
 
 from ...core.guards import extras, user_warnings
-from ...core.training.readers import ReadAhead
+from ...core.training.host_shares import Share
+from ...core.training.loader import Loader
+from ...core.training.row_reader import RowReader
 from ..corpora.alternatives import Alternatives, check
 from ..corpora.corpus import Utterances
 from ..text import Vocabulary
@@ -65,7 +68,7 @@ def batches(
     vocabulary: Vocabulary | None,
     *,
     sample_rate: int,
-    buckets: Sequence[tuple[float, int]] | FittedBuckets = DEFAULT_BUCKETS,
+    buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
     num_learners: int | None = None,
     seed: int = 0,
     shuffle: bool = True,
@@ -91,8 +94,7 @@ def batches(
         vocabulary: maps characters to labels. With None, batches have no labels, and hold only the
             utterances that have `targets` and fit the last bucket.
         sample_rate: Hz of the utterances.
-        buckets: longest row in seconds and number of rows (over all learners), ascending; or
-            whole shapes, with their numbers of labels.
+        buckets: longest row in seconds and number of rows (over all learners), ascending.
         num_learners: adds the leading axis; must divide every number of rows.
         seed: of the order and of all augmentation.
         shuffle: anew each epoch.
@@ -124,7 +126,7 @@ def batches(
         >>> stream = batches(corpus.train, corpus.vocabulary, sample_rate=8000)
         >>> batch = next(stream)
     """
-    plan, load = _prepare(
+    plan, load = prepare(
         utterances,
         vocabulary,
         sample_rate=sample_rate,
@@ -146,13 +148,34 @@ def batches(
         targets=targets,
         encode=encode,
     )
-    load = functools.partial(load, num_learners=num_learners)
-    return ReadAhead(
-        lambda number: load(number, plan[number]),
+    return Loader(
+        ShareReader(plan, load, num_learners, RowReader(concurrent=num_threads > 0)),
         num_threads,
+        num_devices=num_learners,
         length=len(plan),
         copies=encode is None,  # A frozen encoder has threads and a store of frames of its own.
     )
+
+
+@dataclasses.dataclass(frozen=True)
+class ShareReader:
+    """Reads a process's rows of the batches of `prepare`, for a `Loader`."""
+
+    plan: batch_plan.BatchPlan
+    load: Callable[..., Batch]
+    num_devices: int | None
+    read_rows: RowReader
+
+    def __call__(self, number: int, share: Share) -> Batch:
+        """Returns the share's rows of a batch, without a device axis."""
+        planned = self.plan[number]
+        # The plan is the same for any devices. If they cannot share a small batch of long
+        # recordings, its rows are repeated.
+        num_items, num_shards = len(planned.items), self.num_devices or share.num_shards
+        rows = share.select_rows(math.ceil(num_items / num_shards) * num_shards)
+        items = tuple(planned.items[row] for row in (rows % num_items).tolist())
+        part = planned._replace(items=items)
+        return self.load(number, part, num_learners=None, read_rows=self.read_rows)
 
 
 def shards(
@@ -168,7 +191,7 @@ def shards(
 
     Returns:
         ``shard(learner, step) -> batch``, row `learner` of batch number `step` of
-        ``batches(..., num_learners=num_learners)``. It loads only that, in the calling thread.
+        ``batches(..., num_learners=num_learners)``. It loads only that, when it is called.
 
     Example:
         >>> from gossamer.speech.corpora.corpus import telephone_prompts
@@ -177,18 +200,19 @@ def shards(
         >>> shard = shards(corpus.train, corpus.vocabulary, num_learners=4, sample_rate=8000)
         >>> batch = shard(3, 0)
     """
-    plan, load = _prepare(utterances, vocabulary, num_learners=num_learners, **options)
+    plan, load = prepare(utterances, vocabulary, num_learners=num_learners, **options)
+    read_rows = RowReader()
 
     def shard(learner: int, step: int) -> Batch:
         planned = plan[step]
         rows = len(planned.items) // num_learners
         items = planned.items[learner * rows : (learner + 1) * rows]
-        return load(step, planned._replace(items=items), num_learners=None)
+        return load(step, planned._replace(items=items), num_learners=None, read_rows=read_rows)
 
     return shard
 
 
-def _prepare(
+def prepare(
     utterances: Utterances,
     vocabulary: Vocabulary | None,
     *,
@@ -215,6 +239,7 @@ def _prepare(
 
     Returns the plan, a sequence that tells the rows of each batch, and the function
     ``load(step, planned, num_learners=...)``, which reads one planned batch into arrays.
+    `buckets` may also be `FittedBuckets`.
     """
     if isinstance(buckets, FittedBuckets):
         shapes = buckets.shapes
@@ -305,7 +330,7 @@ def evaluation_batches(
         ``[batch]`` int32 indices into ``utterances`` and their batch. Rows that only fill up a
         batch repeat others and have the index -1.
     """
-    plan, load = _prepare(
+    plan, load = prepare(
         utterances,
         vocabulary,
         sample_rate=sample_rate,

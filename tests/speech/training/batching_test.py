@@ -1,14 +1,26 @@
 """Batches for a script: fitted buckets, a device axis, and a position that resumes."""
 
+import dataclasses
 import itertools
+import json
 import math
+import threading
+import time
 
+import grain
+import jax
 import numpy as np
 import pytest
+import soxr
 
+import gossamer
 from gossamer import speech
+from gossamer.core.training.host_shares import Share
+from gossamer.core.training.row_reader import RowReader
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
+from gossamer.speech.features import resampling
 from gossamer.speech.text import Vocabulary
+from gossamer.speech.training import loader
 
 SECONDS = [0.3, 0.35, 0.4, 0.4, 0.9, 1.0, 1.0, 2.5]
 TEXTS = ["a", "b", "a b a b a b a b a b a b", "ab", "ba", "bb", "aa", "b a"]
@@ -45,6 +57,87 @@ def test_a_stored_position_gives_the_same_batches(corpus):
     second.set_state(first.get_state())
     for _ in range(5):
         np.testing.assert_equal(next(first), next(second))
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [{"batch_size": 4}, {"seed": 1}, {"speed": (0.9, 1.1)}, {"num_buckets": 1}, {"shuffle": False}],
+)
+def test_the_state_of_other_arguments_is_refused(corpus, changed):
+    state = speech.batches(corpus, batch_size=2).get_state()
+    with pytest.raises(ValueError, match=f"another .*`{next(iter(changed))}`.*same arguments"):
+        speech.batches(corpus, **{"batch_size": 2} | changed).set_state(state)
+
+
+def test_the_state_of_other_recordings_is_refused(corpus):
+    state = speech.batches(corpus, batch_size=2).get_state()
+    reordered = dataclasses.replace(corpus, train=corpus.train[::-1])
+    with pytest.raises(ValueError, match="another `corpus`"):
+        speech.batches(reordered, batch_size=2).set_state(state)
+
+
+def test_a_run_resumes_with_the_same_rows_on_other_devices_and_readers():
+    corpus = make_corpus([*np.random.default_rng(0).uniform(1, 5, 100), 55])
+    options = {"batch_size": 8, "speed": (0.9, 1.1)}
+    sharding = jax.NamedSharding(gossamer.make_mesh((4,), ("data",)), jax.P("data"))
+    whole = speech.batches(corpus, num_readers=0, **options)
+    next(whole)
+    sharded = speech.batches(corpus, sharding=sharding, num_readers=3, **options)
+    sharded.set_state(json.loads(json.dumps(whole.get_state())))
+    sizes = set()
+    for expected, batch in itertools.islice(zip(whole, sharded, strict=True), 20):
+        sizes.add(len(expected["index"]))
+        for name, rows in expected.items():
+            assert batch[name].sharding == sharding
+            np.testing.assert_array_equal(batch[name], np.resize(rows, batch[name].shape))
+    assert sizes == {1, 8}
+
+
+@pytest.mark.parametrize(("older_batches", "epochs"), [(1010, 80), (1022, 81), (9999, 100)])
+def test_a_state_of_release_0_11_resumes_in_its_epoch(older_batches, epochs):
+    """That release read 8 of the 101 rows in each batch; today's epochs have more batches."""
+    corpus = make_corpus([*np.random.default_rng(0).uniform(1, 5, 100), 55])
+    stream = speech.batches(corpus, batch_size=8, num_epochs=100, num_readers=0)
+    stream.set_state({"next_index": older_batches})
+    # The long recording is never filler, so it counts the epochs that are left.
+    assert sum(100 in batch["index"] for batch in stream) in (100 - epochs, 101 - epochs)
+
+
+def test_each_share_reads_only_its_own_recordings():
+    train, asked = make_corpus(np.full(8, 1.0)).train, []
+    watched = dataclasses.replace(train, read=lambda index: asked.append(index) or train[index])
+    options = {"sample_rate": 100, "buckets": [(1.0, 8)], "with_index": True}
+    plan, load = loader.prepare(watched, Vocabulary.of("a"), **options)
+    read = loader.ShareReader(plan, load, 4, RowReader(concurrent=False))
+    second_half = read(0, Share(num_shards=2, shards=(1,)))["index"].tolist()
+    assert asked == second_half
+    assert read(0, Share())["index"][4:].tolist() == second_half
+
+
+@pytest.mark.slow
+def test_slow_storage_has_as_many_requests_under_way_as_grain_would_make():
+    corpus, lock, active, peaks = make_corpus(np.full(64, 0.1)), threading.Lock(), [], []
+
+    def read_slowly(index):
+        with lock:
+            active.append(index)
+            peaks.append(len(active))
+        time.sleep(0.05)
+        with lock:
+            active.remove(index)
+        return corpus.train[index]
+
+    remote = dataclasses.replace(corpus, train=dataclasses.replace(corpus.train, read=read_slowly))
+    assert len(list(speech.batches(remote, batch_size=32, num_epochs=2))) == 4
+    assert max(peaks) >= grain.ReadOptions().num_threads
+
+
+def test_speed_perturbation_designs_one_filter_for_each_hundredth(monkeypatch):
+    monkeypatch.delattr(soxr, "resample")  # which would design one for each recording
+    resampling._design_filter.cache_clear()
+    corpus = make_corpus(np.random.default_rng(0).uniform(1, 2, 300))
+    list(speech.batches(corpus, batch_size=30, num_epochs=1, speed=(0.9, 1.1), num_readers=0))
+    assert resampling._design_filter.cache_info().misses == 20
 
 
 def test_long_recordings_are_left_out_only_on_request_and_indices_stay(corpus):
@@ -87,8 +180,7 @@ def test_one_long_recording_comes_at_once_and_costs_only_its_own_batch(num_devic
     shapes = [batch["waveform"].shape for batch in epoch]
     assert set(shapes[: len(set(shapes))]) == set(shapes)
     (long,) = [batch for batch in epoch if batch["waveform"].shape[-1] > 500]
-    assert len(set(long["index"].flat)) == long["index"].size == (num_devices or 1)
-    assert 500 in long["index"]
+    assert long["index"].ravel().tolist() == [500] * (num_devices or 1)
     assert {batch["index"].size for batch in epoch if batch is not long} == {32}
 
 
@@ -110,7 +202,7 @@ def test_batch_seconds_bounds_the_audio_of_every_batch():
     stream = speech.batches(corpus, batch_size=32, num_devices=2, batch_seconds=60, num_epochs=1)
     for devices, rows, samples in {batch["waveform"].shape for batch in stream}:
         assert devices * rows * samples <= 60 * 100
-        assert devices * rows == 32 or devices * (rows + 1) * samples > 60 * 100
+        assert devices * rows == 32 or 2 * devices * rows * samples > 60 * 100
 
 
 @pytest.mark.slow

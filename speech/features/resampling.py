@@ -1,0 +1,85 @@
+"""Speed perturbation in hundredths, as a polyphase filter that BLAS applies.
+
+At the speed p / 100, output sample n is the recording, interpolated at the time n p / 100:
+
+    y[n] = sum_k x[k] h(n p / 100 - k),    h: a sinc under a Kaiser window.
+
+The weights repeat after 100 outputs and p inputs. So with the recording cut into rows that begin
+p samples apart, a matmul gives rows of 100 outputs. Its matrix is banded: each of a few groups of
+outputs gets a small matrix of its own, which covers only the inputs near that group.
+
+Below 0.75 of the Nyquist frequency the error is under -85 dB; the filter passes half of the
+amplitude at 0.97. soxr's filter is steeper, but takes three times as long.
+"""
+
+import functools
+import math
+from typing import NamedTuple
+
+import numpy as np
+
+from .augmentation import speed_perturb
+
+SPEEDS_PER_UNIT = 100  # also the outputs after which the weights repeat
+_GROUPS = 5  # of outputs; more groups multiply fewer zeros, but in smaller, slower matmuls
+_ZERO_CROSSINGS = 16  # of the sinc, on each side
+_CUTOFF = 0.97  # of the lower Nyquist frequency, so that little is aliased
+_KAISER_BETA = 10.0  # for a stopband of -100 dB
+# Multiplications up to which OpenBLAS stays in the calling thread. Beyond, its threads would spin
+# on the cores of the other readers and of the step.
+_SERIAL_MATMUL = 2**18
+
+
+class _Filter(NamedTuple):
+    """The weights of one speed."""
+
+    weights: np.ndarray  # [groups, inputs, outputs of a group] float32
+    lead: int  # inputs of the first group before the first output's time
+    hop: int  # inputs from one group's first to the next one's
+
+
+def change_speed(waveform: np.ndarray, sample_rate: int, speed: float) -> np.ndarray:
+    """Returns a float32 recording ``[samples]`` at a speed, as ``[round(samples / speed)]``.
+
+    A speed that is no multiple of 0.01 goes to the slower `speed_perturb`.
+    """
+    period = round(speed * SPEEDS_PER_UNIT)
+    if speed == 1 or speed != period / SPEEDS_PER_UNIT:
+        return speed_perturb(waveform, sample_rate, speed=speed)
+    weights, lead, hop = _design_filter(period)
+    _, num_inputs, group_size = weights.shape
+    length = round(len(waveform) / speed)
+
+    num_rows = length // SPEEDS_PER_UNIT + 1
+    num_chunks = math.ceil(num_rows * num_inputs * group_size / _SERIAL_MATMUL)
+    chunk_rows = math.ceil(num_rows / num_chunks)
+    padded = np.zeros(num_chunks * chunk_rows * period + _GROUPS * hop + num_inputs, np.float32)
+    padded[lead : lead + len(waveform)] = waveform
+
+    # Overlapping views, which BLAS reads in place. This constructor checks their bounds.
+    shape = num_chunks, _GROUPS, chunk_rows, num_inputs
+    strides = [step * padded.itemsize for step in (chunk_rows * period, hop, period, 1)]
+    windows = np.ndarray(shape, np.float32, padded, strides=strides)
+    result = np.empty((num_chunks, chunk_rows, _GROUPS, group_size), np.float32)
+    np.matmul(windows, weights, out=result.swapaxes(1, 2))
+    return result.reshape(-1)[:length]
+
+
+@functools.cache
+def _design_filter(period: int) -> _Filter:
+    """Returns the filter that makes 100 outputs of `period` inputs."""
+    speed = period / SPEEDS_PER_UNIT
+    slowing = max(1.0, speed)  # Faster playback must remove what would pass the Nyquist frequency.
+    reach = _ZERO_CROSSINGS * slowing  # in inputs
+    hop = round(period / _GROUPS)
+    # Each output's time, counted from its group's multiple of `hop`.
+    times = speed * np.arange(SPEEDS_PER_UNIT).reshape(_GROUPS, 1, -1)
+    times -= hop * np.arange(_GROUPS)[:, None, None]
+    inputs = np.arange(math.floor(times.min() - reach) + 1, math.ceil(times.max() + reach))
+    distances = times - inputs[:, None]
+
+    inside = np.maximum(0, 1 - (distances / reach) ** 2)
+    window = np.where(inside > 0, np.i0(_KAISER_BETA * np.sqrt(inside)), 0)
+    weights = window * np.sinc(_CUTOFF * distances / slowing)
+    weights /= weights.sum(axis=1, keepdims=True)  # A constant stays as it is.
+    return _Filter(weights.astype(np.float32), int(-inputs[0]), hop)
