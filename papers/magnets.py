@@ -209,7 +209,7 @@ def draw(results: dict[str, Any]) -> Any:
     for name, color in zip(("2H", "1T", "bilayer, J / 10"), figures.COLORS, strict=False):
         left.plot(films[name]["kelvin"], films[name]["order"], ".-", color=color, label=name)
     left.axvline(ROOM_KELVIN, ymax=0.65, color=figures.GRAY, ls=":", label="room temperature")
-    left.set(xlabel="K", ylim=(0, 1))
+    left.set(xlabel="temperature, K", ylabel="fraction of saturation", ylim=(0, 1))
     left.legend(frameon=False, loc="upper right")
     transitions = {name.replace(", ", ",\n"): films[name]["transition"] for name in FILMS}
     figures.plot_estimates(right, transitions, "K")

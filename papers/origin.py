@@ -50,7 +50,7 @@ def describe(origins: Sequence[Origin]) -> str:
         code = f"commit {origin['commit']}" if origin["commit"] else f"release {origin['release']}"
         part = f"{code} with jax {origin['jax']} on {origin['processor']}"
         if "cpu_seconds" in origin:
-            part += f", in {origin['cpu_seconds'] / 60:,.0f} CPU minutes"
+            part += f", in {origin['cpu_seconds'] / 60:,.1f} CPU minutes"
         parts.append(part)
     return f"Measured by {'; and by '.join(parts)}."
 

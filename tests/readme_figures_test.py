@@ -122,8 +122,7 @@ def excitons(number):
 
 
 def magnets(number):
-    films = read_paper(number)["films"]
-    return [f"{np.mean(films[name]['transition']):.0f} K ({name})" for name in ("2H", "1T")]
+    return [f"below {estimate(number, 'published 2H couplings').value:.0f} K"]
 
 
 PHRASES = {

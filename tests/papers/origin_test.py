@@ -37,4 +37,4 @@ def test_a_package_inside_the_users_repository_names_its_release(checkout):
     assert made_by["commit"] is None
     summary = origin.summarize([(made_by, 50.0), (made_by, 70.0)])
     assert f"release {made_by['release']}" in origin.describe(summary)
-    assert "2 CPU minutes" in origin.describe(summary)
+    assert "2.0 CPU minutes" in origin.describe(summary)
