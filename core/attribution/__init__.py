@@ -4,7 +4,8 @@ One convention throughout: scores are [queries, training examples], and a positi
 query: training on the example lowers the query's explained quantity, such as its loss.
 
     gradient_dot, gradient_cosine, self_influence    at one set of parameters
-    tracin, tracin_f                                 over checkpoints, over variants of the last
+    tracin                                           over checkpoints
+    tracin_f, stepped_variants                       over variants of the final parameters
     influence_function                               with CG, LiSSA, Arnoldi or EKFAC
     metagradient_scores                              through the whole training
     sketch_gradients, nearest                        for many queries

@@ -1,7 +1,6 @@
 from . import faithfulness as faithfulness
 from .blocks import Blocks as Blocks
 from .checkpoints import tracin as tracin
-from .checkpoints import tracin_f as tracin_f
 from .curvature import Fisher as Fisher
 from .curvature import GaussNewton as GaussNewton
 from .curvature import Hessian as Hessian
@@ -16,6 +15,8 @@ from .sketches import sketch_gradients as sketch_gradients
 from .solvers import CG as CG
 from .solvers import Arnoldi as Arnoldi
 from .solvers import LiSSA as LiSSA
+from .tracinf import stepped_variants as stepped_variants
+from .tracinf import tracin_f as tracin_f
 from .unrolling import metagradient_scores as metagradient_scores
 from .unrolling import train_unrolled as train_unrolled
 from .variants import noisy_variants as noisy_variants

@@ -176,6 +176,13 @@ class Blocks:
         return folder
 
 
+def with_subjournal(blocks: Blocks | None, number: int) -> Blocks | None:
+    """Gives one of several passes a numbered subfolder, since a journal holds one computation."""
+    if blocks is None or blocks.journal is None:
+        return blocks
+    return replace(blocks, journal=Path(blocks.journal) / f"{number:04d}")
+
+
 def describe(function: Callable) -> str:
     """Identifies a function in a journal, across processes: its name, or an object's repr."""
     name = getattr(function, "__qualname__", None)

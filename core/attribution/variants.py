@@ -1,48 +1,18 @@
-"""Parameters near the final optimum, for TracInF.
+"""Two ways of our own to make parameters near the final ones; the published one is in `tracinf`.
 
-The authors' patent, US 12,423,614 (see NOTICE), takes one gradient step from the final weights on a
-random batch for each. Two other ways are ours: noise in proportion to the size of each tensor,
+One is noise in proportion to the size of each tensor,
 
     theta_m = theta_F + scale * rms(theta_F) * e_m,    e_m ~ N(0, 1),
 
-and training on for a while at a small learning rate, which stays where the loss is flat.
+and the other is training on at a small learning rate, which stays where the loss is flat.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import optax
-
-from ..jax_tools import varying
-
-
-def stepped_variants(
-    loss: Callable[[Any, Any], jax.Array], params: Any, batches: Iterable[Any], *, step_size: float
-) -> list:
-    """Makes variants of the final parameters for `tracin_f`: one gradient step on each batch.
-
-    Args:
-        loss: ``loss(params, batch) -> scalar``, the mean training loss of a batch.
-        params: the final parameters, from which each step starts.
-        batches: random training batches, one for each variant.
-        step_size: the factor of the gradient, > 0.
-
-    Example:
-        >>> from gossamer.core.attribution.variants import stepped_variants
-        >>> loss = lambda w, target: (w - target) ** 2 / 2
-        >>> [float(w) for w in stepped_variants(loss, 0.0, [1.0, -2.0], step_size=0.5)]
-        [0.5, -1.0]
-    """
-    if not step_size > 0:
-        raise ValueError(f"`step_size` must be above 0, got {step_size}.")
-
-    @jax.jit
-    def gradient(params: Any, batch: Any) -> Any:
-        return jax.grad(loss)(varying.like_result(loss, params, batch), batch)
-
-    return [optax.tree.add_scale(params, -step_size, gradient(params, batch)) for batch in batches]
 
 
 def noisy_variants(params: Any, key: jax.Array, *, number: int = 4, scale: float = 1e-2) -> list:

@@ -189,7 +189,7 @@ def span_influence(
 
     Args:
         model: the classifier.
-        variants: parameters near the final ones, see `gossamer.core.attribution.variants`.
+        variants: parameters near the final ones, see `core.attribution.stepped_variants`.
         train: [S] training texts, each with a span hidden, labels of the training set.
         test: [Q] test texts, each with a span hidden, the label that is explained.
         block_size: pairs in a batch.

@@ -14,8 +14,7 @@ import jax
 import numpy as np
 import optax
 
-from ...core.attribution import faithfulness, tracin_f
-from ...core.attribution.variants import stepped_variants
+from ...core.attribution import faithfulness, stepped_variants, tracin_f
 from ...core.guards import extras
 from ...core.training import TrainState, init_state, train_step
 from ...language.explanation import sketched_scores

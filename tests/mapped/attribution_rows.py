@@ -9,7 +9,6 @@ import optax
 
 from gossamer.core import attribution
 from gossamer.core.attribution import directional
-from gossamer.core.attribution.variants import stepped_variants
 from gossamer.core.training import landscape, weight_noise
 
 from ..arrays import draw
@@ -56,11 +55,11 @@ def tracin_f(seed):
     return scoring(method, seed)
 
 
-@row("core.attribution.tracin", "core.attribution.variants.stepped_variants", of_paper=True)
+@row("core.attribution.tracin", "core.attribution.stepped_variants", of_paper=True)
 def tracin_of_a_divided_training_set(seed):
     def score(model, train):
         params, queries = model
-        variants = stepped_variants(loss, params, [train[0]], step_size=0.1)
+        variants = attribution.stepped_variants(loss, params, [train[0]], step_size=0.1)
         return attribution.tracin(loss, [params, *variants], train, queries, engine="gradient")
 
     return score, (weights(seed), examples(2, seed)), examples(6, seed)

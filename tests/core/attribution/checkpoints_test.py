@@ -4,7 +4,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.attribution import Blocks, gradient_dot, tracin, tracin_f
+from gossamer.core.attribution import Blocks, gradient_dot, tracin
 
 
 def other_params(regression, factor):
@@ -15,10 +15,9 @@ def test_checkpoints_add_up(regression, tmp_path):
     loss, train, queries = regression.loss, regression.train, regression.queries
     checkpoints = [other_params(regression, 0.5), regression.params]
     first, second = (gradient_dot(loss, each, train, queries) for each in checkpoints)
-    found = tracin(loss, iter(checkpoints), train, queries, weights=[0.1, 2.0])
+    blocks = Blocks(8, journal=tmp_path)
+    found = tracin(loss, iter(checkpoints), train, queries, weights=[0.1, 2.0], blocks=blocks)
     np.testing.assert_allclose(found, 0.1 * first + 2 * second, rtol=1e-12)
-    found = tracin_f(loss, checkpoints, train, queries, blocks=Blocks(8, journal=tmp_path))
-    np.testing.assert_allclose(found, (first + second) / 2, rtol=1e-12)
     assert {path.name for path in tmp_path.iterdir()} == {"0001", "0002"}
 
 
@@ -54,8 +53,6 @@ def test_bad_input_is_refused(regression):
     arguments = (regression.train, regression.queries)
     with pytest.raises(ValueError, match="`checkpoints` must hold"):
         tracin(regression.loss, [], *arguments)
-    with pytest.raises(ValueError, match="`checkpoints` must hold"):
-        tracin_f(regression.loss, [], *arguments)
     for weights in ([1.0], [1.0, 1.0, 1.0]):
         with pytest.raises(ValueError, match="`weights` must be one for each"):
             tracin(regression.loss, [regression.params] * 2, *arguments, weights=weights)
