@@ -1,7 +1,10 @@
+from . import hub as hub
 from .classification.classifier import load as load
 from .classification.classifier import predict as predict
 from .explanation import Evidence as Evidence
 from .explanation import Explanation as Explanation
 from .explanation import explain as explain
 from .explanation.explainer import Explainer as Explainer
+from .explanation.sketched_scores import mask_spans as mask_spans
+from .explanation.sketched_scores import score_spans as score_spans
 from .texts.data import load_corpus as load_corpus

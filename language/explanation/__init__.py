@@ -1,12 +1,13 @@
 """Explanations of a text classifier by the texts that it was trained on.
 
-prediction     `explain` and `explain_all` for packed classifiers, by TracInF
-explainer      `Explainer` for classifiers of the hub, by influence functions from an index
-spans          spans of a text, how they are masked, and TracIn++ between them
-evidence       the ranking of training texts, and the span that is marked in each
-scores         the scores of a packed classifier's training texts, or of a shortlist
-suspects       labels that look wrong; `label_review` makes a table of them
-page           explanations in terminals and browsers
+prediction        `explain` and `explain_all` for packed classifiers, by TracInF
+explainer         `Explainer` for classifiers of the hub, by influence functions from an index
+spans             spans of a text, how they are masked, and TracIn++ between them
+sketched_scores   TracIn++ for classifiers of the hub
+evidence          the ranking of training texts, and the span that is marked in each
+scores            the scores of a packed classifier's training texts, or of a shortlist
+suspects          labels that look wrong; `label_review` makes a table of them
+page              explanations in terminals and browsers
 """
 
 from .evidence import FLOOR as FLOOR

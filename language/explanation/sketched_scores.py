@@ -1,8 +1,13 @@
-"""Span scores and their baselines for hub classifiers, from sketches of dense layers' gradients.
+r"""TracIn++ for hub classifiers: TracInF between masked spans of texts.
 
-The module `spans` defines TracIn++ and two variations. The control of each score leaves out the
-masked texts, and so multiplies the gradients of whole texts. Only a lead over it is due to spans.
-`spans.span_influence` is the exact form for gossamer's small classifiers.
+With the gradient g(x) of the loss of a text x, and that text with the span s masked, x \ s,
+
+    d(s)         = g(x \ s) - g(x)
+    score(s', s) = (1 / M) sum_m <d(s' | theta_m), d(s | theta_m)>
+
+for a query's span s', a training span s and M variants theta_m of the final weights. Our default
+takes cosines instead of inner products. The gradients are those of the dense layers, and are
+sketched by random projections. `spans.span_influence` is the exact form for packed classifiers.
 
 References:
     W. Zhang et al., "On Sample Based Explanation Methods for NLP: Efficiency, Faithfulness, and
@@ -20,16 +25,16 @@ from ...core.jax_tools.trees import named_leaves
 from ..hub.bert import PretrainedClassifier
 from . import _index, _sketches
 from ._sketches import LayerPairs
-from .spans import Formula, Hidden, quantities_of
+from .spans import Formula, Hidden, hide, locate, quantities_of
 
 SIZE = 48  # k: the sketch of a layer has k x k numbers
 
 
 class SpanScores(NamedTuple):
-    """Scores [queries, training texts]; a positive one supports."""
+    """Scores [queries, training spans]; a positive one supports."""
 
-    spans: np.ndarray
-    whole_texts: np.ndarray  # the control: the same formula without masks
+    spans: np.ndarray  # TracIn++
+    whole_texts: np.ndarray  # the same formula without masks, TracInF
 
 
 def score_spans(
@@ -46,20 +51,78 @@ def score_spans(
 
     Args:
         model: the classifier, from `hub.bert.load`.
-        variants: parameters near the final ones, see `core.attribution.variants.stepped_variants`.
-        train: [N] training texts with their labels, each with a span hidden, see `spans.hide`.
-        queries: [Q] texts with the label that is explained, each with a span hidden.
-        projections: of the sketches; by default `draw_projections`.
-        cosines: whether to normalize the gradients. With inner products, a few training spans with
-            large gradients rank first for most queries.
+        variants: parameters near the final ones, from `core.attribution.stepped_variants`; or
+            ``[model.params]``.
+        train: [N] training texts with their labels, each with a span masked, from `mask_spans`.
+        queries: [Q] texts with the label that is explained, each with a span masked.
+        projections: of the sketches; by default random ones, of 48 x 48 numbers for each layer.
+        cosines: whether to normalize the gradients. With the published inner products, a few
+            training spans with large gradients rank first for most queries.
         formula: the difference that masking makes. "loss" follows the authors' code;
             "mixed" uses the logit for the queries' spans, and "logit" for all spans.
+
+    Example:
+        >>> from gossamer import language
+        >>> name = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+        >>> model, text = language.hub.bert.load(name), "Too long, and a dull story."
+        >>> train = language.mask_spans(model, [text, text], ["Too long", "dull story"], [0, 0])
+        >>> query = language.mask_spans(model, ["A dull film."], ["dull film"], [0])
+        >>> language.score_spans(model, [model.params], train, query).spans.shape
+        (1, 2)
     """
+    _check_variants(variants)
+    query_quantity, train_quantity = quantities_of(formula)
     projections = projections or draw_projections(model)
-    scores = score_formulas(
-        model, variants, train, queries, projections, [formula], cosines=cosines
-    )
-    return scores[formula]
+
+    def sketch(variant: PretrainedClassifier, texts: Hidden, quantity: str) -> np.ndarray:
+        """Sketches d(s) and -g(x) of each text, [2, texts, D] in the order of `SpanScores`."""
+        whole, masked = _sketch_whole_and_masked(variant, projections, texts, quantity)
+        sketches = np.stack([whole - masked, whole])
+        return _to_unit_length(sketches) if cosines else sketches
+
+    total = np.zeros((2, len(queries.label), len(train.label)))
+    for params in variants:
+        variant = model._replace(params=params)
+        of_queries = sketch(variant, queries, query_quantity)
+        for part in _parts(len(train.label)):
+            texts = Hidden._make(column[part] for column in train)
+            total[:, :, part] += of_queries @ sketch(variant, texts, train_quantity).mT
+    return SpanScores._make(total / len(variants))
+
+
+def mask_spans(
+    model: PretrainedClassifier,
+    texts: Sequence[str],
+    spans: Sequence[tuple[int, int] | str],
+    labels: Sequence[int],
+) -> Hidden:
+    """Tokenizes texts, and pairs each with a copy in which a span is masked, for `score_spans`.
+
+    Args:
+        model: the classifier, from `hub.bert.load`.
+        texts: N texts; a pair is ``"first [SEP] second"``. Repeat a text for each of its spans.
+        spans: the span of each text, by its characters (from, to) or by its words as they first
+            stand in the text. It is widened to whole words.
+        labels: the class of each text, as an index into ``model.classes``.
+
+    Example:
+        >>> from gossamer import language
+        >>> name = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+        >>> model = language.hub.bert.load(name)
+        >>> texts = language.mask_spans(model, ["A dull film."], ["dull film"], [0])
+        >>> (texts.masked != texts.ids).tolist()
+        [[False, False, True, True, False, False]]
+    """
+    _check_examples(model, texts, spans, labels)
+    encodings = [model.tokenizer.encode(text) for text in texts]
+    length = max(len(encoded.ids) for encoded in encodings)
+    rows = []
+    for text, encoded, span, label in zip(texts, encodings, spans, labels, strict=True):
+        ids = np.pad(encoded.ids, (0, length - len(encoded.ids)))
+        tokens = locate(text, encoded, span)
+        rows.append(hide(ids, [tokens], label, mask_id=model.tokenizer.mask_id))
+    # Each is a `Hidden` of one row; join them field by field.
+    return Hidden._make(map(np.concatenate, zip(*rows, strict=True)))
 
 
 def score_formulas(
@@ -136,8 +199,20 @@ def whiten_projections(model: PretrainedClassifier, train: Hidden, size: int = S
 
 def _to_unit_length(sketches: np.ndarray) -> np.ndarray:
     """Scales each row; that of a span which changes nothing stays zero."""
-    lengths = np.linalg.norm(sketches, axis=1, keepdims=True)
+    lengths = np.linalg.norm(sketches, axis=-1, keepdims=True)
     return sketches / np.where(lengths > 0, lengths, 1)
+
+
+def _sketch_whole_and_masked(
+    model: PretrainedClassifier, projections: LayerPairs, texts: Hidden, quantity: str
+) -> np.ndarray:
+    """Sketches the gradient of a quantity for the whole and for the masked texts, [2, N, D]."""
+    sketch_texts = _sketch_losses if quantity == "loss" else _sketch_logits
+    # A text stands once for each of its spans, but needs only one pass through the network.
+    rows = np.column_stack([np.vstack([texts.ids, texts.masked]), np.tile(texts.label, 2)])
+    distinct, places = np.unique(rows, axis=0, return_inverse=True)
+    sketches = sketch_texts(model, projections, distinct[:, :-1], distinct[:, -1])
+    return sketches[places.reshape(2, -1)]
 
 
 def _sketch_losses(
@@ -166,3 +241,28 @@ def _parts(number: int) -> list[slice]:
     """Slices the training texts into parts, so that not all sketches are in memory at once."""
     size = _index.TEXTS_PER_PART
     return [slice(start, start + size) for start in range(0, number, size)]
+
+
+def _check_variants(variants: Sequence[Any]) -> None:
+    if len(variants) == 0:
+        raise ValueError(
+            "`variants` must hold at least one set of parameters, got none; pass `[model.params]`."
+        )
+
+
+def _check_examples(
+    model: PretrainedClassifier, texts: Sequence[str], spans: Sequence[Any], labels: Sequence[int]
+) -> None:
+    if isinstance(texts, str) or isinstance(spans, str):
+        raise TypeError("`texts` and `spans` must be lists, got a string; write [text] and [span].")
+    if not 0 < len(texts) == len(spans) == len(labels):
+        raise ValueError(
+            "`texts`, `spans` and `labels` must be equally long and not empty, got "
+            f"{len(texts)}, {len(spans)} and {len(labels)}; repeat a text for each of its spans."
+        )
+    for label in labels:
+        if label not in range(len(model.classes)):
+            raise ValueError(
+                f"`labels` must be numbers below {len(model.classes)}, got {label!r}; give each "
+                "class by its index in `model.classes`."
+            )

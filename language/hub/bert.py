@@ -60,6 +60,11 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
 
     Raises:
         ValueError: if there is none, it has another architecture, or it is no classifier of texts.
+
+    Example:
+        >>> from gossamer.language.hub import bert
+        >>> bert.load("distilbert/distilbert-base-uncased-finetuned-sst-2-english").classes
+        ('NEGATIVE', 'POSITIVE')
     """
     files, config = open_files(name)
     config = config | _describe_adapted_head(files, config)

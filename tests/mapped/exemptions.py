@@ -57,6 +57,7 @@ REASONS = {
         speech.Corpus speech.batches speech.load_trainable speech.open_data speech.save
         speech.word_error_rate vision.classify vision.load vision.open_data
         speech.WordDecoder speech.align_frames vision.batches vision.evaluation_batches
+        language.hub.bert.load language.mask_spans language.score_spans
     """,
     "Host only: they compute with NumPy or SciPy, or their shapes depend on the values.": """
         core.attribution.faithfulness core.attribution.nearest core.gossip.mixing_analysis

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 from jax.flatten_util import ravel_pytree
 
-from gossamer.core.attribution.variants import noisy_variants
+from gossamer import language
+from gossamer.core.attribution import noisy_variants
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.language.explanation import sketched_scores, spans
 from gossamer.language.hub import bert
@@ -76,3 +77,45 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
     units = of_losses / np.linalg.norm(of_losses, axis=-1, keepdims=True)
     np.testing.assert_allclose(found, (units @ units.mT).mean(axis=0), atol=1e-4)
     assert found.argmax(axis=1).tolist() == [0, 1, 2]
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    folder = checkpoints.write(tmp_path_factory.mktemp("tiny") / "model", layers=1)
+    return language.hub.bert.load(folder)
+
+
+def test_spans_are_masked_by_their_words_or_characters(model):
+    found = language.mask_spans(model, TEXTS, ["was awful", (14, 16), "Music"], LABELS)
+    masked = ["the soup [MASK] [MASK]", "red car [SEP] [MASK] view", "the [MASK] was dull ."]
+    for rows, texts in (found.ids, TEXTS), (found.masked, masked):
+        expected = [np.pad(x, (0, 7 - len(x))) for x in model.tokenizer.encode_ids(texts)]
+        np.testing.assert_array_equal(rows, expected)
+    assert found.label.tolist() == LABELS
+
+
+def test_bad_examples_are_refused(model):
+    with pytest.raises(TypeError, match=r"must be lists.* write \[text\]"):
+        language.mask_spans(model, "soup", "soup", [0])
+    with pytest.raises(ValueError, match=r"equally long.* repeat a text"):
+        language.mask_spans(model, TEXTS[:1], ["soup", "awful"], [0])
+    with pytest.raises(ValueError, match=r"`labels` must be numbers below 3, got -1"):
+        language.mask_spans(model, TEXTS[:1], ["soup"], [-1])
+    with pytest.raises(ValueError, match="must stand in the text"):
+        language.mask_spans(model, TEXTS[:1], ["music"], [0])
+    texts = language.mask_spans(model, TEXTS[:1], ["soup"], [0])
+    with pytest.raises(ValueError, match=r"`variants` must hold.*model\.params"):
+        language.score_spans(model, [], texts, texts)
+
+
+@pytest.mark.slow
+def test_a_repeated_text_scores_as_it_does_alone(model):
+    def score(words, labels):
+        train = language.mask_spans(model, [TEXTS[0]] * len(words), words, labels)
+        return np.array(language.score_spans(model, [model.params], train, queries))
+
+    queries = language.mask_spans(model, TEXTS[1:], ["car", "dull"], LABELS[1:])
+    words, labels = ["soup", "awful", "soup"], [0, 0, 1]
+    alone = [score([word], [label]) for word, label in zip(words, labels, strict=True)]
+    # Cosines in float32, of texts at other places in their batch.
+    np.testing.assert_allclose(score(words, labels), np.concatenate(alone, axis=-1), atol=1e-4)

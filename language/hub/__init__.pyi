@@ -1,0 +1,1 @@
+from . import bert as bert
