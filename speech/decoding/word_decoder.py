@@ -63,14 +63,20 @@ class WordDecoder:
         self.alignment = alignment
         self.graph = dataclasses.replace(graph, acoustic_scale=acoustic_scale)
 
-    def decode(self, logits: ArrayLike, paddings: ArrayLike | None = None) -> list[str]:
+    def decode(
+        self, logits: ArrayLike, paddings: ArrayLike | None = None, *, beam: float = WordSearch.beam
+    ) -> list[str]:
         """Returns the likeliest text of each recording, in the order of the flattened batch.
 
         Args:
             logits: the acoustic model's outputs, ``[..., frames, num_pdfs]``, with any batch and
                 device axes.
             paddings: ``[..., frames]``, 1 at padded frames; None if there are none.
+            beam: largest score difference to the best path at each frame. A narrower beam is
+                faster, but may miss the likeliest text.
         """
+        if not beam > 0:
+            raise ValueError(f"`beam` must be positive, got {beam}.")
         scores = np.asarray(logits, np.float32)
         is_padded = (
             np.zeros(scores.shape[:-1], bool) if paddings is None else np.asarray(paddings) != 0
@@ -81,9 +87,9 @@ class WordDecoder:
                 f"[..., frames], got {scores.shape} and {is_padded.shape}."
             )
         rows = np.ndindex(scores.shape[:-2])
-        return [self._decode_one(scores[row][~is_padded[row]]) for row in rows]
+        return [self._decode_one(scores[row][~is_padded[row]], beam) for row in rows]
 
-    def _decode_one(self, logits: np.ndarray) -> str:
+    def _decode_one(self, logits: np.ndarray, beam: float) -> str:
         if not len(logits):
             return ""
         log_priors = self.alignment.log_priors
@@ -92,7 +98,7 @@ class WordDecoder:
             self.graph,
             log_likelihoods,
             acoustic_scale=self.graph.acoustic_scale,
-            beam=WordSearch.beam,
+            beam=beam,
         )
         return keep_spoken(self.graph, found, log_likelihoods, log_priors).text
 

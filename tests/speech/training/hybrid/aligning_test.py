@@ -88,6 +88,17 @@ def test_the_search_reads_the_targets_back_whatever_is_padded(corpus, alignment)
     assert speech.WordDecoder(alignment).decode(logits, paddings) == ["", *expected[1:]]
 
 
+def test_a_narrow_beam_loses_a_text_that_starts_badly(alignment):
+    spoken, other = (alignment.targets[TRAINING.index(text)] for text in ("a", "b"))
+    logits = as_logits(spoken, alignment)
+    logits[PAUSE] = as_logits(other, alignment)[PAUSE + 1]  # one frame sounds like "b"
+    decoder = speech.WordDecoder(alignment)
+    assert decoder.decode(logits, beam=50) == ["a"]
+    assert decoder.decode(logits, beam=1) != ["a"]
+    with pytest.raises(ValueError, match="`beam` must be positive, got 0"):
+        decoder.decode(logits, beam=0)
+
+
 @pytest.mark.slow
 def test_only_a_language_model_brings_new_words(alignment, tmp_path):
     spoken = alignment.targets[TRAINING.index("ab")]
