@@ -1,0 +1,109 @@
+"""The frames and the loss of a deep bidirectional LSTM (DBLSTM), which three papers train.
+
+As in those papers, the network is trained by cross-entropy on segments of 21 frames. A held-out
+loss needs targets too, so the recordings of all speakers are aligned together, once. Their features
+are also computed once, and all batches have one shape, so that a training run takes seconds.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Iterable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ... import speech
+from . import speakers
+
+SEGMENT = 21  # frames of 20 ms
+NO_TARGET = -1  # of padding, and of a recording that does not fit its text
+
+_NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each
+_GENERATED_SPEAKERS = 20  # of the quick experiments
+_RECORDINGS_AT_ONCE = 16
+
+
+@dataclasses.dataclass(frozen=True)
+class Frames:
+    """The N frames of some recordings, end to end."""
+
+    features: np.ndarray  # [N, 120] float32: 40 log-mel energies, then their two deltas
+    targets: np.ndarray  # [N] int32 tied states, or `NO_TARGET`
+    recordings: np.ndarray  # [N] the position of each frame's recording
+
+    def draw_segments(self, generator: np.random.Generator, *shape: int) -> tuple[Any, Any]:
+        """Returns the features and targets of random segments, ``[*shape, SEGMENT, ...]``.
+
+        A segment may run across the silence between two recordings.
+        """
+        starts = generator.integers(len(self.targets) - SEGMENT + 1, size=shape)
+        chosen = starts[..., None] + np.arange(SEGMENT)
+        return self.features[chosen], self.targets[chosen]
+
+
+class AlignedSpeech:
+    """The speakers of a manifest, or generated ones; aligned when the first trial needs it."""
+
+    def __init__(self, manifest: str | None):
+        self.speakers = speakers.load(manifest, _GENERATED_SPEAKERS)
+
+    @functools.cached_property
+    def alignment(self) -> speech.FrameAlignment:
+        """The tied state of each frame of all recordings."""
+        return speech.align_frames(self.speakers.corpus, num_pdfs=_NUM_PDFS)
+
+    def frames_of(self, utterances: Iterable[Any]) -> Frames:
+        """Returns the frames of some recordings, such as those of a split's ``corpus.train``."""
+        features, targets = zip(*(self._by_name[x.name] for x in utterances), strict=True)
+        recordings = np.repeat(np.arange(len(targets)), [len(x) for x in targets])
+        return Frames(np.concatenate(features), np.concatenate(targets), recordings)
+
+    @functools.cached_property
+    def _by_name(self) -> dict[str, tuple[np.ndarray, np.ndarray]]:
+        """The features and the targets of each recording."""
+        corpus = self.speakers.corpus
+        stream = speech.batches(
+            corpus,
+            batch_size=_RECORDINGS_AT_ONCE,
+            num_buckets=1,
+            num_epochs=1,
+            alignment=self.alignment,
+        )
+        found = {}
+        for batch in stream:
+            features, paddings = jax.device_get(_extract(batch))
+            targets = np.where(batch["target_paddings"] == 0, batch["targets"], NO_TARGET)
+            for row, index in enumerate(batch["index"]):
+                is_real = paddings[row] == 0
+                found[corpus.train[int(index)].name] = features[row, is_real], targets[row, is_real]
+        return found
+
+
+@functools.cache  # so that a pilot and a test in one process align once
+def load(manifest: str | None) -> AlignedSpeech:
+    """Opens the recordings of a manifest, or generates some."""
+    return AlignedSpeech(manifest)
+
+
+@jax.jit
+def _extract(batch: dict[str, Any]) -> tuple[jax.Array, jax.Array]:
+    # Every second frame of 10 ms is dropped, not stacked, which halves the first layer's cost.
+    waveform, paddings = batch["waveform"], batch["waveform_paddings"]
+    return speech.features.extract(waveform, waveform_paddings=paddings, stack=1)
+
+
+def cross_entropy(logits: Any, targets: Any) -> jax.Array:
+    """Returns the loss of each frame in nats, and 0 for a frame without a target."""
+    losses = optax.softmax_cross_entropy_with_integer_labels(logits, jnp.maximum(targets, 0))
+    return jnp.where(targets == NO_TARGET, 0.0, losses)
+
+
+def training_loss(model: Any, variables: Any, segments: tuple[Any, Any], key: Any) -> jax.Array:
+    """Returns the mean cross-entropy of a batch of segments, with dropout."""
+    features, targets = segments
+    paddings = jnp.zeros(targets.shape)
+    logits = model.apply(variables, features, paddings, deterministic=False, rngs={"dropout": key})
+    return cross_entropy(logits, targets).mean()

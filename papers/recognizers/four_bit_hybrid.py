@@ -1,0 +1,197 @@
+"""The DBLSTM of arXiv:2108.12074 in 4 bits: the plan, the pilot and the claims of its table 1.
+
+`four_bit_hybrid_trials` has the training; `four_bits` joins these claims with those of the RNN-T.
+"""
+
+import dataclasses
+from typing import Any
+
+import numpy as np
+
+from ...core.quantization import fixed, max_abs, pact, sawb
+from .. import claims
+from ..claims import Claim, Control, Estimate, Row
+from ..trials import Trials, by_key
+from . import dblstm
+from .four_bit_hybrid_trials import NOT_RETRAINED, POLICIES, Recipe, run_split
+from .speaker_intervals import over_splits
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    recipe: Recipe
+    rate: float  # at which fine-tuning starts, under every policy
+    splits: int
+
+
+SHORT = Plan(Recipe(layers=2, cells=32, steps=200, fine_tuning_steps=60), rate=1e-3, splits=4)
+FULL = Plan(Recipe(layers=3, cells=64, steps=600, fine_tuning_steps=200), rate=1e-3, splits=20)
+PILOT_RATES, PILOT_SPLITS = (2.5e-4, 1e-3, 4e-3), 3
+
+# Table 1 for 300 hours: WER in percent, as the mean of Switchboard and CallHome.
+PUBLISHED = {"float": 13.9, "8 bits": 13.9, "MAX": 15.0, "SAWB": 14.6, "PACT": 14.4, "BAC": 14.2}
+MINIMAL_LOSS = 0.5  # points of WER, by the abstract
+TIME_SAVED = 10  # percent, by section 4.1
+# Each row of table 1 changes one quantizer of the row above.
+_IMPROVEMENTS = (
+    ("SAWB", "MAX", sawb, "For a DBLSTM's weights, SAWB beats clipping at the maximum."),
+    ("PACT", "SAWB", pact, "For its activations, learned thresholds (PACT) beat the maximum."),
+    ("BAC", "PACT", fixed, "Bound-aware clipping beats learned thresholds."),
+)
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """Measures what `run_split` returns, as arrays ``[splits, ...]``."""
+    aligned = dblstm.load(data)
+    study = trials.of("4-bit DBLSTM", (plan.recipe, plan.rate), aligned.speakers.contents())
+
+    def test(number: int) -> dict[str, Any]:
+        split = aligned.speakers.split(number)
+        return run_split(plan.recipe, aligned, split, number, [plan.rate])[0]
+
+    splits = study.each("splits of DBLSTMs", test, zip(study.seeds(plan.splits)))
+    sizes = dataclasses.asdict(plan.recipe)
+    return {"data": aligned.speakers.name, "recipe": sizes} | by_key(splits)
+
+
+def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
+    """Fine-tunes at each of `PILOT_RATES`, and scores the validation speakers."""
+    aligned = dblstm.load(data)
+    study = trials.of("4-bit DBLSTM pilot", (FULL.recipe, PILOT_RATES), aligned.speakers.contents())
+
+    def validate(number: int) -> list[dict[str, Any]]:
+        split = aligned.speakers.split(number, is_pilot=True)
+        return run_split(FULL.recipe, aligned, split, number, PILOT_RATES)
+
+    splits = study.each("pilot splits of DBLSTMs", validate, zip(study.seeds(PILOT_SPLITS)))
+    return {
+        "rates": PILOT_RATES,
+        "by rate": [by_key(of_rate) for of_rate in zip(*splits, strict=True)],
+        "tested speakers": aligned.speakers.num_tested,
+    }
+
+
+def _excess(results: dict[str, Any], row: str, than: str, quantity: str) -> np.ndarray:
+    """Returns one row's "errors" or "loss" minus another's, ``[splits, speakers]``."""
+    return np.subtract(results[row][quantity], results[than][quantity])
+
+
+def _cost(results: dict[str, Any], row: str) -> Estimate:
+    """Estimates a row's WER minus that of float, in points."""
+    return over_splits(_excess(results, row, "float", "errors"), results["words"])
+
+
+def _loss_reduction(results: dict[str, Any], row: str, than: str) -> Estimate:
+    """Estimates by how many percent one row's held-out loss is below another's."""
+    reductions = _excess(results, than, row, "loss")
+    return over_splits(reductions, results[than]["loss"], comparisons=len(_IMPROVEMENTS))
+
+
+def _time_saved(results: dict[str, Any], row: str) -> Estimate:
+    seconds = results["seconds"]
+    return claims.over_seeds(100 * (1 - np.divide(seconds[row], seconds["PACT"])))
+
+
+def _published(row: str, than: str = "float") -> str:
+    return f"{PUBLISHED[row]}% WER versus {PUBLISHED[than]}% (table 1)"
+
+
+def _published_cost(row: str, than: str = "float") -> float:
+    return round(PUBLISHED[row] - PUBLISHED[than], 1)
+
+
+def _published_gain(row: str, than: str) -> float:
+    return round(100 * (1 - PUBLISHED[row] / PUBLISHED[than]), 1)
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """Judges the abstract's claims on DBLSTMs, and each step down table 1."""
+    improvements = [
+        Claim(
+            "b",
+            text,
+            function,
+            f"Held-out loss reduction, {row} versus {than}",
+            _loss_reduction(results, row, than),
+            claims.gain(_published_gain(row, than)),
+            "%",
+            control=Control("Float versus 8 bits", _loss_reduction(results, "float", "8 bits")),
+            published=_published(row, than),
+        )
+        for row, than, function, text in _IMPROVEMENTS
+    ]
+    return [
+        Claim(
+            "a",
+            "Naive 4-bit training (MAX) makes a DBLSTM much less accurate.",
+            max_abs,
+            "WER increase over float",
+            _cost(results, "MAX"),
+            # Shown above the abstract's "minimal" loss, and not shown below the paper's own result.
+            claims.Rule(1, MINIMAL_LOSS, _published_cost("MAX")),
+            " points",
+            control=Control("8 bits", _cost(results, "8 bits")),
+            published=_published("MAX"),
+        ),
+        Claim(
+            "b",
+            "With bound-aware clipping (BAC), a 4-bit DBLSTM loses little accuracy.",
+            fixed,
+            "WER increase over float",
+            _cost(results, "BAC"),
+            claims.at_most(MINIMAL_LOSS),
+            " points",
+            control=Control(NOT_RETRAINED, _cost(results, NOT_RETRAINED)),
+            published=_published("BAC"),
+        ),
+        *improvements,
+        Claim(
+            "b",
+            "On 2,000 hours, a 4-bit DBLSTM loses less than one point of WER.",
+            None,
+            "Would need the corpus, and weeks on our CPUs",
+            published="11.0% WER versus 10.3% (table 1)",
+        ),
+        Claim(
+            "c",
+            "A DBLSTM trains faster with fixed clipping thresholds than with learned ones.",
+            fixed,
+            "CPU time saved in a training step, BAC versus PACT",
+            _time_saved(results, "BAC"),
+            claims.gain(TIME_SAVED),
+            "%",
+            control=Control("PACT, timed twice", _time_saved(results, "PACT again")),
+            published=f"{TIME_SAVED}% on GPUs (section 4.1)",
+        ),
+    ]
+
+
+def word_error_rates(results: dict[str, Any]) -> dict[str, Estimate]:
+    """Estimates the WER increase over float under each policy, in points."""
+    return {row: _cost(results, row) for row in POLICIES if row != "float"}
+
+
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns the cost of naive quantization and of the paper's recipe."""
+    return [
+        Row(
+            f"DBLSTM, {name}: WER increase",
+            f"{_published_cost(row)} points",
+            _cost(results, row).describe(" points", 1),
+        )
+        for row, name in (("MAX", "naive 4 bits"), ("BAC", "4 bits with BAC"))
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """Says how the test was made."""
+    recipe, splits = results["recipe"], len(results["words"])
+    in_float = over_splits(results["float"]["errors"], results["words"]).value
+    return [
+        f"The DBLSTM has {recipe['layers']} layers of {recipe['cells']} cells, and {in_float:.1f}% "
+        f"WER in float ({splits} splits). Every policy, and float too, fine-tunes the same float "
+        "network; the paper trained these rows from scratch. Targets come from one alignment of "
+        "all speakers."
+    ]
