@@ -1,15 +1,12 @@
-"""Image augmentation on the host: crops, flips, normalization and mixup.
+"""Image augmentation on the host: shifts, flips, normalization and mixup.
 
 Functions are pure; random ones take a NumPy generator.  Small images, those not larger than the
-network's, are shifted by a few pixels; larger ones get a random resized crop.
+network's, are shifted by a few pixels; larger ones may get a random crop, see `cropping`.
 
 References:
     K. He et al., "Deep Residual Learning for Image Recognition", 2015, arXiv:1512.03385 (shifts).
-    C. Szegedy et al., "Going Deeper with Convolutions", 2014, arXiv:1409.4842 (random crops).
     H. Zhang et al., "mixup: Beyond Empirical Risk Minimization", 2017, arXiv:1710.09412.
 """
-
-import math
 
 import numpy as np
 from PIL import Image, ImageOps
@@ -17,68 +14,26 @@ from PIL import Image, ImageOps
 ZOOM = 256 / 224  # of a large image before its middle is evaluated, as is usual for ImageNet
 
 
-def shift(
-    image: np.ndarray, size: int, padding: int, generator: np.random.Generator | None
-) -> np.ndarray:
-    """A small image in a frame of zeros, moved by up to `padding` pixels in both directions.
+def shift(image: np.ndarray, size: int, offset: tuple[int, int] = (0, 0)) -> np.ndarray:
+    """A small image in a frame of zeros, moved from its middle.
 
     Args:
         image: ``[height, width, channels]``, neither side above `size`.
         size: sides of the result.
-        padding: the largest shift.
-        generator: draws the shift; None leaves the image in the middle.
+        offset: pixels down and to the right.
 
     Returns:
-        ``[size, size, channels]``: for images of that size, a random crop after padding.
+        ``[size, size, channels]``: for images of that size, a crop after padding.
     """
     result = np.zeros((size, size, image.shape[-1]), image.dtype)
     target, source = [], []
-    for side in image.shape[:2]:
-        start = (size - side) // 2
-        if generator is not None:
-            start += int(generator.integers(-padding, padding + 1))
+    for side, distance in zip(image.shape[:2], offset, strict=True):
+        start = (size - side) // 2 + distance
         first, last = min(max(start, 0), size), min(max(start + side, 0), size)
         target.append(slice(first, last))
         source.append(slice(first - start, last - start))
     result[tuple(target)] = image[tuple(source)]
     return result
-
-
-def random_part(
-    image: np.ndarray | Image.Image,
-    size: int,
-    generator: np.random.Generator,
-    *,
-    area: tuple[float, float] = (0.08, 1.0),
-    ratio: tuple[float, float] = (3 / 4, 4 / 3),
-) -> np.ndarray:
-    """A random crop of an image, resized to ``[size, size, channels]``.
-
-    Args:
-        image: uint8 ``[height, width, channels]``, or an RGB image of Pillow.
-        size: sides of the result.
-        generator: draws area and position uniformly, the aspect ratio log-uniformly.
-        area: range of the crop's share of the image.
-        ratio: range of its width over its height.
-    """
-    height, width = sides(image)
-    for _ in range(10):
-        pixels = height * width * generator.uniform(*area)
-        aspect = math.exp(generator.uniform(*np.log(ratio)))
-        columns, rows = round(math.sqrt(pixels * aspect)), round(math.sqrt(pixels / aspect))
-        if 0 < columns <= width and 0 < rows <= height:
-            left = int(generator.integers(width - columns + 1))
-            top = int(generator.integers(height - rows + 1))
-            if isinstance(image, Image.Image):
-                part = image.crop((left, top, left + columns, top + rows))
-                return np.asarray(part.resize((size, size), Image.Resampling.BILINEAR))
-            return _stretch(image[top : top + rows, left : left + columns], size, size)
-    return center(np.asarray(image), size, zoom=1.0)  # very long or very high
-
-
-def sides(image: np.ndarray | Image.Image) -> tuple[int, ...]:
-    """Returns the height and the width of an image."""
-    return image.size[::-1] if isinstance(image, Image.Image) else image.shape[:2]
 
 
 def flip(image: np.ndarray) -> np.ndarray:
@@ -93,7 +48,7 @@ def center(image: np.ndarray, size: int, *, zoom: float = ZOOM) -> np.ndarray:
     """The middle ``[size, size, channels]`` of an image, its shorter side ``zoom * size`` long."""
     height, width = image.shape[:2]
     factor = round(zoom * size) / min(height, width)
-    image = _stretch(image, max(size, round(height * factor)), max(size, round(width * factor)))
+    image = stretch(image, max(size, round(height * factor)), max(size, round(width * factor)))
     top, left = ((side - size) // 2 for side in image.shape[:2])
     return image[top : top + size, left : left + size]
 
@@ -104,13 +59,13 @@ def place(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
     With `whole`, all of a large image is scaled to the square.
     """
     if max(image.shape[:2]) <= size:
-        return shift(image, size, 0, None)
+        return shift(image, size)
     return shrink(image, size) if whole else center(image, size)
 
 
 def shrink(image: np.ndarray, size: int) -> np.ndarray:
     """Scales all of a large image to ``[size, size, channels]``; a small one stays as it is."""
-    return image if max(image.shape[:2]) <= size else _stretch(image, size, size)
+    return image if max(image.shape[:2]) <= size else stretch(image, size, size)
 
 
 def fill(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
@@ -125,7 +80,7 @@ def fill(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
     return np.asarray(square.convert("RGB"))
 
 
-def _stretch(image: np.ndarray, height: int, width: int) -> np.ndarray:
+def stretch(image: np.ndarray, height: int, width: int) -> np.ndarray:
     """Resized with antialiasing."""
     pixels = image[..., 0] if image.shape[-1] == 1 else image
     resized = Image.fromarray(pixels).resize((width, height), Image.Resampling.BILINEAR)
@@ -160,7 +115,17 @@ def mixup(
         alpha: m is drawn from Beta(alpha, alpha), once for the batch.
         generator: draws m and the partners.
     """
-    weight = np.float32(generator.beta(alpha, alpha))
-    partners = generator.permutation(len(images))
-    blend = [weight * x + (1 - weight) * x[partners] for x in (images, targets)]
-    return blend[0], blend[1]
+    weight, partners = draw_mixup(len(images), alpha, generator)
+    return blend(images, images[partners], weight), blend(targets, targets[partners], weight)
+
+
+def draw_mixup(
+    num_rows: int, alpha: float, generator: np.random.Generator
+) -> tuple[np.float32, np.ndarray]:
+    """Draws the weight m of `mixup`, and the partner of each row."""
+    return np.float32(generator.beta(alpha, alpha)), generator.permutation(num_rows)
+
+
+def blend(own: np.ndarray, other: np.ndarray, weight: np.float32) -> np.ndarray:
+    """Returns the weighted mean of two arrays."""
+    return weight * own + (1 - weight) * other

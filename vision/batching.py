@@ -1,11 +1,13 @@
 """Batches of images for a user's own training loop, from the loader of the training command."""
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Any, Literal
 
+import jax
 import numpy as np
 
 from ..core.guards import extras
+from ..core.training.readers import count_readers
 from . import loader
 from .config import Changes
 from .data import ImageData
@@ -26,11 +28,14 @@ def batches(
     crop: bool = False,
     mixup: float = 0.0,
     seed: int = 0,
+    sharding: jax.NamedSharding | None = None,
+    num_readers: int | None = None,
 ) -> grain.DatasetIterator[Batch]:
     """Returns endless, shuffled and augmented batches of the training images.
 
-    Batch number ``i`` depends only on `seed` and ``i``, so ``get_state()`` and ``set_state(state)``
-    resume the iterator exactly. An epoch drops the images that fill no batch.
+    The batches depend only on the data and the arguments, so ``get_state()`` and
+    ``set_state(state)`` resume the iterator exactly, also with other `num_devices`, `sharding` and
+    `num_readers`. Any other change is refused. An epoch drops the images that fill no batch.
 
     The defaults keep all of an image, and its orientation. ``flip=True, crop=True`` is the
     augmentation of the DPSGD and ScaleCom papers: for CIFAR-10 padding, cropping and flipping, and
@@ -48,6 +53,12 @@ def batches(
             area. By default the whole image is resized to the square.
         mixup: parameter of the beta distribution of mixup, such as 0.2; 0 disables mixup.
         seed: random seed of the order and the augmentation.
+        sharding: of the first axis, such as ``jax.NamedSharding(mesh, jax.P("data"))``. The arrays
+            are then global JAX arrays, of which each process reads only the rows of its devices.
+            By default they are whole NumPy arrays. `training.fit` finds the sharding of a step of
+            `parallelize` itself.
+        num_readers: most threads or processes that load batches; by default one for each core.
+            0 loads them in the calling thread.
 
     Returns:
         An iterator of dicts. ``images`` is float32 ``[num_devices, batch_size // num_devices, size,
@@ -63,6 +74,13 @@ def batches(
     if shift < 0:
         raise ValueError(f"`shift` must be at least 0, got {shift}.")
     _check_devices(batch_size, num_devices)
+    arguments: dict[str, Any] = {
+        "batch_size": batch_size,
+        "size": size,
+        "shift": shift,
+        "seed": seed,
+    }
+    arguments |= {"flip": bool(flip), "crop": bool(crop), "mixup": float(mixup)}
     return loader.batches(
         data,
         batch_size=batch_size,
@@ -71,6 +89,9 @@ def batches(
         changes=Changes(padding=shift, flip=flip, mixup=mixup),
         seed=seed,
         whole_images=not crop,
+        num_threads=count_readers(num_readers),
+        sharding=sharding,
+        arguments=arguments | {"data": np.asarray(data.train.labels)},
     )
 
 

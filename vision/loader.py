@@ -1,7 +1,8 @@
 """Batches of images for training and evaluation, on grain.
 
 Batch ``i`` is a pure function of the seed, so the iterator's state is one index.  An epoch drops
-the images that fill no batch.  Images are loaded and augmented in the background.
+the images that fill no batch.  Images are loaded and augmented in the background.  All that is
+random is drawn for the whole batch beforehand, so a host can read any of the rows.
 
 A batch is a dict with
 
@@ -11,18 +12,21 @@ A batch is a dict with
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
 """
 
+import dataclasses
 import functools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Literal
 
+import jax
 import numpy as np
-from PIL import Image
 
 from ..core.guards import extras
+from ..core.training.host_shares import Share
+from ..core.training.loader import Load, Loader
 from ..core.training.numbered_batches import LearnerRows
-from ..core.training.readers import ReadAhead
-from . import augmentation, records
+from ..core.training.row_reader import RowReader
+from . import augmentation, cropping, records
 from .config import Changes
 from .data import ImageData, Images
 
@@ -30,6 +34,15 @@ with extras.needed("datasets"):
     import grain
 
 Batch = dict[str, np.ndarray]
+
+
+@dataclasses.dataclass(frozen=True)
+class _Draw:
+    """How one row of a batch is augmented."""
+
+    offset: tuple[int, int]  # of an image that is not cropped, in pixels
+    flips: bool
+    crop: np.ndarray  # uniform numbers, see `cropping.choose_box`
 
 
 class _Plan:
@@ -63,6 +76,8 @@ def batches(
     seed: int = 0,
     num_threads: int = 2,
     whole_images: bool = True,
+    sharding: jax.NamedSharding | None = None,
+    arguments: Mapping[str, Any] | None = None,
 ) -> grain.DatasetIterator[Batch]:
     """Endless training batches, with ``get_state()`` and ``set_state(state)`` to resume.
 
@@ -76,6 +91,8 @@ def batches(
         num_threads: background readers; 0 reads in the calling thread. More than four become
             processes, once four threads have proved too slow.
         whole_images: whether large images are scaled to `size` and shifted, instead of cropped.
+        sharding: see `Loader`.
+        arguments: see `Loader`; a run folder checks them itself.
 
     Example:
         >>> from gossamer.vision import open_data
@@ -84,7 +101,7 @@ def batches(
         >>> next(stream)["images"].shape
         (4, 32, 32, 32, 1)
     """
-    plan, load = _prepare(
+    load = _prepare(
         data,
         batch_size=batch_size,
         size=size,
@@ -92,16 +109,19 @@ def batches(
         changes=changes,
         seed=seed,
         whole_images=whole_images,
+        concurrent=num_threads > 0,
     )
-    return ReadAhead(lambda number: load(number, plan[number]), num_threads)
+    return Loader(
+        load, num_threads, num_devices=num_learners, sharding=sharding, arguments=arguments
+    )
 
 
 def learner_batches(
     data: ImageData, *, num_learners: int, **options: Any
 ) -> Callable[[int, int], Batch]:
     """Training batches by random access, ``(learner, step) -> batch``; options as in `batches`."""
-    plan, load = _prepare(data, num_learners=num_learners, **options)
-    return LearnerRows(lambda number: load(number, plan[number]))
+    load = _prepare(data, num_learners=num_learners, **options)
+    return LearnerRows(lambda number: split_rows(load(number, Share()), num_learners))
 
 
 def _prepare(
@@ -113,8 +133,9 @@ def _prepare(
     changes: Changes | None = None,
     seed: int = 0,
     whole_images: bool = True,
-) -> tuple[_Plan, Callable[[int, np.ndarray], Batch]]:
-    """Checks the options; returns which images each batch has, and ``load(index, images)``."""
+    concurrent: bool = True,
+) -> Load:
+    """Checks the options; returns ``load(number, share)``, whose batches have no learner axis."""
     changes = changes or Changes()
     changes.check()
     if not 1 <= batch_size <= len(data.train):
@@ -128,23 +149,55 @@ def _prepare(
             f"{num_learners}."
         )
 
-    def load(index: int, chosen: np.ndarray) -> Batch:
-        """Reads and augments the `chosen` training images as batch number `index`."""
-        # Seeded by the batch's index, so that a resumed run augments its images alike.
-        generator = np.random.default_rng([seed, 1, index])
-        if whole_images:
-            originals = (augmentation.shrink(data.train.read(i), size) for i in chosen)
-        else:
-            originals = map(records.for_cropping(data.train.read), chosen)
-        images = np.stack([_change(image, size, changes, generator) for image in originals])
-        batch = _finish(data, images, data.train.labels[chosen])
-        if changes.mixup:
-            batch["images"], batch["targets"] = augmentation.mixup(
-                batch["images"], batch["targets"], changes.mixup, generator
-            )
-        return split_rows(batch, num_learners)
+    plan, read_rows = _Plan(len(data.train), batch_size, seed), RowReader(concurrent)
+    open_image = records.for_cropping(data.train.read, size)
 
-    return _Plan(len(data.train), batch_size, seed), load
+    def read_image(index: int, draw: _Draw) -> np.ndarray:
+        """Reads and augments a training image: a shift or a crop to `size`, and perhaps a flip."""
+        image = (
+            augmentation.shrink(data.train.read(index), size) if whole_images else open_image(index)
+        )
+        height, width = cropping.sides(image)
+        if max(height, width) <= size:
+            pixels = augmentation.shift(np.asarray(image), size, draw.offset)
+        else:
+            box = cropping.choose_box(height, width, draw.crop.tolist())
+            try:
+                pixels = cropping.crop(image, box, size)
+            except ValueError:
+                data.train.read(index)  # Its error names the damaged set, and the remedy.
+                raise
+        return augmentation.flip(pixels) if draw.flips else pixels
+
+    def load(number: int, share: Share) -> Batch:
+        # Seeded by the batch's number, so that a resumed run augments its images alike.
+        generator = np.random.default_rng([seed, 1, number])
+        chosen = plan[number]
+        crops = np.random.default_rng([seed, 2, number]).random((batch_size, cropping.NUM_DRAWS))
+        draws = [_draw(changes, generator, crop) for crop in crops]
+
+        def read(rows: np.ndarray) -> Batch:
+            # Filled in place: memory that a list of images has freed is slow to get again.
+            images = np.empty((len(rows), size, size, data.num_channels), np.uint8)
+
+            def fill(place: int) -> None:
+                np.copyto(images[place], read_image(chosen[rows[place]], draws[rows[place]]))
+
+            read_rows(fill, range(len(rows)))
+            return _finish(data, images, data.train.labels[chosen[rows]])
+
+        rows = share.select_rows(batch_size)
+        if not changes.mixup:
+            return read(rows)
+        # Partners come from the whole batch, so a host also reads those of its own rows.
+        weight, partners = augmentation.draw_mixup(batch_size, changes.mixup, generator)
+        needed = np.union1d(rows, partners[rows])
+        own, other = np.searchsorted(needed, [rows, partners[rows]])
+        return {
+            name: augmentation.blend(x[own], x[other], weight) for name, x in read(needed).items()
+        }
+
+    return load
 
 
 def split_rows(batch: Batch, num_learners: int | None) -> Batch:
@@ -188,15 +241,10 @@ def evaluation_batches(
         yield _finish(data, images, source.labels[indices]), valid
 
 
-def _change(
-    image: np.ndarray | Image.Image, size: int, changes: Changes, generator: np.random.Generator
-) -> np.ndarray:
-    """Augments a training image: a random shift or crop to `size`, and perhaps a flip."""
-    if max(augmentation.sides(image)) <= size:
-        image = augmentation.shift(np.asarray(image), size, changes.padding, generator)
-    else:
-        image = augmentation.random_part(image, size, generator)
-    return augmentation.flip(image) if changes.flip and generator.random() < 0.5 else image
+def _draw(changes: Changes, generator: np.random.Generator, crop: np.ndarray) -> _Draw:
+    down = int(generator.integers(-changes.padding, changes.padding + 1))
+    right = int(generator.integers(-changes.padding, changes.padding + 1))
+    return _Draw((down, right), flips=changes.flip and generator.random() < 0.5, crop=crop)
 
 
 def _finish(data: ImageData, images: np.ndarray, labels: np.ndarray) -> Batch:

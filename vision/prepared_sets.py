@@ -70,7 +70,10 @@ class Examples(Sequence[dict[str, Any]]):
 
     def decode(self, index: int, rules: ImageRules) -> Image.Image:
         """Decodes an example's image to RGB."""
-        content = self[index]["image"]
+        return self.decode_content(self[index]["image"], rules)
+
+    def decode_content(self, content: bytes, rules: ImageRules) -> Image.Image:
+        """Decodes the "image" of an example to RGB."""
         with _reading(self._folder):
             if rules < ImageRules.V0_8:
                 return images.decode(content, rules)

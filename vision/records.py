@@ -15,15 +15,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
-from PIL import Image
 
 from ..core.files import data_folder, images, record_folder, whole_file
 from ..core.files.deep_pixels import STORED_BITS
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
+from ..core.files.jpeg_parts import Jpeg
 from ..core.guards import paths, user_warnings
 from . import prepared_sets
 from ._rows import SPLITS, class_names, generate
 from ._rows import decode as decode
+from .cropping import Picture
 from .folders import Row
 from .folders import list_images as list_images
 from .prepared_sets import PreparedSet
@@ -59,9 +60,9 @@ def get_pixel_bits(read: Callable[[int], np.ndarray]) -> int:
     return read.pixel_bits if isinstance(read, _Reader) else STORED_BITS
 
 
-def for_cropping(read: Callable[[int], np.ndarray]) -> Callable[[int], np.ndarray | Image.Image]:
-    """Returns a reader that may give Pillow's images, which spares copying all their pixels."""
-    return read.open if isinstance(read, _Reader) else read
+def for_cropping(read: Callable[[int], np.ndarray], size: int) -> Callable[[int], Picture]:
+    """Returns a reader that may leave images larger than `size` to Pillow, or not decode them."""
+    return functools.partial(read.open, crop_size=size) if isinstance(read, _Reader) else read
 
 
 def open_folder(
@@ -178,23 +179,34 @@ class _Reader(NamedTuple):
     def __call__(self, index: int) -> np.ndarray:
         """The decoded image of a record, uint8 ``[height, width, num_channels]``."""
         image = self.open(index)
+        assert not isinstance(image, Jpeg)
         return image if isinstance(image, np.ndarray) else images.to_pixels(image, 3)
 
-    def open(self, index: int) -> np.ndarray | Image.Image:
-        """Returns an image; one in color that is too large to be kept stays Pillow's."""
+    def open(self, index: int, crop_size: int | None = None) -> Picture:
+        """Returns an image; one in color that is too large to be kept stays Pillow's.
+
+        If it is also larger than `crop_size`, an ordinary JPEG stays encoded.
+        """
         index = int(index if self.chosen is None else self.chosen[index])
         if index in self.kept:
             return self.kept[index]
+        content = self.source[index]["image"]
+        if crop_size is not None and self.num_channels == 3:
+            jpeg = Jpeg.open(content)
+            if jpeg and max(jpeg.size) > crop_size and not self._is_kept(jpeg.size):
+                return jpeg
         if isinstance(self.source, prepared_sets.Examples):
-            picture = self.source.decode(index, self.rules)
+            picture = self.source.decode_content(content, self.rules)
         else:
-            content = self.source[index]["image"]
             picture = images.decode(content, self.rules, pixel_bits=self.pixel_bits)
-        # Cached only if a whole split of such images would fit into `KEPT_BYTES`.
-        if picture.width * picture.height * self.num_channels * len(self.source) <= KEPT_BYTES:
+        if self._is_kept(picture.size):
             self.kept[index] = images.to_pixels(picture, self.num_channels)
             return self.kept[index]
         return picture if self.num_channels == 3 else images.to_pixels(picture, self.num_channels)
+
+    def _is_kept(self, size: tuple[int, int]) -> bool:
+        """Tells whether a whole split of images of this size would fit into `KEPT_BYTES`."""
+        return size[0] * size[1] * self.num_channels * len(self.source) <= KEPT_BYTES
 
     def __reduce__(self) -> Any:  # for another process, which keeps images of its own
         return _Reader, tuple(self._replace(kept={}))

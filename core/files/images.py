@@ -51,6 +51,13 @@ def decode(
         return _to_rgb(image, rules, pixel_bits)
 
 
+def is_plain_jpeg(content: bytes) -> bool:
+    """Tells by its headers whether a file is an upright JPEG in RGB."""
+    with contextlib.suppress(ValueError), _open(content) as image:
+        return _is_shown_as_stored(image)
+    return False
+
+
 def count_bits(content: bytes) -> int | None:
     """Counts the bits that a 16-bit file uses: 8, 10, 12, 14 or 16; None for any other image."""
     with _open(content) as image:

@@ -67,3 +67,27 @@ def test_an_evaluation_under_pmap_counts_each_image_once():
 def test_a_batch_must_divide_among_the_devices(open_stream, marked_at_the_left):
     with pytest.raises(ValueError, match="multiple of `num_devices`, got 6 and 4"):
         open_stream(marked_at_the_left, batch_size=6, num_devices=4)
+
+
+@pytest.mark.parametrize("change", [{"batch_size": 2}, {"seed": 1}, {"crop": True}, {"data": 9}])
+def test_a_state_of_other_arguments_or_data_is_refused(change):
+    def open_stream(data=8, **options):
+        images = make_data(np.zeros((data, 4, 4, 1), np.uint8))
+        return vision.batches(images, **({"batch_size": 4} | options))
+
+    with pytest.raises(ValueError, match=f"another `{next(iter(change))}`.*same arguments"):
+        open_stream(**change).set_state(open_stream().get_state())
+
+
+def test_batches_do_not_depend_on_the_readers_or_the_sharding():
+    data = make_data(np.random.default_rng(0).integers(256, size=(20, 9, 9, 1), dtype=np.uint8))
+    options = {"batch_size": 8, "size": 4, "flip": True, "crop": True}
+    sharding = jax.NamedSharding(jax.make_mesh((4,), ("data",)), jax.P("data"))
+    plain = vision.batches(data, num_readers=0, **options)
+    sharded = vision.batches(data, num_readers=3, sharding=sharding, **options)
+    for _ in range(3):
+        batch = next(sharded)
+        assert batch["images"].sharding == sharding
+        np.testing.assert_equal(jax.device_get(batch), next(plain))
+    with pytest.raises(ValueError, match="`num_readers` must be at least 0"):
+        vision.batches(data, num_readers=-1, **options)

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from gossamer.core.training.host_shares import Share
 from gossamer.vision import loader, open_data
 from gossamer.vision.data import ImageData, Images, Scale
 from gossamer.vision.loader import Changes
@@ -80,6 +81,32 @@ def test_half_of_the_images_are_mirrored():
     )
     left = batch["images"][:, 0, 0, 0].sum()
     assert abs(left - 200) < 4 * 10  # four standard deviations of 400 fair draws
+
+
+def test_every_shift_occurs():
+    pixels = np.broadcast_to(np.arange(1, 37, dtype=np.uint8).reshape(6, 6, 1), (400, 6, 6, 1))
+    images = Images(pixels.__getitem__, np.zeros(400, np.int32))
+    data = ImageData("ramp", images, images, ("a",), Scale((0.0,), (1 / 255,)))
+    changes = Changes(padding=2, flip=False)
+    batch = next(loader.batches(data, batch_size=400, size=6, changes=changes, num_threads=0))
+    padded = np.pad(pixels[0], ((2, 2), (2, 2), (0, 0)))
+    crops = {padded[i : i + 6, j : j + 6].tobytes() for i in range(5) for j in range(5)}
+    # 400 draws miss one of 25 with a probability below 1e-5.
+    assert {x.round().astype(np.uint8).tobytes() for x in batch["images"]} == crops
+
+
+@pytest.mark.parametrize(("mixup", "most_reads"), [(0.0, 4), (0.4, 8)])
+@pytest.mark.parametrize("whole_images", [False, True])
+def test_a_share_reads_its_rows_of_the_whole_batch(whole_images, mixup, most_reads):
+    generator, reads = np.random.default_rng(0), []
+    pixels = [generator.integers(256, size=(3 + i, 4 + i, 3), dtype=np.uint8) for i in range(16)]
+    images = Images(lambda i: reads.append(i) or pixels[i], np.arange(16) % 3)
+    data = ImageData("noise", images, images, ("a", "b", "c"), Scale((0.5,) * 3, (0.2,) * 3))
+    changes = Changes(flip=True, mixup=mixup)
+    load = loader._prepare(data, batch_size=16, size=6, changes=changes, whole_images=whole_images)
+    part = load(3, Share(8, (1, 6)))
+    assert len(reads) <= most_reads
+    np.testing.assert_equal(part, {name: x[[2, 3, 12, 13]] for name, x in load(3, Share()).items()})
 
 
 def test_evaluation_sees_each_image_once():

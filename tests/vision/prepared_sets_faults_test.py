@@ -13,6 +13,7 @@ from PIL import ExifTags, Image
 from tensorboardX.record_writer import masked_crc32c
 from tensorflow_datasets.core.utils import gcs_utils
 
+from gossamer import vision
 from gossamer.core.files import tf_example
 from gossamer.core.files.image_rules import ImageRules
 from gossamer.core.files.tf_record import TFRecords
@@ -217,3 +218,12 @@ def test_new_split_names_do_not_displace_the_earlier_ones(prepare):
     data = open_data("things")
     assert data.test.labels.tolist() == [1]
     assert data.with_split_of(RUN_OF_0_7) is data
+
+
+def test_a_damaged_photograph_is_named_when_it_is_cropped(prepare, monkeypatch):
+    monkeypatch.setattr("gossamer.vision.records.KEPT_BYTES", 0)
+    whole = encode(np.tile(RGB, (16, 16, 1)), "JPEG")
+    prepare(train=examples([0, 1], whole[:700]), test=examples([0, 1], whole))
+    stream = vision.batches(open_data("things"), batch_size=2, size=16, crop=True, num_readers=0)
+    with refused("not a readable image"):
+        next(stream)

@@ -27,6 +27,7 @@ UNGUARDED = {
     ("core/training/_ray_policies.py", "ray"),
     ("core/training/_ray_train.py", "ray"),
     ("core/audio/blocks.py", "soxr"),
+    ("vision/cropping.py", "cykooz_resizer"),
 }
 
 
