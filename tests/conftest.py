@@ -23,6 +23,7 @@ from typing import Any
 import hypothesis
 import jax
 import pytest
+import threadpoolctl
 from jax.experimental.compilation_cache import compilation_cache
 
 from gossamer import testing
@@ -282,3 +283,15 @@ def odd_folder(tmp_path) -> Path:
 def nnx() -> Any:
     """``flax.nnx``, which flax 0.12.12 cannot import beside jax 0.12.2."""
     return pytest.importorskip("flax.nnx", exc_type=ImportError)
+
+
+@pytest.fixture
+def count_blas_threads():
+    """Gives BLAS two threads, as a user may; the function returns each library's number now."""
+    import scipy.linalg  # noqa: F401 (loads its own BLAS)
+
+    libraries = threadpoolctl.ThreadpoolController().select(user_api="blas")
+    if not libraries.info():
+        pytest.skip("the threads of this BLAS cannot be set")
+    with libraries.limit(limits=2):
+        yield lambda: {library["num_threads"] for library in libraries.info()}

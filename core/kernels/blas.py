@@ -1,26 +1,42 @@
-"""Keeps NumPy's small products from taking cores away from XLA."""
+"""Keeps the threads of NumPy's and SciPy's BLAS from spinning between small products.
+
+After a product, the other threads of OpenBLAS spin for a tenth of a second. A series of small
+products thus keeps every core busy and gains nothing, and XLA or another process has hardly more
+than one core left.
+"""
 
 import contextlib
 import functools
+import sys
+import threading
+from collections.abc import Iterator
 from typing import Any
 
+_LOCK = threading.Lock()  # makes reading the number of threads and lowering it one step
 
-def single_threaded() -> contextlib.AbstractContextManager[Any]:
-    """Returns a context in which NumPy multiplies on one thread.
 
-    After a product, the other threads of OpenBLAS spin for a tenth of a second. An encoder that
-    runs next then has hardly more than one core.
+@contextlib.contextmanager
+def single_threaded() -> Iterator[None]:
+    """A context, or a decorator, in which BLAS runs on one thread; then the user's number returns.
+
+    A generator must not yield within it, since the user's code would run there.
     """
-    libraries = _find_libraries()
-    if libraries is None:
-        return contextlib.nullcontext()
-    return libraries.limit(limits=1, user_api="blas")
+    libraries = _find_libraries("scipy.linalg" in sys.modules)
+    with contextlib.ExitStack() as stack:
+        with _LOCK:
+            # The number belongs to the process. A call that begins during that of another thread
+            # must not take the 1 that it finds for the user's number, and restore it later.
+            if libraries and any(each.num_threads > 1 for each in libraries.lib_controllers):
+                stack.enter_context(libraries.limit(limits=1))
+        yield
 
 
 @functools.cache
-def _find_libraries() -> Any:
+def _find_libraries(has_scipy: bool) -> Any:
+    """Finds the loaded BLAS libraries, which takes milliseconds; SciPy brings one of its own."""
+    del has_scipy  # only a key of the cache
     try:
         import threadpoolctl
     except ImportError:  # an exported recognizer works without
         return None
-    return threadpoolctl.ThreadpoolController()
+    return threadpoolctl.ThreadpoolController().select(user_api="blas")

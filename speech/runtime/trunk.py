@@ -20,6 +20,7 @@ import numpy as np
 
 from ...core.files import cache_entries, cache_kinds, whole_file
 from ...core.files.data_folder import cache_dir
+from ...core.kernels import blas
 from ..config import hybrid_folder
 from ..hub.whisper_constants import SIZES
 from . import array_whisper, packed_hybrid
@@ -53,6 +54,7 @@ class Trunk(NamedTuple):
         """Always true: supports streaming."""
         return True
 
+    @blas.single_threaded()
     def encode(self, waveform: np.ndarray) -> np.ndarray:
         """``[samples]`` in [-1, 1] to ``[frames, size]`` float16."""
         features = array_whisper.read_features(waveform, self.sample_rate)

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ....core.kernels import blas
 from ...graphs.hmm import alignment
 from ...graphs.hmm.alignment import Alignment
 from ...graphs.hmm.group_sums import sum_groups
@@ -43,6 +44,7 @@ class Discriminants(NamedTuple):
         return Discriminants(self.weights[:, parents], self.biases[parents])
 
 
+@blas.single_threaded()
 def settle(
     features: Sequence[np.ndarray],
     graphs: Sequence[StateGraph],
@@ -80,6 +82,7 @@ def settle(
     return discriminants, alignments
 
 
+@blas.single_threaded()
 def fit(
     features: Sequence[np.ndarray],
     graphs: Sequence[StateGraph],
@@ -121,6 +124,7 @@ def fit(
     return Discriminants(weights.astype(np.float32), biases.astype(np.float32))
 
 
+@blas.single_threaded()
 def align(
     discriminants: Discriminants, features: Sequence[np.ndarray], graphs: Sequence[StateGraph]
 ) -> list[Alignment | None]:

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
+import threadpoolctl
 
-from gossamer.core.kernels import blas
 from gossamer.speech.audio import crosstalk
 
 
@@ -53,7 +53,7 @@ def test_an_echo_goes_at_the_borders_of_excerpts_too(prompt, room, monkeypatch):
 @pytest.mark.slow
 def test_the_filter_is_fitted_on_one_thread(talkers, room, monkeypatch):
     libraries, threads, solve = (
-        blas._find_libraries().select(user_api="blas"),
+        threadpoolctl.ThreadpoolController().select(user_api="blas"),
         set(),
         np.linalg.solve,
     )
