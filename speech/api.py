@@ -13,6 +13,7 @@ import numpy as np
 from ..core.audio import reading, tracks
 from ..core.files import whole_file
 from ..core.guards import user_warnings
+from ..core.kernels import blas
 from . import families
 from .audio import channel_choice
 from .config import default_model
@@ -217,8 +218,8 @@ class SpeechRecognizer:
     ) -> Iterator[Transcription]:
         """Transcribes many recordings, and yields their transcripts in order as they are done.
 
-        Whisper decodes pieces of several recordings in one batch, which is faster than a loop over
-        `transcribe`. Only a few recordings are open at a time.
+        Transducers and Whisper decode pieces of several recordings in one batch, which is faster
+        than a loop over `transcribe`. Recordings are read ahead, one at a time.
 
         Args:
             recordings: paths, binary files or arrays; or a folder. A folder stands for all
@@ -295,6 +296,7 @@ class SpeechRecognizer:
             run_report.write_without_run(Path(report), utterances, result)
         return result.errors
 
+    @blas.single_threaded()
     def align(
         self,
         audio: Audio,

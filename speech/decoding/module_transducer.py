@@ -9,6 +9,9 @@ The module has four methods, as `networks.transducer.Transducer` has:
 
 Each becomes a `transcriber.networks.Runnable`, a function of NumPy arrays. Inputs are padded to a
 few shapes, so that a handful of compiled programs serves all recordings and beams.
+
+The methods are mapped over recordings and hypotheses with `jax.vmap`, each as a batch of one. So no
+transcript depends on the others of its batch, not even through the scale of a quantizer.
 """
 
 import dataclasses
@@ -31,6 +34,7 @@ from ..runtime.array_layers import ArrayNetwork
 from ..text import BLANK_ID, Vocabulary
 from ..transcriber import greedy
 from ..transcriber.front_end import Features
+from ..transcriber.networks import BatchEncoder
 from ..transcriber.transcriber import Transcriber
 from .recognizer import Recognizer
 
@@ -42,6 +46,9 @@ Apply = Callable[..., Any]
 # multiple of any subsampling up to 32.
 _MIN_FRAMES = 160
 _MIN_ROWS = greedy.LOOKAHEAD  # so that one shape serves greedy search and beams up to that width
+_MAX_ROWS = 64  # of one call; a batch of recordings takes several, and compiles one more shape
+_ENCODER_ROWS = 8  # recordings of one call, unless there are fewer than `_MIN_RECORDINGS`
+_MIN_RECORDINGS = 4
 
 
 class Stepper:
@@ -57,7 +64,7 @@ class Stepper:
 
     def __init__(self, apply: Apply, method: str, convert: Callable[[Any], Any] = lambda x: x):
         self._apply, self._method, self._convert = apply, method, convert
-        self._compiled = jax.jit(self._step)
+        self._compiled = jax.jit(_map_rows(self._step))
 
     def start(self, params: Any) -> Any:
         """Returns the state of one sequence before its start symbol, without a batch axis."""
@@ -93,8 +100,8 @@ class Programs:
     """
 
     def __init__(self, apply: Apply):
-        self._encode = jax.jit(functools.partial(_encode, apply))
-        self._join = jax.jit(functools.partial(_join, apply))
+        self._encode = jax.jit(_map_rows(functools.partial(_encode, apply)))
+        self._join = jax.jit(_map_rows(functools.partial(_join, apply)))
         self._predictor = Stepper(apply, "predict_step")
 
     def make_transcriber(
@@ -113,11 +120,21 @@ class Programs:
             num_features: the size of a frame of that input.
         """
 
-        def encode(frames: np.ndarray) -> Sequence[np.ndarray]:
-            shape = 1, _round_up(len(frames), _MIN_FRAMES)
-            padded = waveform_batches.pad_rows([frames], shape)
-            encoded, paddings = jax.device_get(self._encode(params, *padded))
-            return [encoded[0, paddings[0] == 0]]
+        def encode_all(features: list[np.ndarray]) -> list[np.ndarray]:
+            num_rows = _ENCODER_ROWS if len(features) >= _MIN_RECORDINGS else 1
+            # Each recording is padded as it would be alone.
+            widths = np.array([_round_up(len(frames), _MIN_FRAMES) for frames in features])
+            results = {}
+            for width in np.unique(widths).tolist():
+                alike = np.flatnonzero(widths == width).tolist()
+                for first in range(0, len(alike), num_rows):
+                    chosen = alike[first : first + num_rows]
+                    rows = [features[index] for index in np.resize(chosen, num_rows)]
+                    padded = waveform_batches.pad_rows(rows, (num_rows, width))
+                    encoded, paddings = jax.device_get(self._encode(params, *padded))
+                    for row, index in enumerate(chosen):
+                        results[index] = encoded[row, paddings[row] == 0]
+            return [results[index] for index in range(len(features))]
 
         def join(encoded: np.ndarray, predicted: np.ndarray) -> Sequence[np.ndarray]:
             return _call_on_rows(self._join, params, encoded, predicted)
@@ -136,7 +153,12 @@ class Programs:
             "lookahead": 0,
         }
         networks = {
-            "encoder": ArrayNetwork({"frames": ["time", num_features]}, {"encoded": []}, encode),
+            "encoder": BatchEncoder(
+                {"frames": ["time", num_features]},
+                {"encoded": []},
+                lambda frames: encode_all([frames]),
+                encode_all,
+            ),
             "predictor": self._predictor.network(params),
             "joiner": ArrayNetwork({"encoded": [], "predicted": []}, {"log_probs": []}, join),
         }
@@ -211,15 +233,27 @@ def _join(apply: Apply, params: Any, encoded: jax.Array, predicted: jax.Array) -
     return (jax.nn.log_softmax(logits.astype(jnp.float32)),)
 
 
+def _map_rows(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Makes a function of parameters and batches treat each row as a batch of its own."""
+
+    def mapped(params: Any, *inputs: jax.Array) -> Any:
+        outputs = jax.vmap(functools.partial(function, params))(*(x[:, None] for x in inputs))
+        return jax.tree.map(lambda x: x[:, 0], outputs)
+
+    return mapped
+
+
 def _call_on_rows(
     program: Callable[..., Any], params: Any, *inputs: np.ndarray
 ) -> list[np.ndarray]:
-    """Calls a program whose inputs and outputs have a row per hypothesis, on padded inputs."""
+    """Calls a program whose inputs and outputs have a row per hypothesis, in one of two shapes."""
     num_rows = len(inputs[0])
-    # Repeated rows change no maximum from which a quantizer may derive its scale.
-    rows = np.arange(_round_up(num_rows, _MIN_ROWS)) % num_rows
-    outputs = program(params, *(x[rows] for x in inputs))
-    return [np.asarray(x)[:num_rows] for x in outputs]
+    calls = []
+    for first in range(0, num_rows, _MAX_ROWS):
+        size = _MIN_ROWS if num_rows - first <= _MIN_ROWS else _MAX_ROWS
+        rows = np.minimum(np.arange(first, first + size), num_rows - 1)
+        calls.append(program(params, *(x[rows] for x in inputs)))
+    return [np.concatenate(parts)[:num_rows] for parts in zip(*calls, strict=True)]
 
 
 def _round_up(size: int, minimum: int) -> int:

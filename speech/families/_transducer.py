@@ -178,7 +178,11 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
         return transducer.make_engine(biased, dataclasses.replace(search, beam=beam))
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
-        return [engine_with(piece.context.bias).transcribe([piece], nbest)[0] for piece in pieces]
+        results = {}
+        for words in dict.fromkeys(piece.context.bias for piece in pieces):
+            alike = [piece for piece in pieces if piece.context.bias == words]
+            results |= zip(alike, engine_with(words).transcribe(alike, nbest), strict=True)
+        return [results[piece] for piece in pieces]
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
         from .. import _aligning

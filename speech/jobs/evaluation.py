@@ -1,6 +1,5 @@
 """Scoring a recognizer on held-out recordings."""
 
-import dataclasses
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -17,7 +16,7 @@ from ..decoding import module_transducer
 from ..decoding.recognizer import Recognizer
 from ..features import mel
 from ..pipeline import transducer
-from ..pipeline.engine import Engine, Piece, Result
+from ..pipeline.engine import Engine
 from ..pipeline.pipeline import Pipeline
 from ..reports.summary import PromptResult
 from ..scoring import numerals, word_error
@@ -92,13 +91,7 @@ def transcribe(
         nbest: the most transcripts of an utterance.
     """
     waveforms = [_resample(utterance, engine.sample_rate) for utterance in utterances]
-    if moments is None:
-        results = Pipeline(engine, vad=vad, nbest=nbest).read_whole(waveforms)
-    else:
-        results = [
-            Pipeline(_for_side(engine, of_side), vad=vad, nbest=nbest).read_whole([waveform])[0]
-            for waveform, of_side in zip(waveforms, moments, strict=True)
-        ]
+    results = Pipeline(engine, vad=vad, nbest=nbest).read_whole(waveforms, moments)
     return [result.transcripts for result in results]
 
 
@@ -107,15 +100,6 @@ def _resample(utterance: Utterance, sample_rate: int) -> np.ndarray:
         return utterance.waveform
     blocks = reading.convert_samples([utterance.waveform], utterance.sample_rate, sample_rate)
     return np.concatenate(list(blocks))[:, 0]
-
-
-def _for_side(engine: Engine, moments: np.ndarray) -> Engine:
-    """Returns an engine that normalizes by known moments, in place of those of its own input."""
-
-    def transcribe_pieces(pieces: Sequence[Piece], nbest: int) -> list[Result]:
-        return engine.transcribe([dataclasses.replace(x, moments=moments) for x in pieces], nbest)
-
-    return dataclasses.replace(engine, transcribe=transcribe_pieces, measure_side=None)
 
 
 def evaluate_reader(

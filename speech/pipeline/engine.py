@@ -90,6 +90,7 @@ class Engine:
         transcribe: given up to `batch_size` pieces and the length of n-best lists, returns a result
             for each piece.
         batch_size: number of pieces that it decodes together.
+        turn_size: most pieces that one request to a server has in a batch; None for `batch_size`.
         max_nbest: length of the longest n-best list, usually the beam width.
         prepare: loads what only transcription needs; it is called before each run of a pipeline.
         find_language: returns the code of a language as a user writes it, or raises `ValueError`.
@@ -118,6 +119,7 @@ class Engine:
     max_seconds: float
     transcribe: Callable[[Sequence[Piece], int], list[Result]]
     batch_size: int = 1
+    turn_size: int | None = None
     max_nbest: float = math.inf
     prepare: Callable[[], object] = lambda: None
     find_language: Callable[[str], str] | None = None

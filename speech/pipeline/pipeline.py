@@ -8,11 +8,11 @@ utterance into pieces that the engine can take. The result of a piece passes thr
     _seams          it is joined to the piece before it
 
 Everything is lazy, so that memory stays bounded: audio is read only when a result is asked for. To
-fill the engine's batches, a few pieces and recordings are read ahead, and all wait in one queue.
+fill the engine's batches, pieces are read ahead, and wait in one queue. The next recording is
+opened early only if the one before has been read to its end.
 Only a recognizer that normalizes by sides needs the speech of a whole channel first.
 """
 
-import collections
 import dataclasses
 import functools
 import itertools
@@ -25,9 +25,11 @@ from typing import Any, TypeVar
 import numpy as np
 
 from ...core.guards import user_warnings
+from ...core.kernels import blas
 from ..audio import channel_choice, pauses, track_choice, voice_activity
 from ..transcript import Transcript, Word, join_words
 from . import _doubts, _live, _provisional, _seams, _second_tries, _sides, terminal
+from ._prefetching import Prefetcher
 from .engine import Context, Engine, Piece, Result, join_results
 from .formats import Recording
 
@@ -121,6 +123,7 @@ class Pipeline:
         self._progress = progress
         # Pieces of audio from all recordings wait here, to be decoded in batches.
         self._queue: list[_Job] = []
+        self._latest: list[Prefetcher[_Job]] = []  # the channels of the recording opened last
 
     @property
     def sample_rate(self) -> int:
@@ -140,6 +143,7 @@ class Pipeline:
         """
 
         def start(source: Source) -> Recording:
+            self._latest.clear()
             try:
                 tracks = source.open_tracks()
                 if channel is None:
@@ -151,17 +155,43 @@ class Pipeline:
                 results = [_raise_when_read(error)]
             return Recording(source.path, source.name, results)
 
-        return _prefetch(map(start, sources), self._engine.batch_size - 1)
+        return self._open_early(map(start, sources))
 
-    def read_whole(self, waveforms: Iterable[np.ndarray]) -> list[Result]:
-        """Transcribes waveforms ``[samples]`` of any length, and returns one result for each."""
-        started = (self.read([waveform]) for waveform in waveforms)
-        channels = _prefetch(started, self._engine.batch_size)
+    def read_whole(
+        self, waveforms: Sequence[np.ndarray], moments: Sequence[np.ndarray | None] | None = None
+    ) -> list[Result]:
+        """Transcribes waveforms ``[samples]`` of any length, and returns one result for each.
+
+        `moments` are those of each waveform's side, if they are known; see `read`.
+        """
+
+        def start(index: int) -> Iterator[Result]:
+            self._latest.clear()
+            return self.read(
+                [waveforms[index]], moments=None if moments is None else moments[index]
+            )
+
+        channels = self._open_early(map(start, range(len(waveforms))))
         return [join_results(list(results), self._nbest) for results in channels]
 
-    def read(self, blocks: Iterable[np.ndarray], channel: int = 1) -> Iterator[Result]:
+    def _open_early(self, recordings: Iterator[Item]) -> Iterator[Item]:
+        """Opens recordings before their turn, as long as that fills a batch."""
+
+        def is_wanted() -> bool:
+            return self._has_room() and all(channel.has_read_all for channel in self._latest)
+
+        return Prefetcher(recordings, self._engine.batch_size - 1, is_wanted)
+
+    def _has_room(self) -> bool:
+        """Tells whether the queue holds less than a batch."""
+        return len(self._queue) < self._engine.batch_size
+
+    def read(
+        self, blocks: Iterable[np.ndarray], channel: int = 1, moments: np.ndarray | None = None
+    ) -> Iterator[Result]:
         """Transcribes one channel, given as blocks ``[samples]``, and yields a result per piece.
 
+        An engine that normalizes by sides gets `moments`, or else those of the channel's speech.
         The first result is empty, so that formats also learn of a channel without speech.
         """
         # Each channel gets its own context, in which the engine notes what it has heard.
@@ -171,14 +201,14 @@ class Pipeline:
             activity, rate = voice_activity.Activity(), self._engine.sample_rate
             utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
         cuts = ((first, cut) for first, samples in utterances for cut in self._cut(samples))
-        moments = None
-        if self._engine.measure_side is not None:
+        if moments is None and self._engine.measure_side is not None:
             # Over its speech alone, as training measures a side over its utterances.
             cuts = list(cuts)
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
         jobs = (self._submit(cut, first, context, activity, moments) for first, cut in cuts)
         # This queues the first pieces at once, where they can join another recording's batch.
-        jobs = _prefetch(jobs, self._engine.batch_size - 1)
+        jobs = Prefetcher(jobs, self._engine.batch_size - 1, self._has_room)
+        self._latest.append(jobs)
         joiner = _seams.Joiner()
         results = (self._finish(job, channel, joiner) for job in jobs)
         return itertools.chain([dataclasses.replace(_SILENCE, channel=channel)], results)
@@ -331,7 +361,7 @@ class Pipeline:
         while job.result is None:
             batch = self._queue[: self._engine.batch_size]
             try:
-                results = self._engine.transcribe([member.piece for member in batch], self._nbest)
+                results = self._decode([member.piece for member in batch], self._nbest)
             except BaseException:
                 # Only this job fails. The rest of its batch stays queued, and is decoded again.
                 self._queue.remove(job)
@@ -363,20 +393,12 @@ class Pipeline:
         """Decodes samples at once, by default as if nothing had come before them."""
         # In a copy of the context, which belongs to the pieces in the queue.
         piece = Piece(waveform, dataclasses.replace(context or self._context), moments=moments)
-        return self._engine.transcribe([piece], 1)[0]
+        return self._decode([piece], 1)[0]
 
-
-def _prefetch(items: Iterator[Item], number: int) -> Iterator[Item]:
-    """Prefetches `number` items of an iterator; the first are read before this returns."""
-    ready = collections.deque(itertools.islice(items, number))
-
-    def rest() -> Iterator[Item]:
-        for item in items:
-            ready.append(item)
-            yield ready.popleft()
-        yield from ready
-
-    return rest()
+    @blas.single_threaded()
+    def _decode(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        """Calls the engine; a search of any family is a series of small products."""
+        return self._engine.transcribe(pieces, nbest)
 
 
 def _raise_when_read(error: Exception) -> Iterator[Result]:

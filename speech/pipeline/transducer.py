@@ -8,25 +8,30 @@ from ..transcript import join_words
 from .engine import Engine, Piece, Result
 from .terminal import Follower
 
+# Pieces that are searched together. Twice as many are hardly faster, and delay the first result.
+BATCH_SIZE = 32
+
 
 def make_engine(transcriber: Transcriber, search: Search) -> Engine:
     """Wraps a transducer and its decoding options for the pipeline.
 
-    The engine decodes one waveform at a time, into an n-best list and the timed words of its best
+    The engine decodes each waveform of a batch into an n-best list and the timed words of its best
     text. It can stream if the transducer can.
     """
     frame_seconds = transcriber.manifest["frame_seconds"]
 
-    def transcribe_one(piece: Piece, nbest: int) -> Result:
-        encoded = transcriber.encode(piece.waveform, piece.moments)
-        hypotheses = transcriber.search(encoded, dataclasses.replace(search, nbest=nbest))
-        transcripts = [transcriber.transcript(hypothesis) for hypothesis in hypotheses]
-        # The labels' probabilities without language models give the words their confidences.
-        log_probs = transcriber.score_labels(encoded, hypotheses[0])
-        return Result(transcripts, join_words(transcripts[0].labels, frame_seconds, log_probs))
-
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
-        return [transcribe_one(piece, nbest) for piece in pieces]
+        waveforms, moments = [x.waveform for x in pieces], [x.moments for x in pieces]
+        decoder = transcriber.start(dataclasses.replace(search, nbest=nbest), len(pieces))
+        decoder.feed(*transcriber.encode_all(waveforms, moments), is_last=True)
+        results = []
+        for index in range(len(pieces)):
+            transcripts = list(map(transcriber.transcript, decoder.best(nbest, index)))
+            # The labels' probabilities without language models give the words their confidences.
+            log_probs = [emission.log_prob for emission in decoder.emissions(index)]
+            words = join_words(transcripts[0].labels, frame_seconds, log_probs)
+            results.append(Result(transcripts, words))
+        return results
 
     def start_stream(part_seconds: float) -> Follower:
         return transcriber.stream(search, part_seconds=part_seconds)
@@ -35,6 +40,8 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
         transcriber.sample_rate,
         transcriber.longest_seconds,
         transcribe,
+        batch_size=BATCH_SIZE,
+        turn_size=1,  # a batch takes longer with each piece, and other requests wait for it
         max_nbest=search.beam,
         start_stream=start_stream if transcriber.is_streaming else None,
         frame_seconds=frame_seconds,

@@ -1,4 +1,4 @@
-"""The layers of `speech.networks` in NumPy, for one recording at a time.
+"""The layers of `speech.networks` in NumPy.
 
 They start at once, since nothing is compiled.
 """
@@ -13,7 +13,7 @@ import numpy as np
 from ...core.quantization.files import packed_file
 from ...core.quantization.files.packed_file import Coded
 from ...core.quantization.files.policy_names import QUANTIZERS
-from . import older_policies
+from . import older_policies, step_order
 from .array_products import Codes, Site, State, Value, Weight
 
 # The kinds of activation quantizers whose scales do not depend on the activations.
@@ -158,7 +158,13 @@ class Layers:
         return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
 
     def lstm(
-        self, name: str, x: Value, state: State | None = None, *, rounds: bool = False
+        self,
+        name: str,
+        x: Value,
+        state: State | None = None,
+        *,
+        rounds: bool = False,
+        lengths: Sequence[int] | None = None,
     ) -> tuple[Value, State]:
         """A layer over a sequence, in the directions that it has.
 
@@ -167,9 +173,10 @@ class Layers:
             x: ``[time, in]``.
             state: before the first frame; zeros by default.
             rounds: return hidden states as codes, if they are quantized.
+            lengths: if `x` holds several sequences, one after the other. Each starts from `state`.
 
         Returns:
-            ``[time, directions size]``, and the last state.
+            ``[time, directions size]``, and the last state of the longest sequence.
         """
         bias = self.parameter(f"{name}/bias")
         directions, size = len(bias), bias.shape[1] // 4
@@ -177,16 +184,18 @@ class Layers:
             state = State(*np.zeros((2, directions, size), np.float32))
         x, site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
         sites = [] if site is None else [site.of_row(direction) for direction in range(directions)]
+        order = step_order.find(lengths or [len(x.whole if isinstance(x, Codes) else x)])
         outputs, states = [], []
-        for direction, step in enumerate((1, -1)[:directions]):
-            z = self.weight(f"{name}/kernel", direction).multiply(x)
+        for direction, frames in enumerate(order.directions[:directions]):
+            z = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
             z += bias[direction]
-            before = State(*(part[direction : direction + 1] for part in state))
             recurrent = self.weight(f"{name}/recurrent", direction)
-            hidden, after = recurrent.recur(
-                z[::step, None], sites[direction] if sites else None, before
-            )
-            outputs.append(hidden[::step, 0])
+            site = sites[direction] if sites else None
+            before = State(*(part[direction : direction + 1] for part in state))
+            hidden_by_step, after = _recur(recurrent, z, site, before, order.stretches)
+            hidden = np.empty_like(hidden_by_step)
+            hidden[frames] = hidden_by_step
+            outputs.append(hidden)
             states.append(after)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
         if not (rounds and sites and self._hands_on_codes):
@@ -231,7 +240,7 @@ class Layers:
         return Codes(site.codes(x), site.scale.ravel())
 
     def look_ahead(
-        self, name: str, x: Value, past: np.ndarray, padding: int
+        self, name: str, x: np.ndarray, past: np.ndarray, padding: int
     ) -> tuple[np.ndarray, np.ndarray]:
         """Adds weighted future frames to each frame, as `speech.networks.layers.LookAhead` does.
 
@@ -245,7 +254,7 @@ class Layers:
             The output frames, and the new buffer.
         """
         weights = self.parameter(f"{name}/weights")
-        x = np.concatenate([past, x.numbers if isinstance(x, Codes) else x])
+        x = np.concatenate([past, x])
         waiting = x[len(x) - len(weights) + 1 :]
         x = np.pad(x, ((0, padding), (0, 0)))
         ready = len(x) - len(weights) + 1
@@ -255,15 +264,49 @@ class Layers:
         return mixed, waiting
 
 
-def join_pairs(frames: Value) -> Value:
-    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them."""
+def _take(x: Value, frames: np.ndarray | slice) -> Value:
+    """Returns some frames, contiguous as BLAS needs them."""
+    if isinstance(x, Codes):
+        return Codes(x.whole[frames], x.scale)
+    return np.ascontiguousarray(x[frames])
+
+
+def _recur(
+    recurrent: Weight,
+    z: np.ndarray,
+    site: Site | None,
+    first: State,
+    stretches: list[step_order.Stretch],
+) -> tuple[np.ndarray, State]:
+    """Runs one direction of an LSTM on the projected inputs ``[frames, 4 size]``, step by step.
+
+    Returns:
+        Hidden states ``[frames, size]`` in the same order, and the longest sequence's last state.
+    """
+    state = State(*(np.repeat(part, stretches[0].num_sequences, axis=0) for part in first))
+    outputs = []
+    for frames, num_sequences in stretches:
+        state = State(*(part[:num_sequences] for part in state))
+        hidden, state = recurrent.recur(
+            z[frames].reshape(-1, num_sequences, z.shape[1]), site, state
+        )
+        outputs.append(hidden.reshape(-1, hidden.shape[2]))
+    return np.concatenate(outputs), State(*(part[:1] for part in state))
+
+
+def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
+    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them.
+
+    With `lengths`, the frames are those of several sequences, which are joined one by one.
+    """
     if isinstance(frames, Codes):
-        return Codes(_join_pairs(frames.whole), np.tile(frames.scale, 2))
-    return _join_pairs(frames)
+        return Codes(_join_pairs(frames.whole, lengths), np.tile(frames.scale, 2))
+    return _join_pairs(frames, lengths)
 
 
-def _join_pairs(frames: np.ndarray) -> np.ndarray:
-    frames = np.pad(frames, ((0, len(frames) % 2), (0, 0)))
+def _join_pairs(frames: np.ndarray, lengths: Sequence[int] | None) -> np.ndarray:
+    sizes = np.array(lengths or [len(frames)])
+    frames = np.insert(frames, sizes.cumsum()[sizes % 2 == 1], 0, axis=0)
     return frames.reshape(len(frames) // 2, -1)
 
 

@@ -12,6 +12,10 @@ import numpy as np
 from ...core.kernels import library as native
 from ...core.quantization.files.packed_file import Coded
 
+# From so many rows on, a step of a float LSTM is faster in BLAS, which reads the weight once for
+# all of them, than in the kernel. Measured with 256 cells.
+_MIN_BLAS_ROWS = 8
+
 
 class State(NamedTuple):
     """Hidden and cell state, ``[rows, size]`` each; a row for each direction, or recording."""
@@ -77,7 +81,7 @@ class Weight:
     def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
         """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
         if not self._is_native:
-            return product(x, self._numbers) + bias
+            return x @ self._numbers + bias
         return native.project(x, self._pack(1)[0], self._scale, bias)
 
     def multiply(self, x: Value) -> np.ndarray:
@@ -89,7 +93,7 @@ class Weight:
         if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
             numbers = x.numbers if isinstance(x, Codes) else x
             if not self._is_native:
-                return product(numbers, self._numbers)
+                return numbers @ self._numbers
             return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
         # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
         first, *others = self._prepare_projections(x.scale)
@@ -110,8 +114,8 @@ class Weight:
         Returns:
             Hidden states ``[frames, rows, size]``, and the last state.
         """
-        if site is None and native.load() is not None:
-            outputs, *last = native.run_lstm(z, self._numbers, *state)
+        if site is None and native.load() is not None and z.shape[1] < _MIN_BLAS_ROWS:
+            outputs, *last = self._prepare_recurrence(None)(z, *state)
             return outputs, State(*last)
         if site is not None and self._is_native and self._groups == 1:
             outputs, *last = self._prepare_recurrence(site)(z, *state)
@@ -119,7 +123,8 @@ class Weight:
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
         for frame, incoming in enumerate(z):
             seen = state.hidden if site is None else site(state.hidden)
-            state = advance(incoming + self.multiply(seen), state.cell)
+            sums = seen @ self._numbers if site is None else self.multiply(seen)
+            state = advance(incoming + sums, state.cell)
             outputs[frame] = state.hidden
         return outputs, state
 
@@ -133,10 +138,14 @@ class Weight:
             ]
         return self._projections[key]
 
-    def _prepare_recurrence(self, site: Site) -> native.Recurrence:
-        """Returns the LSTM kernel call for a quantizer of the hidden state."""
-        key = tuple(map(float, site))
-        if key not in self._recurrences:
+    def _prepare_recurrence(self, site: Site | None) -> native.Recurrence:
+        """Returns the LSTM kernel call for a quantizer of the hidden state, or for none."""
+        key = tuple(map(float, site or ()))
+        if key in self._recurrences:
+            return self._recurrences[key]
+        if site is None:
+            self._recurrences[key] = native.Recurrence(self._numbers)
+        else:
             (packed,), scale = self._pack(1), site.scale * self._scale[0]
             ends = float(1 / site.scale), float(site.low), float(site.high)
             self._recurrences[key] = native.Recurrence(packed, ends, scale)
@@ -160,11 +169,6 @@ class Weight:
         if parts not in self._packed:
             self._packed[parts] = [native.pack(part, bits) for part in np.split(codes, parts)]
         return self._packed[parts]
-
-
-def product(x: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """``x W``; few rows bypass the threaded matmul, whose threads wait for each other."""
-    return x @ weight if len(x) > 16 else np.einsum("ri,ij->rj", x, weight)
 
 
 def advance(z: np.ndarray, cell: np.ndarray) -> State:

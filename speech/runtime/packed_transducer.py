@@ -5,7 +5,7 @@ No compilation or export step is needed.
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
@@ -16,10 +16,14 @@ from ..config.packed_recognizer import FORMATS, REMEDY, read_header
 from ..config.transducer import TransducerConfig
 from ..graphs import spelling
 from ..text import Vocabulary
+from ..transcriber.networks import BatchEncoder
 from ..transcriber.transcriber import Transcriber
 from . import description, shape_checks, trunk
 from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax, read_layers
-from .array_products import State
+from .array_products import State, Value
+
+# Of features that are encoded at once, 82 s. It bounds the memory: 42 MB of gates with 640 cells.
+_MAX_FRAMES = 4096
 
 
 def read(
@@ -93,7 +97,7 @@ def read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arra
     return network
 
 
-def encoder(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
+def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
     """A transducer's encoder in NumPy, with the inputs and outputs of its ONNX export.
 
     It maps `frames` ``[time, features]`` to `encoded` ``[reduced time, joiner_size]``. To stream, a
@@ -110,34 +114,65 @@ def encoder(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
     if config.lookahead:
         state_shapes |= {f"waiting_{layer}": ["waiting", size] for layer in layer_numbers}
 
-    def run(frames: np.ndarray, padding: np.ndarray | None = None, **before: np.ndarray):
+    def encode(
+        features: Sequence[np.ndarray], padding: int, before: Mapping[str, np.ndarray]
+    ) -> tuple[list[np.ndarray], dict[str, np.ndarray]]:
+        """Encodes sequences that start from one state; the next state serves a single one."""
         next_states = {}
-        hidden = join_pairs(frames) if 0 in config.reduce_after else frames
+        hidden, lengths = np.concatenate(features), [len(frames) for frames in features]
+        if 0 in config.reduce_after:
+            hidden, lengths = _reduce(hidden, lengths)
         for layer in layer_numbers:
             state = None
-            if not config.bidirectional:
+            if f"hidden_{layer}" in before:
                 state = State(before[f"hidden_{layer}"], before[f"cell_{layer}"])
             # Quantized codes pass only from one LSTM straight to the next.
             returns_codes = layer < config.encoder_layers and not config.lookahead
-            hidden, state = layers.lstm(f"encoder_{layer}", hidden, state, rounds=returns_codes)
+            hidden, state = layers.lstm(
+                f"encoder_{layer}", hidden, state, rounds=returns_codes, lengths=lengths
+            )
             next_states |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
-            if padding is not None:
-                hidden, next_states[f"waiting_{layer}"] = layers.look_ahead(
-                    f"lookahead_{layer}", hidden, before[f"waiting_{layer}"], int(padding[0])
-                )
+            if config.lookahead:
+                assert isinstance(hidden, np.ndarray)
+                past, mixed = before.get(f"waiting_{layer}", hidden[:0]), []
+                for sequence in _split(hidden, lengths):
+                    frames, next_states[f"waiting_{layer}"] = layers.look_ahead(
+                        f"lookahead_{layer}", sequence, past, padding
+                    )
+                    mixed.append(frames)
+                hidden, lengths = np.concatenate(mixed), [len(frames) for frames in mixed]
             if layer in config.reduce_after:
-                hidden = join_pairs(hidden)
-        return [
-            layers.dense("encoder_projection", hidden),
-            *(next_states[name] for name in state_shapes),
-        ]
+                hidden, lengths = _reduce(hidden, lengths)
+        return _split(layers.dense("encoder_projection", hidden), lengths), next_states
+
+    def run(frames: np.ndarray, padding: np.ndarray | None = None, **before: np.ndarray):
+        (encoded,), states = encode([frames], 0 if padding is None else int(padding[0]), before)
+        return [encoded, *(states[name] for name in state_shapes)]
+
+    def run_all(features: list[np.ndarray]) -> list[np.ndarray]:
+        groups = np.cumsum([len(frames) for frames in features]) // _MAX_FRAMES
+        encoded = []
+        for group in np.unique(groups):
+            members = [features[index] for index in np.flatnonzero(groups == group)]
+            encoded += encode(members, config.lookahead, {})[0]
+        return encoded
 
     outputs = {f"next_{name}": shape for name, shape in state_shapes.items()}
-    return ArrayNetwork(
+    return BatchEncoder(
         {"frames": ["time", "features"], **state_shapes},
         {"encoded": ["encoded_time", config.joiner_size], **outputs},
         run,
+        run_all,
     )
+
+
+def _reduce(frames: Value, lengths: list[int]) -> tuple[Value, list[int]]:
+    """Halves the frame rate of sequences; returns their frames and their lengths."""
+    return join_pairs(frames, lengths), [(length + 1) // 2 for length in lengths]
+
+
+def _split(frames: np.ndarray, lengths: list[int]) -> list[np.ndarray]:
+    return np.split(frames, np.cumsum(lengths)[:-1])
 
 
 def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:

@@ -87,7 +87,9 @@ class SharedEngine:
                 param="model",
             )
         engine = dataclasses.replace(
-            self._engine, transcribe=lambda pieces, _nbest: self._batcher.transcribe(pieces, gone)
+            self._engine,
+            transcribe=lambda pieces, _nbest: self._batcher.transcribe(pieces, gone),
+            batch_size=self._engine.turn_size or self._engine.batch_size,
         )
         if task.prompt and not engine.takes_prompt:
             notices.tell("`prompt` has no effect: only Whisper takes one.")

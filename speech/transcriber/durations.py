@@ -13,10 +13,14 @@ References:
         2023, arXiv:2304.06795.
 """
 
+import functools
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
+
+ByWait = list[float]  # an entry for each number of steps left to wait, from 0 on
 
 
 class Emission(NamedTuple):
@@ -58,3 +62,74 @@ def keep_likeliest(log_probs: np.ndarray) -> np.ndarray:
     """Gives the likeliest duration of each row all the probability."""
     is_likeliest = np.arange(log_probs.shape[1]) == log_probs.argmax(axis=1)[:, None]
     return np.where(is_likeliest, 0.0, -np.inf)
+
+
+def sum_by_wait(log_probs: np.ndarray, waits: np.ndarray) -> list[ByWait]:
+    """Sums each row's log probabilities of durations ``[rows, durations]`` by wait."""
+    return np.logaddexp.reduce(log_probs[:, :, None] + waits, axis=1).tolist()
+
+
+def add_log_probs(left: float, right: float) -> float:
+    """Computes log(exp left + exp right)."""
+    if right > left:
+        left, right = right, left
+    return left if right == -math.inf else left + math.log1p(math.exp(right - left))
+
+
+class Waiting:
+    """How the scores of one beam on the host divide by waits; `longest` is the largest duration."""
+
+    def __init__(self, longest: int):
+        self.parts: list[ByWait] = [[0.0] + [-math.inf] * longest]  # of each hypothesis
+        # Of the current step.
+        self.staying: list[ByWait] = []  # the parts of each hypothesis if it takes no label
+        self._after_blank: list[ByWait] = []  # log probabilities, for each row of the joiner
+        self._after_label: list[ByWait] = []
+
+    def due_parts(self) -> list[float]:
+        """Returns the part of each score that waits no longer."""
+        return [parts[0] for parts in self.parts]
+
+    def is_any_due(self) -> bool:
+        """Tells whether any path waits no longer."""
+        return max(self.parts)[0] > -math.inf
+
+    def pass_frame(self) -> None:
+        """Makes a step in which no path is due."""
+        self.parts = self._after_waiting()
+
+    def receive(self, after_blank: list[ByWait], after_label: list[ByWait]) -> None:
+        """Takes the joiner's log probabilities of waits, for each of its rows."""
+        self._after_blank, self._after_label = after_blank, after_label
+
+    def stay(self, due_rows: list[tuple[int, int]], with_blank: list[float]) -> list[float]:
+        """Returns the score of each hypothesis if it waits or takes a blank, and sets `staying`.
+
+        Args:
+            due_rows: the place and the joiner's row of each hypothesis that is due.
+            with_blank: the score of each row if it takes the blank.
+        """
+        staying = self.staying = self._after_waiting()
+        for place, row in due_rows:
+            staying[place] = _add_path(staying[place], with_blank[row], self._after_blank[row])
+        return [functools.reduce(add_log_probs, parts) for parts in staying]
+
+    def drop_staying(self, place: int) -> None:
+        """Drops the paths on which a hypothesis stays as it is."""
+        self.staying[place] = [-math.inf] * len(self.staying[place])
+
+    def after_label(self, row: int, score: float) -> ByWait:
+        """Returns the parts of a hypothesis that has just taken a label of the joiner's `row`."""
+        return [score + wait for wait in self._after_label[row]]
+
+    def merged(self, place: int, parent_row: int, arrival: float) -> ByWait:
+        """Returns the parts of a hypothesis that stays, and that its parent reaches by a label."""
+        return _add_path(self.staying[place], arrival, self._after_label[parent_row])
+
+    def _after_waiting(self) -> list[ByWait]:
+        return [[*parts[1:], -math.inf] for parts in self.parts]
+
+
+def _add_path(parts: ByWait, score: float, waits: ByWait) -> ByWait:
+    """Adds a path of some `score` to the `parts` of another; `waits` are its log shares."""
+    return [add_log_probs(part, score + wait) for part, wait in zip(parts, waits, strict=True)]

@@ -1,9 +1,9 @@
 """The network interface of the searches, and its ONNX Runtime implementation."""
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -27,6 +27,20 @@ class Runnable(Protocol):
     def __call__(self, **inputs: np.ndarray) -> Sequence[Any]:
         """Runs the network."""
         ...
+
+
+class BatchEncoder(NamedTuple):
+    """An encoder, as a `Runnable`, that can also take several whole recordings at once."""
+
+    inputs: Mapping[str, Sequence[Any]]
+    outputs: Mapping[str, Sequence[Any]]
+    run: Callable[..., Sequence[np.ndarray]]
+    run_all: Callable[[list[np.ndarray]], list[np.ndarray]]
+    """From features ``[time, size]`` of each recording, at least one frame, to ``[frames, E]``."""
+
+    def __call__(self, **inputs: np.ndarray) -> Sequence[np.ndarray]:
+        """Runs the network on one recording, or on a part of it."""
+        return self.run(**inputs)
 
 
 class Network:

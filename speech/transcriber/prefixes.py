@@ -4,9 +4,9 @@ A prefix is its parent plus one label, so equal sequences are the same object.  
 states are cached in tables with one row per recently used prefix, and computed in batches.
 """
 
+import weakref
 from collections.abc import Callable, Hashable
 from typing import Any
-from weakref import WeakValueDictionary
 
 import numpy as np
 
@@ -16,25 +16,23 @@ from .networks import StepNetwork
 class Prefix:
     """An interned label sequence; create all but the empty one with `extend`."""
 
-    __slots__ = ("__weakref__", "_known", "label", "length", "parent", "row")
+    __slots__ = ("__weakref__", "_children", "label", "length", "parent", "row")
 
     def __init__(self, parent: "Prefix | None" = None, label: int = 0):
         self.parent = parent
         self.label = label
         self.length: int = 0 if parent is None else parent.length + 1
         self.row: int | None = None  # of the tables, while it has one
-        # Live prefixes by (parent, label); each keeps its parent alive.  One table for the whole
-        # tree: a table per prefix would dominate the cost.
-        self._known: WeakValueDictionary[tuple[int, int], Prefix] = (
-            WeakValueDictionary() if parent is None else parent._known
-        )
+        # By label. Each keeps its parent alive, but only as long as a hypothesis needs it.
+        self._children: dict[int, weakref.ref[Prefix]] = {}
 
     def extend(self, label: int) -> "Prefix":
         """Returns the sequence with one more label."""
-        key = id(self), label
-        child = self._known.get(key)
+        known = self._children.get(label)
+        child = None if known is None else known()
         if child is None:
-            child = self._known[key] = Prefix(self, label)
+            child = Prefix(self, label)
+            self._children[label] = weakref.ref(child)
         return child
 
     def starts_with(self, other: "Prefix") -> bool:
@@ -114,12 +112,14 @@ class Table:
         # The rows whose last label is not yet processed, each with its parent's row and that label.
         self.behind: dict[int, tuple[int, int]] = {}
 
-    def start(self, row: int) -> None:
-        """Initializes a row to the empty sequence."""
+    def start(self, first: int, *others: int) -> None:
+        """Initializes rows to the empty sequence."""
         for state in self._states:
-            state[row] = 0
-        self.append([row], [row], [0])
-        self.catch_up([row])
+            state[first] = 0
+        self.append([first], [first], [0])
+        self.catch_up([first])
+        for array in (self.vectors, *self._states):
+            array[list(others)] = array[first]
 
     def append(self, rows: list[int], parents: list[int], labels: list[int]) -> None:
         """Sets rows to their parents plus one label; the network runs later, in `catch_up`.
@@ -128,7 +128,7 @@ class Table:
         """
         for row, parent, label in zip(rows, parents, labels, strict=True):
             self.behind[row] = parent, label
-            self.vectors[row] = 0  # until then; an upper bound of any log probability
+        self.vectors[rows] = 0  # until then; an upper bound of any log probability
 
     def catch_up(self, rows: list[int]) -> None:
         """Runs the network over the last labels of those `rows` that are behind."""
@@ -158,9 +158,9 @@ class Rows:
         """
         new = list(dict.fromkeys(prefix for prefix in prefixes if prefix.row is None))
         if len(new) > len(self._free):
-            needed = {id(prefix) for prefix in (*prefixes, *keep)}
+            needed = {*prefixes, *keep}
             for prefix in self._used:
-                if id(prefix) not in needed:
+                if prefix not in needed:
                     self._free.append(prefix.row)
                     prefix.row = None
             self._used = [prefix for prefix in self._used if prefix.row is not None]

@@ -2,13 +2,14 @@
 
 import itertools
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
 import numpy as np
 
+from ...core.kernels import blas
 from ..audio import pauses
 from ..text import Vocabulary
 from ..transcript import Transcript, Word, join_pieces, join_words
@@ -16,7 +17,7 @@ from . import folder, forced
 from .beam import BeamSearch
 from .front_end import Features, FeatureStream, FrontEnd
 from .greedy import GreedySearch, Hypothesis
-from .networks import Network, Runnable, StepNetwork
+from .networks import BatchEncoder, Network, Runnable, StepNetwork
 from .scorers import Fused, TextBias
 
 MODELS = ("external", "source")
@@ -151,6 +152,7 @@ class Transcriber:
         """Whether it was trained on features that were normalized over a side of a conversation."""
         return self.manifest.get("normalization") == "side"
 
+    @blas.single_threaded()
     def measure_side(self, waveforms: Iterable[np.ndarray]) -> np.ndarray | None:
         """The `moments` for `encode`, over all speech of a channel; None if it needs none."""
         if not self.normalizes_by_side:
@@ -187,24 +189,43 @@ class Transcriber:
 
     def encode(self, waveform: np.ndarray, moments: np.ndarray | None = None) -> np.ndarray:
         """Encoder vectors ``[frames, E]`` of a whole utterance; `moments` are of `measure_side`."""
+        return self.encode_all([waveform], [moments])[0]
+
+    @blas.single_threaded()
+    def encode_all(
+        self, waveforms: Sequence[np.ndarray], moments: Sequence[np.ndarray | None]
+    ) -> list[np.ndarray]:
+        """Returns what `encode` does for each of several utterances, with the `moments` of each."""
+        features = list(map(self._extract, waveforms, moments))
+        filled = [frames for frames in features if len(frames)]
+        if isinstance(self._encoder, BatchEncoder):
+            encoded = iter(self._encoder.run_all(filled))
+        else:
+            encoded = (
+                EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
+                for frames in filled
+            )
+        nothing = np.zeros((0, self.manifest["joiner_size"]), np.float32)
+        return [next(encoded) if len(frames) else nothing for frames in features]
+
+    def _extract(self, waveform: np.ndarray, moments: np.ndarray | None) -> np.ndarray:
+        """Returns the features of a whole utterance."""
         features = self.front_end.stream()
         if moments is not None:
             features = FeatureStream(cast(FrontEnd, self.front_end), moments)
-        frames = features.feed(waveform, is_last=True)
-        if not len(frames):
-            return np.zeros((0, self.manifest["joiner_size"]), np.float32)
-        return EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
+        return features.feed(waveform, is_last=True)
 
+    @blas.single_threaded()
     def search(self, encoded: np.ndarray, search: Search) -> list[Hypothesis]:
         """The best label sequences of encoder vectors."""
         decoder = self.start(search)
         decoder.feed(encoded, is_last=True)
         return decoder.best(search.nbest)
 
-    def start(self, search: Search) -> GreedySearch | BeamSearch:
-        """A new search, to be fed encoder vectors."""
+    def start(self, search: Search, batch: int = 1) -> GreedySearch | BeamSearch:
+        """A new search, to be fed the encoder vectors of `batch` recordings."""
         if search.beam == 1:
-            return GreedySearch(self._predictor, self._joiner)
+            return GreedySearch(self._predictor, self._joiner, batch=batch)
         return BeamSearch(
             self._predictor,
             self._joiner,
@@ -215,6 +236,7 @@ class Transcriber:
             prune=search.prune,
             bias=self._bias,
             limit_untrained=True,
+            batch=batch,
         )
 
     def stream(self, search: Search = Search(), *, part_seconds: float = 0.32) -> "Stream":
@@ -234,6 +256,7 @@ class Transcriber:
             )
         return Stream(self, search, part_seconds)
 
+    @blas.single_threaded()
     def align(self, blocks: Iterable[np.ndarray], text: str) -> list[Word] | None:
         """The words of a known text with the times at which they are emitted.
 
@@ -257,18 +280,19 @@ class Transcriber:
         frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
         if frames is None:
             return None
-        log_probs = self.score_labels(encoded, Hypothesis(labels, frames, 0.0))
+        log_probs = self._score_labels(encoded[frames], predicted[:-1], labels)
         return join_words(
             [*zip(text, np.take(times, frames).tolist(), strict=True)], seconds, log_probs
         )
 
-    def score_labels(self, encoded: np.ndarray, hypothesis: Hypothesis) -> list[float]:
-        """The log probability of each label at its frame, without language models."""
-        if not hypothesis.labels:
+    def _score_labels(
+        self, encoded: np.ndarray, predicted: np.ndarray, labels: list[int]
+    ) -> list[float]:
+        """The log probability of each label, given the two vectors from which it is emitted."""
+        if not labels:
             return []
-        predicted = forced.predict(self._predictor, hypothesis.labels[:-1])
-        (log_probs,) = self._joiner(encoded=encoded[hypothesis.frames], predicted=predicted)
-        return log_probs[np.arange(len(predicted)), hypothesis.labels].tolist()
+        (log_probs,) = self._joiner(encoded=encoded, predicted=predicted)
+        return log_probs[np.arange(len(labels)), labels].tolist()
 
     def _fused(self, search: Search) -> tuple[Fused, ...]:
         """The language models of a beam search, with their signed weights."""
@@ -335,6 +359,7 @@ class Stream:
         self._waiting = group * manifest["encoder_layers"] * manifest["lookahead"]
         self._frames = self._features.feed(np.zeros(0, np.float32))  # not encoded yet
 
+    @blas.single_threaded()
     def feed(self, samples: np.ndarray) -> Transcript:
         """Consumes ``[samples]`` in [-1, 1] at the model's rate; returns the transcript so far."""
         self._frames = np.concatenate([self._frames, self._features.feed(samples)])
@@ -345,6 +370,7 @@ class Stream:
             self._read(part, is_last=False)
         return self.transcript()
 
+    @blas.single_threaded()
     def finish(self) -> Transcript:
         """Flushes and ends the stream; returns the final transcript."""
         last = self._features.feed(np.zeros(0, np.float32), is_last=True)

@@ -88,6 +88,13 @@ def check_encoder(made, frames=13):
     state = EncoderState(network, {"lookahead": made.config.model.lookahead})
     np.testing.assert_allclose(state.run(x, is_last=True), np.asarray(expected)[0], **CLOSE)
 
+    # Among others, of odd and even lengths, and enough of them for a float recurrence in BLAS.
+    features = [draw(length, 240, seed=length) for length in (5, 1, 20, 5, 8, 7, 16, 3, 9)]
+    features.insert(2, x)
+    for encoded, frames in zip(network.run_all(features), features, strict=True):
+        alone = EncoderState(network, {"lookahead": made.config.model.lookahead})
+        np.testing.assert_allclose(encoded, alone.run(frames, is_last=True), **CLOSE)
+
 
 @pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(

@@ -164,13 +164,28 @@ def test_pieces_give_the_whole(seed, fused):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("prune", [3.0, math.inf])
+def test_a_batch_finds_what_each_recording_does_alone(prune):
+    case = Case(1, num_frames=30, blank_bias=2.0)
+    options = {"beam": 4, "nbest": 3, "models": case.fused((0.8, -0.5)), "prune": prune}
+    recordings = np.split(case.encoded, [4, 4, 5, 22])
+    together = case.search(batch=len(recordings), **options)
+    together.feed(*(x[:2] for x in recordings))
+    together.feed(*(x[2:] for x in recordings), is_last=True)
+    for index, encoded in enumerate(recordings):
+        alone = case.search(**options)
+        alone.feed(encoded, is_last=True)
+        check(together.best(3, index), alone.best(3))
+
+
+@pytest.mark.slow
 def test_a_stream_keeps_only_the_frames_that_it_needs():
     case = Case(0, num_frames=60, blank_bias=2.0)
     whole, parts = case.search(beam=4), case.search(beam=4)
     whole.feed(case.encoded, is_last=True)
     for start in range(0, 60, 3):
         parts.feed(case.encoded[start : start + 3], is_last=start == 57)
-        assert len(parts._encoded) < 30
+        assert len(parts._encoded.vectors) < 30
     assert parts.best() == whole.best()
 
 

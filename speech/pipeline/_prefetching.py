@@ -1,0 +1,51 @@
+"""Reading ahead of a consumer, who notices nothing of it."""
+
+import collections
+from collections.abc import Callable, Iterator
+from typing import Generic, TypeVar
+
+Item = TypeVar("Item")
+
+
+class Prefetcher(Generic[Item]):
+    """An iterator that reads items early, the first ones at once; errors keep their place.
+
+    Args:
+        items: what to read.
+        number: most items that wait.
+        is_wanted: tells whether a further item is of use now.
+    """
+
+    def __init__(self, items: Iterator[Item], number: int, is_wanted: Callable[[], bool]):
+        self._items, self._number, self._is_wanted = items, number, is_wanted
+        self._ready: collections.deque[Item] = collections.deque()
+        self._end: Exception | None = None  # `StopIteration`, or an error
+        self._read_ahead(number)
+
+    @property
+    def has_read_all(self) -> bool:
+        """Whether its source has ended."""
+        return self._end is not None
+
+    def __iter__(self) -> Iterator[Item]:
+        return self
+
+    def __next__(self) -> Item:
+        if not self._ready and self._end is None:
+            self._read()
+        self._read_ahead(self._number + 1)  # with the one that leaves now
+        if self._ready:
+            return self._ready.popleft()
+        end, self._end = self._end, StopIteration()
+        assert end is not None
+        raise end
+
+    def _read_ahead(self, number: int) -> None:
+        while self._end is None and len(self._ready) < number and self._is_wanted():
+            self._read()
+
+    def _read(self) -> None:
+        try:
+            self._ready.append(next(self._items))
+        except Exception as end:
+            self._end = end

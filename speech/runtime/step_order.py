@@ -1,0 +1,42 @@
+"""The order in which a recurrence reads several sequences at once, without any padding.
+
+The frames of all sequences lie in one array, one sequence after the other. A recurrence wants them
+step by step: the first frame of each sequence, then the second of each that has one, and so on.
+With the longest sequence first, those that go on are always the first rows of the state.
+"""
+
+import itertools
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+
+class Stretch(NamedTuple):
+    """Consecutive steps in which no sequence ends."""
+
+    frames: slice  # of the frames in the order of steps
+    num_sequences: int
+
+
+class StepOrder(NamedTuple):
+    """Indices that arrange frames by steps, for each direction, and the stretches of steps."""
+
+    directions: tuple[np.ndarray | slice, np.ndarray | slice]  # forward, backward
+    stretches: list[Stretch]
+
+
+def find(lengths: Sequence[int]) -> StepOrder:
+    """Returns the order for sequences of some numbers of frames."""
+    if len(lengths) == 1:  # slices copy nothing
+        return StepOrder((slice(None), slice(None, None, -1)), [Stretch(slice(None), 1)])
+    longest_first = np.argsort(np.negative(lengths), kind="stable")
+    sizes, ends = np.take(lengths, longest_first), np.cumsum(lengths)[longest_first]
+    steps, sequences = np.nonzero(np.arange(sizes[0])[:, None] < sizes[None])
+    forward, backward = (ends - sizes)[sequences] + steps, ends[sequences] - 1 - steps
+    bounds = np.searchsorted(steps, np.unique([0, *lengths])).tolist()
+    stretches = [
+        Stretch(slice(first, end), int(sequences[end - 1]) + 1)
+        for first, end in itertools.pairwise(bounds)
+    ]
+    return StepOrder((forward, backward), stretches)

@@ -1,0 +1,27 @@
+"""The encoder vectors that a search may still read."""
+
+from collections.abc import Sequence
+
+import numpy as np
+
+
+class FrameBuffer:
+    """The recent encoder vectors of a `batch` of recordings, in one array."""
+
+    def __init__(self, batch: int):
+        self.vectors = np.zeros((0, 0), np.float32)  # [rows, E]
+        self.offsets = [0] * batch  # added to a frame of a recording, gives its row
+        self.lengths = [0] * batch  # frames of each recording so far
+
+    def extend(self, encoded: Sequence[np.ndarray], first_needed: Sequence[int]) -> None:
+        """Appends ``[frames, E]`` to each recording, and forgets its frames before a given one."""
+        parts, num_rows = [], 0
+        for index, (frames, first) in enumerate(zip(encoded, first_needed, strict=True)):
+            offset, length = self.offsets[index], self.lengths[index]
+            first = min(first, length)
+            if first < length:
+                parts.append(self.vectors[offset + first : offset + length])
+            parts.append(frames)
+            self.offsets[index], self.lengths[index] = num_rows - first, length + len(frames)
+            num_rows += self.lengths[index] - first
+        self.vectors = np.concatenate(parts)

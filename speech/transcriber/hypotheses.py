@@ -1,0 +1,296 @@
+"""The beam of one recording: what a search decides, given the scores of the networks.
+
+A beam is a handful of hypotheses, for which a call of NumPy costs more than a loop. So this module
+works on lists, and leaves all that has an entry for each label to `beam`.
+"""
+
+import math
+import sys
+from collections.abc import Hashable
+from typing import NamedTuple
+
+import numpy as np
+
+from .durations import Emission, Waiting, add_log_probs
+from .label_limits import LabelLimits
+from .prefixes import Prefix, Recombination
+from .scorers import TextBias
+
+_LOWEST = -sys.float_info.max  # bounds a threshold, so that a score of -inf never passes it
+_LOG_2 = math.log(2)
+
+# Plain tuples, since a search makes several in each step.
+Candidate = tuple[float, int, int]
+"""A negated score, so that the best sorts first; a place in the beam; a label, or 0 for staying."""
+_Trail = tuple[int, int, float, int, "_Trail | None"]
+"""A linked list of emissions: the fields of the last, the labels at its frame, and those before."""
+
+
+class Text:
+    """The labels of a hypothesis."""
+
+    __slots__ = ("bias_state", "prefix", "trail")
+
+    def __init__(self, prefix: Prefix, trail: _Trail | None = None, bias_state: Hashable = ""):
+        self.prefix = prefix
+        self.trail = trail  # on the likeliest alignment, as far as merges tell
+        self.bias_state = bias_state
+
+    def count_at(self, frame: int) -> int:
+        """Returns how many labels were emitted at `frame`, which is the latest or a later one."""
+        if self.trail is None:
+            return 0
+        last_frame, _, _, in_frame, _ = self.trail
+        return in_frame if last_frame == frame else 0
+
+    def emissions(self) -> list[Emission]:
+        """Returns how each label was emitted."""
+        emissions, trail = [], self.trail
+        while trail is not None:
+            frame, duration, log_prob, _, trail = trail
+            emissions.append(Emission(frame, duration, log_prob))
+        return emissions[::-1]
+
+
+class Scored(NamedTuple):
+    """A hypothesis."""
+
+    score: float
+    text: Text
+
+
+class Rules(NamedTuple):
+    """The options that the beams of one search share; `beam.BeamSearch` explains them."""
+
+    width: int
+    nbest: int
+    prune: float
+    recovery: float  # nats that a hypothesis may still gain
+    context: int | None
+    bias: TextBias | None
+
+
+class Beam:
+    """The hypotheses of one recording, best first. Each step calls the methods in their order.
+
+    All hypotheses have made `step` steps, so one with u labels is at frame step - u.
+
+    Args:
+        rules: the options.
+        limits: bound the number of labels.
+        waiting: keeps the waits, if the transducer has durations.
+    """
+
+    def __init__(self, rules: Rules, limits: LabelLimits, waiting: Waiting | None):
+        self._rules, self.limits, self.waiting = rules, limits, waiting
+        self._recombination = Recombination(rules.context) if rules.context else None
+        self.texts, self._scores = [Text(Prefix())], [0.0]
+        self._complete: list[Scored] = []
+        self.step = 0
+        self.num_frames = 0  # so far
+        self.is_whole = False  # whether the recording ends there
+        self.offset = 0  # added to a frame, gives its row among the encoder vectors of the search
+
+        # Of the current step.
+        self.frames: list[int] = []  # of each hypothesis
+        self.due: list[int] = []  # places of those that meet the joiner
+        self.rows = range(0)  # of the joiner's output, one for each of these
+        self._staying: list[float] = []  # score of each hypothesis if it takes no label
+        self._parents: dict[int, int] = {}  # by the place of a hypothesis, its due parent's row
+        self._arrivals: dict[int, float] = {}  # by place, what a hypothesis gains from its parent
+        self.candidates: list[Candidate] = []
+
+    def ranked(self) -> list[Scored]:
+        """Returns the complete hypotheses, or without any those of the beam; the best first."""
+        return self._complete or list(map(Scored, self._scores, self.texts))
+
+    def first_needed_frame(self) -> int:
+        """Returns the earliest frame that a hypothesis may still read."""
+        return self.step - max((text.prefix.length for text in self.texts), default=0)
+
+    def can_advance(self) -> bool:
+        """Tells whether a step is left that does not depend on frames which are still to come."""
+        if not (self.texts and self.num_frames):
+            return False
+        if self.is_whole:
+            return True
+        for text in self.texts:
+            frame = self.step - text.prefix.length
+            if frame + 1 >= self.num_frames:
+                return False  # that frame may be the last, or is not there yet
+            if self.limits.is_spent(text.prefix.length, frame, self.num_frames):
+                return False  # the limit of labels depends on the length
+        return True
+
+    def begin_step(self) -> bool:
+        """Finds the hypotheses' frames. If they all just wait, ends the step and returns False."""
+        self.frames = [self.step - text.prefix.length for text in self.texts]
+        if self.waiting is None or self.waiting.is_any_due():
+            return True
+        if self.is_whole and max(self.frames) + 1 == self.num_frames:
+            return True
+        self.waiting.pass_frame()
+        self.step += 1
+        return False
+
+    def find_due(self, first_row: int) -> list[float]:
+        """Sets `due` and its `rows`, and returns the scores with which these meet the joiner."""
+        scores = self._scores if self.waiting is None else self.waiting.due_parts()
+        lowest = max(self._scores[0] - self._rules.prune, _LOWEST)
+        self.due = [place for place, score in enumerate(scores) if score >= lowest]
+        self.rows = range(first_row, first_row + len(self.due))
+        return [scores[place] for place in self.due]
+
+    def restrict(self, scores: np.ndarray, log_probs: np.ndarray) -> None:
+        """Applies the limits and the hotwords to its rows of the labels' `scores`, in place."""
+        # If the longest hypothesis could have emitted all labels at its frame, none is at a limit.
+        earliest = min(self.frames)
+        longest = self.step - earliest
+        bias, is_reached = self._rules.bias, self.limits.is_reached
+        if bias is None and not is_reached(longest, longest, earliest, self.num_frames):
+            return
+        for row, place in zip(self.rows, self.due, strict=True):
+            text, frame = self.texts[place], self.frames[place]
+            if is_reached(text.prefix.length, text.count_at(frame), frame, self.num_frames):
+                scores[row] = -math.inf
+            elif bias is not None:
+                scores[row] += bias.gains(text.bias_state, log_probs[row])
+
+    def stay(self, after_blank: list[float]) -> None:
+        """Scores each hypothesis if it takes no label, given each row's score with a blank."""
+        texts, due_rows = self.texts, list(zip(self.due, self.rows, strict=True))
+        if self.waiting is None:
+            staying = [-math.inf] * len(texts)
+            for place, row in due_rows:
+                staying[place] = after_blank[row]
+        else:
+            staying = self.waiting.stay(due_rows, after_blank)
+
+        # Staying at the last frame completes a hypothesis, and it leaves the beam.
+        if self.is_whole and self.num_frames - 1 in self.frames:
+            for place, frame in enumerate(self.frames):
+                if frame == self.num_frames - 1:
+                    self._finish(texts[place], staying[place])
+                    staying[place] = -math.inf
+                    if self.waiting is not None:
+                        self.waiting.drop_staying(place)
+        self._staying = staying
+
+        # A prefix and its parent can reach the same labels in this step, one by staying and one by
+        # a label. `merge` adds up the two.
+        row_of: dict[Prefix | None, int] = {texts[place].prefix: row for place, row in due_rows}
+        self._parents = {
+            place: row_of[text.prefix.parent]
+            for place, text in enumerate(texts)
+            if text.prefix.parent in row_of
+        }
+
+    def merge(self, scores: np.ndarray) -> None:
+        """Starts the `candidates` with the hypotheses that stay.
+
+        A label that leads to a hypothesis of the beam is added to that, and taken out of the
+        labels' `scores` ``[rows, labels - 1]``.
+        """
+        staying, self._arrivals = self._staying.copy(), {}
+        for child, row in self._parents.items():
+            column = self.texts[child].prefix.label - 1
+            arrival = self._arrivals[child] = scores.item(row, column)
+            staying[child] = add_log_probs(staying[child], arrival)
+            scores[row, column] = -math.inf
+        self.candidates = [(-score, place, 0) for place, score in enumerate(staying)]
+
+    def find_threshold(self, best_of_rows: list[float]) -> float:
+        """Returns a score below which no candidate is kept, given the best label's of each row."""
+        known = best_of_rows[self.rows.start : self.rows.stop]
+        known += [-loss for loss, _, _ in self.candidates]
+        known.sort(reverse=True)
+        best = max(known[0], self._complete[0].score) if self._complete else known[0]
+        width = self._rules.width
+        fills_beam = known[width - 1] if len(known) >= width else _LOWEST
+        return max(best - self._rules.prune, fills_beam, _LOWEST)
+
+    def select(self, threshold: float) -> None:
+        """Keeps the best `candidates`, to which the search has added the labels that may be."""
+        passing = [candidate for candidate in self.candidates if -candidate[0] >= threshold]
+        passing.sort()
+        self.candidates = passing[: self._rules.width]
+
+    def find_extended(self) -> list[int]:
+        """Returns the joiner's rows whose labels enter the scores of `candidates`."""
+        extended = []
+        for _, place, label in self.candidates:
+            if label:
+                extended.append(self.rows[self.due.index(place)])
+            elif place in self._parents:
+                extended.append(self._parents[place])
+        return extended
+
+    def end_step(self, log_probs: np.ndarray, durations: list[int]) -> None:
+        """Makes the `candidates` the new beam, given the joiner's verdict on each row."""
+        old, parents, first_row = self.texts, self._parents, self.rows.start
+
+        def emit(row: int, label: int, prefix: Prefix) -> Text:
+            place = self.due[row - first_row]
+            text, frame = old[place], self.frames[place]
+            log_prob = log_probs.item(row, label)
+            trail = frame, durations[row], log_prob, text.count_at(frame) + 1, text.trail
+            state = text.bias_state
+            if (bias := self._rules.bias) is not None:
+                state, _ = bias.advance(state, bias.texts[label])
+            return Text(prefix, trail, state)
+
+        texts, scores = [], []
+        for loss, place, label in self.candidates:
+            text = old[place]
+            if label:
+                text = emit(first_row + self.due.index(place), label, text.prefix.extend(label))
+            # The alignment that has just emitted the last label may weigh more than the others.
+            elif place in parents and self._arrivals[place] > -loss - _LOG_2:
+                text = emit(parents[place], text.prefix.label, text.prefix)
+            texts.append(text)
+            scores.append(-loss)
+        self.texts, self._scores = texts, scores
+        if self.waiting is not None:
+            self._renew_waits(self.waiting)
+        if self._recombination is not None:
+            self._recombine(self._recombination)
+        self.step += 1
+
+        if len(self._complete) == self._rules.nbest and self.texts:
+            rest = float(np.logaddexp.reduce(self._scores))
+            if rest + self._rules.recovery < self._complete[-1].score:  # less than any result
+                self.texts = []
+
+    def _finish(self, text: Text, score: float) -> None:
+        """Keeps a complete hypothesis, if it is among the best."""
+        if self._rules.bias is not None:
+            score += self._rules.bias.final_gain(text.bias_state)
+        if score > -math.inf:
+            ranked = sorted([*self._complete, Scored(score, text)], key=lambda each: -each.score)
+            self._complete = ranked[: self._rules.nbest]
+
+    def _renew_waits(self, waiting: Waiting) -> None:
+        """Divides the score of each of the `candidates` by the waits of its paths."""
+        parts = []
+        for loss, place, label in self.candidates:
+            if label:
+                parts.append(waiting.after_label(self.rows[self.due.index(place)], -loss))
+            elif place in self._parents:
+                parts.append(waiting.merged(place, self._parents[place], self._arrivals[place]))
+            else:
+                parts.append(waiting.staying[place])
+        waiting.parts = parts
+
+    def _recombine(self, recombination: Recombination) -> None:
+        """Drops the hypotheses that others have overtaken."""
+        alive = [text.prefix for text in self.texts]
+        for text, (loss, source, label) in zip(self.texts, self.candidates, strict=True):
+            if label and text.prefix in alive:
+                place = self.frames[source], text.bias_state
+                alive = recombination.enter(text.prefix, place, -loss, alive)
+        if len(alive) < len(self.texts):
+            kept = [place for place, text in enumerate(self.texts) if text.prefix in alive]
+            self.texts = [self.texts[place] for place in kept]
+            self._scores = [self._scores[place] for place in kept]
+            if self.waiting is not None:
+                self.waiting.parts = [self.waiting.parts[place] for place in kept]
