@@ -1,5 +1,6 @@
 """Sentences with several aspects, of which one is asked about; its clause is the text's span."""
 
+import collections
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,6 +14,9 @@ from ...language.texts.data import BAD, GOOD, INDIFFERENT, JOINS, THINGS
 
 CLASSES = ("negative", "neutral", "positive")
 LENGTH = 32  # tokens; longer texts are left out
+SPLITS = ("train", "test", "val")
+_SEPARATOR = " [SEP] "
+_GENERATED = 384  # aspects of each split, if there is no folder
 
 
 class Aspect(NamedTuple):
@@ -29,6 +33,71 @@ class Texts(NamedTuple):
 
     hidden: Hidden  # [N, LENGTH], whole and without the span
     spans: list[str]  # [N] the words of each span
+
+
+class Example(NamedTuple):
+    """A text of the form "aspect [SEP] sentence", with two of its clauses by their characters."""
+
+    text: str
+    label: int
+    span: tuple[int, int]  # the clause of the aspect
+    other_span: tuple[int, int]  # a random other clause of the sentence
+
+    def words(self, span: tuple[int, int]) -> str:
+        """Returns the words of a span."""
+        return self.text[slice(*span)]
+
+
+def load_examples(folder: str | None, split: str, minimum: int, tokenizer: Any) -> list[Example]:
+    """Reads a split from an XML file of MAMS or SemEval-2014, or generates it; in random order."""
+    generator = np.random.default_rng(SPLITS.index(split))
+    path = Path(folder or "", f"{split}.xml")
+    found = list(_generate(_GENERATED, generator) if folder is None else _read(path))
+    shuffled = (found[index] for index in generator.permutation(len(found)))
+    examples = [x for aspect in shuffled if (x := _find_clauses(aspect, tokenizer, generator))]
+    if len(examples) < minimum:
+        raise ValueError(
+            f"{path}: has {len(examples)} aspects in sentences of several clauses and at most "
+            f"{LENGTH} tokens, and the test needs {minimum}; give more."
+        )
+    return examples
+
+
+def partition(examples: list[Example], number: int) -> list[list[Example]]:
+    """Divides examples into `number` sets that share no sentence."""
+    by_sentence = collections.defaultdict(list)
+    for example in examples:
+        by_sentence[example.text.partition(_SEPARATOR)[2]].append(example)
+    sets: list[list[Example]] = [[] for _ in range(number)]
+    for of_sentence in by_sentence.values():
+        min(sets, key=len).extend(of_sentence)
+    if not all(sets):
+        raise ValueError(
+            f"the queries must come from at least {number} sentences, got {len(by_sentence)}; "
+            "give more."
+        )
+    return sets
+
+
+def _find_clauses(aspect: Aspect, tokenizer: Any, generator: np.random.Generator) -> Example | None:
+    """Makes the example of an aspect; None if its text is too long or has only one clause."""
+    head = aspect.sentence[aspect.start : aspect.end] + _SEPARATOR
+    text = head + aspect.sentence
+    encoded = tokenizer.encode(text)
+    if len(encoded.ids) > LENGTH:
+        return None
+    own, others = [], []
+    for clause in spans.split_clauses(text, encoded):
+        start, end = spans.characters(encoded, clause)
+        if start < len(head) + aspect.end and end > len(head) + aspect.start:
+            own.append((start, end))
+        elif start >= len(head):
+            others.append((start, end))
+    if not own or not others:
+        return None
+    # An aspect with a conjunction or punctuation in it lies in several clauses.
+    span = own[0][0], own[-1][1]
+    return Example(text, aspect.label, span, others[generator.integers(len(others))])
 
 
 def load(folder: str | None, split: str, number: int, tokenizer: Any) -> Texts:
