@@ -63,21 +63,16 @@ def predict_power(
 
     Args:
         amounts: ``[runs, speakers]``, of at least two runs that all scored the validation speakers.
+            With a leading axis of similar comparisons, their scatter is pooled.
         totals: ``[runs, speakers]``, as for `over_splits`.
         effect: distance of the true value from the bar, in the estimate's unit.
         num_splits: of the planned experiment.
         num_speakers: of the planned experiment; each split tests half of them.
         comparisons: number of intervals that must hold together.
     """
-    _, residuals = _linearize(amounts, totals)
-    pilot_runs, pilot_speakers = residuals.shape
-    # A two-way analysis of variance, of cells whose mean is the estimate's error.
-    cells = residuals * residuals.size
-    run_means, speaker_means = cells.mean(1), cells.mean(0)
-    interactions = cells - run_means[:, None] - speaker_means[None, :]
-    of_cell = np.square(interactions).sum() / ((pilot_runs - 1) * (pilot_speakers - 1))
-    of_run = max(run_means.var(ddof=1) - of_cell / pilot_speakers, 0.0)
-    of_speaker = max(speaker_means.var(ddof=1) - of_cell / pilot_runs, 0.0)
+    tables = np.reshape(amounts, (-1, *np.shape(totals)))
+    variances = np.mean([_analyze_variance(table, totals) for table in tables], axis=0)
+    of_run, of_speaker, of_cell = np.maximum(variances, 0.0)
 
     by_split = (of_run + of_cell / (num_speakers / 2)) / num_splits
     shared = of_speaker / num_speakers
@@ -86,6 +81,18 @@ def predict_power(
     error, freedom = _combine(by_split, num_splits, shared, num_speakers)
     bound = scipy.stats.t.ppf(1 - (1 - claims.CONFIDENCE) / (2 * comparisons), freedom)
     return float(scipy.stats.nct.sf(bound, freedom, effect / error))
+
+
+def _analyze_variance(amounts: ArrayLike, totals: ArrayLike) -> tuple[float, float, float]:
+    """Estimates the variances of runs, of speakers and of their interaction, from a full table."""
+    _, residuals = _linearize(amounts, totals)
+    num_runs, num_speakers = residuals.shape
+    cells = residuals * residuals.size  # Their mean is the estimate's error.
+    run_means, speaker_means = cells.mean(1), cells.mean(0)
+    interactions = cells - run_means[:, None] - speaker_means[None, :]
+    of_cell = np.square(interactions).sum() / ((num_runs - 1) * (num_speakers - 1))
+    of_run = run_means.var(ddof=1) - of_cell / num_speakers
+    return of_run, speaker_means.var(ddof=1) - of_cell / num_runs, of_cell
 
 
 def _linearize(amounts: ArrayLike, totals: ArrayLike) -> tuple[float, np.ndarray]:

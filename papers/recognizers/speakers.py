@@ -24,6 +24,8 @@ class Split:
     corpus: speech.Corpus  # with `train` and `test`; in a pilot, `test` has the validation speakers
     speakers: np.ndarray  # [len(corpus.test)] the number of each scored recording's speaker
     num_speakers: int  # that any split may score; their numbers count from 0
+    train_indices: np.ndarray  # of `corpus.train` among all recordings
+    test_indices: np.ndarray  # likewise of `corpus.test`
 
     def sum_by_speaker(self, values: Sequence[float] | np.ndarray) -> np.ndarray:
         """Sums a value of each scored recording to ``[num_speakers]``; 0 for unscored speakers."""
@@ -64,16 +66,15 @@ class Speakers:
         is_validation = self.numbers >= self.num_tested
         is_scored = is_validation if is_pilot else ~is_trained & ~is_validation
 
-        everything = self.corpus.train
+        train, test = np.flatnonzero(is_trained), np.flatnonzero(is_scored)
+        select = self.corpus.train.select
         corpus = dataclasses.replace(
-            self.corpus,
-            train=everything.select(np.flatnonzero(is_trained).tolist()),
-            test=everything.select(np.flatnonzero(is_scored).tolist()),
+            self.corpus, train=select(train.tolist()), test=select(test.tolist())
         )
         if is_pilot:
-            speakers = self.numbers[is_scored] - self.num_tested
-            return Split(corpus, speakers, int(speakers.max()) + 1)
-        return Split(corpus, self.numbers[is_scored], self.num_tested)
+            speakers = self.numbers[test] - self.num_tested
+            return Split(corpus, speakers, int(speakers.max()) + 1, train, test)
+        return Split(corpus, self.numbers[test], self.num_tested, train, test)
 
     def contents(self) -> Iterator[object]:
         """Yields all that results depend on, for `Trials.of`."""
