@@ -3,7 +3,7 @@
 A plain scan over the tiles would differ from that call in two ways. It would sum the gradients of
 half-precision weights in half precision, and it would repeat one dropout mask in every tile. Both
 the weights and the random keys are hidden in the joiner's closure, so the joiner is traced, and the
-scan evaluates its jaxpr.
+scan evaluates its jaxpr. That also lets a quantized joiner round its weights once for all tiles.
 """
 
 import functools
@@ -96,11 +96,40 @@ def _trace_for_tiles(
     def narrow(variable: Any, value: Any) -> Any:
         return widened[id(value)].astype(value.dtype) if id(value) in widened else value
 
+    hoisted = _run_constant_calls(jaxpr)
+
     def join_tile(index: jax.Array, tile: jax.Array) -> jax.Array:
-        (logits,) = jaxprs.interpret(jaxpr, [tile], _fold_in_rule(index, longer_jaxpr), narrow)
+        run = _fold_in_rule(index, longer_jaxpr)
+
+        def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+            return hoisted[id(equation)] if id(equation) in hoisted else run(equation, operands)
+
+        (logits,) = jaxprs.interpret(jaxpr, [tile], rule, narrow)
         return logits
 
     return join_tile
+
+
+def _run_constant_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
+    """Returns the results of the jitted calls that all tiles share, by the `id` of their equation.
+
+    JAX would move them out of the forward pass, but not out of a checkpoint's backward pass. Other
+    equations stay in the loop, where a broadcast, say, costs nothing.
+    """
+    hoisted = {}
+
+    def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        needs_tile = any(x is None for x in operands)
+        if needs_tile or equation.effects or _random_shapes(equation):
+            return [None] * len(equation.outvars)
+        results = jaxprs.bind(equation, operands)
+        is_call = equation.primitive.name in jaxprs.PLAIN_CALLS
+        if is_call and not any(map(_is_traced_half_precision, results)):
+            hoisted[id(equation)] = results
+        return results
+
+    jaxprs.interpret(jaxpr, [None], rule)
+    return hoisted
 
 
 def _is_traced_half_precision(x: Any) -> bool:
