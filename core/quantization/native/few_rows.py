@@ -4,6 +4,10 @@ With few rows, a product takes as long as reading its matrix, and XLA would firs
 unpacked. The choice between kernel and XLA is a primitive, so it is made only when a program is
 compiled for such a device. Then the rows that `vmap` has added and the number of devices are
 known, and programs for a CPU neither import Pallas nor trace a kernel.
+
+In a loop of training, as over the frames of an LSTM, the matrix has been unpacked beforehand, and a
+product takes as long as its launches. There a GPU's kernel only rounds the rows, and XLA multiplies
+them. That serves more rows, and also the devices of a `jax.shard_map`.
 """
 
 import functools
@@ -27,6 +31,8 @@ MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weigh
 # Calls of the kernel among which rows are divided. Each reads 4.25 bits of a weight, so three still
 # read less than bfloat16 has (benchmarks/devices/packed_on_gpus.py). TPUs were not counted.
 _MAX_PASSES = {"cuda": 3, "tpu": 1}
+# With more, the rows of a loop are 4 MB at a width of 1,024, and bytes count rather than launches.
+_MAX_ROWS_IN_LOOP = 1024
 _MAX_SUMMED_ROWS = 2  # with more, jax 0.10.2 writes the matrix unpacked for `multiply_by_sums` too
 _ROTATIONS = (1, 32, 64, 128)  # those of `quantize_pretrained`; a warp rotates at most 128 inputs
 _MIN_CAPABILITY = 9.0  # Hopper: every kernel of Mosaic GPU starts with instructions of its own
@@ -49,20 +55,29 @@ def branches(
     from which it was taken, if any.
     """
     rows, inputs = x.shape
-    max_rows = MAX_ROWS * max(_MAX_PASSES.values())
-    has_few_rows = isinstance(rows, int) and 0 < rows <= max_rows  # else it may be a symbol
     fits = inputs % GROUP == 0 and inputs <= MAX_INPUTS and rotation in _ROTATIONS
     has_output_scales = scale.shape == (1, codes.shape[-1]) and scale.dtype == jnp.float32
     unpacked = codes.unpacked if isinstance(codes, PackedWithCopy) else None
     operands = Operands(x, codes.lines, codes.steps, scale, smoothing, unpacked=unpacked)
-    if not (has_few_rows and fits and has_output_scales) or _has_special_types(operands):
+    has_int64 = jax.dtypes.canonicalize_dtype(int) == jnp.int64
+    has_rows = isinstance(rows, int) and rows > 0  # else it may be a symbol
+    if not (has_rows and fits and has_output_scales) or has_int64:
+        return {}
+    meshes = [jax.typeof(array).sharding.mesh for array in jax.tree.leaves(operands)]
+    is_sharded = any(mesh.size > 1 or mesh.manual_axes for mesh in meshes)
+    is_local = all(mesh.size <= 1 or mesh.are_all_axes_manual for mesh in meshes)
+    if rows <= MAX_ROWS * max(_MAX_PASSES.values()) and not is_sharded:
+        platforms = "cuda", "tpu"
+    elif unpacked is not None and rows <= _MAX_ROWS_IN_LOOP and is_local:
+        platforms = ("cuda",)
+    else:
         return {}
 
     def accelerated() -> jax.Array:
         arrays, tree = jax.tree.flatten(operands if source is None else _in_stack(operands, source))
         return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
 
-    return {"cuda": accelerated, "tpu": accelerated}
+    return dict.fromkeys(platforms, accelerated)
 
 
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
@@ -71,6 +86,16 @@ def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
     weights = _take_matrices(operands, format).unpack_for_product(codes)
     sums = exact_sums(codes, weights, max_abs_x=127, max_abs_w=128)
     return sums * (row_scales * operands.scale)
+
+
+def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:
+    """Computes the same products in two launches: a GPU's kernel rounds, and XLA multiplies."""
+    from . import gpu_product
+
+    codes, row_scales = gpu_product.round_rows(operands.x, operands.smoothing, format.rotation)
+    weights = _take_matrices(operands, format).unpack()
+    sums = jnp.matmul(codes, weights, preferred_element_type=jnp.int32)  # see `MAX_INPUTS`
+    return sums.astype(jnp.float32) * (row_scales * operands.scale)
 
 
 def multiply_by_sums(operands: Operands, format: Format) -> jax.Array:
@@ -120,13 +145,6 @@ def _in_stack(operands: Operands, source: Source) -> Operands:
     return operands._replace(lines=lines, steps=steps, picks=pick)
 
 
-def _has_special_types(operands: Operands) -> bool:
-    """Tells whether integers have 64 bits by default, or the arrays belong to a mesh of devices."""
-    meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(operands))
-    is_sharded = any(mesh.size > 1 or mesh.manual_axes for mesh in meshes)
-    return is_sharded or jax.dtypes.canonicalize_dtype(int) == jnp.int64
-
-
 def _by_kernel(platform: str, operands: Operands, format: Format) -> jax.Array:
     if platform == "tpu":
         from . import tpu_product
@@ -138,8 +156,11 @@ def _by_kernel(platform: str, operands: Operands, format: Format) -> jax.Array:
 
 
 @functools.cache
-def _check_of(platform: str) -> Callable[[Operands, Format], bool]:
-    """Builds the test of whether the kernel works for some shapes, on the first such device."""
+def _check_of(platform: str, product: Product | None = None) -> Callable[[Operands, Format], bool]:
+    """Builds the test of whether a product works for some shapes, on the first such device.
+
+    By default, the product is the platform's kernel.
+    """
     from .device_check import DeviceCheck
 
     try:
@@ -148,20 +169,26 @@ def _check_of(platform: str) -> Callable[[Operands, Format], bool]:
         return lambda *_: True  # compiled ahead of time, for a device that is only described
     if platform == "cuda" and float(device.compute_capability) < _MIN_CAPABILITY:
         return lambda *_: False
-    return DeviceCheck(functools.partial(_by_kernel, platform), multiply_unpacked, device).passes
+    product = product or functools.partial(_by_kernel, platform)
+    return DeviceCheck(product, multiply_unpacked, device).passes
 
 
 def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
     """Compiles the primitive for a GPU or TPU."""
     module = context.module_context
     is_on_one_device = getattr(module.axis_context, "num_devices", None) == 1
+    manual_axes = getattr(module.axis_context, "manual_axes", None)
+    is_manual = bool(manual_axes) and manual_axes == {*module.axis_context.mesh.axis_names}
+    is_local = is_on_one_device or is_manual
     is_exported = is_for_export(context)  # for a device that cannot be checked
-    is_wanted = os.environ.get("GOSSAMER_PALLAS") != "0"
-    may_use_kernel = is_wanted and is_on_one_device and not is_exported
+    may_use_kernel = os.environ.get("GOSSAMER_PALLAS") != "0" and not is_exported
 
     def choose(operands: Operands, format: Format) -> jax.Array:
         packed = operands._replace(unpacked=None)
-        if may_use_kernel and _suits(platform, packed, format):
+        is_in_loop = operands.unpacked is not None and platform == "cuda"
+        if may_use_kernel and is_in_loop and is_local and _suits_rounding(packed, format):
+            return multiply_after_kernel(operands, format)
+        if may_use_kernel and is_on_one_device and _suits(platform, packed, format):
             return multiply_in_passes(functools.partial(_by_kernel, platform), packed, format)
         rows = operands.x.shape[1]
         if platform == "cuda" and isinstance(rows, int) and 0 < rows <= _MAX_SUMMED_ROWS:
@@ -174,7 +201,7 @@ def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **opt
 
 def _suits(platform: str, operands: Operands, format: Format) -> bool:
     """Returns whether the kernel takes operands of these shapes, and passes its check."""
-    shapes = jax.tree.map(lambda array: jax.ShapeDtypeStruct(array.shape, array.dtype), operands)
+    shapes = _find_shapes(operands)
     matrices, rows, inputs = shapes.x.shape
     largest = max(shapes.x.size, shapes.lines.size, rows * shapes.scale.size)
     if not (0 < rows <= MAX_ROWS * _MAX_PASSES[platform] and 0 < largest <= _MAX_ELEMENTS):
@@ -182,6 +209,17 @@ def _suits(platform: str, operands: Operands, format: Format) -> bool:
     _, rows_of_pass = _divide_rows(rows)
     of_pass = shapes._replace(x=shapes.x.update(shape=(matrices, rows_of_pass, inputs)))
     return _check_of(platform)(of_pass, format)
+
+
+def _suits_rounding(operands: Operands, format: Format) -> bool:
+    """Returns whether `multiply_after_kernel` takes these shapes, and passes its check."""
+    shapes = _find_shapes(operands)
+    fits = shapes.x.shape[1] <= _MAX_ROWS_IN_LOOP and 0 < shapes.x.size <= _MAX_ELEMENTS
+    return fits and _check_of("cuda", multiply_after_kernel)(shapes, format)
+
+
+def _find_shapes(operands: Operands) -> Operands:
+    return jax.tree.map(lambda array: jax.ShapeDtypeStruct(array.shape, array.dtype), operands)
 
 
 def _apply(product: Callable[..., jax.Array], *arrays: Any, tree: Any, format: Format) -> jax.Array:

@@ -1,7 +1,8 @@
 """The product of few rows with packed codes on an NVIDIA GPU, in two Pallas kernels.
 
 The first kernel smooths, rotates and rounds the rows. The second reads each packed byte once,
-unpacks it in a register, and multiplies on tensor cores, with exact sums in int32.
+unpacks it in a register, and multiplies on tensor cores, with exact sums in int32. The first is
+also of use alone, for more rows: XLA takes four kernels for its work.
 
 The layout of `PackedCodes` suits tensor cores as it is. A line of 64 bytes is 16 words, one for
 each of 16 outputs, and a word holds four successive inputs: that is one register of the left
@@ -39,16 +40,10 @@ _MAX_UNROLL = 8
 def multiply(operands: Operands, format: Format) -> jax.Array:
     """Returns the products ``[matrices, rows, out]``."""
     (matrices, rows, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
-    blocks, lines = operands.lines.shape[1:3]
+    blocks = operands.lines.shape[1]
+    codes, row_scales = _launch_rounding(operands.x, operands.smoothing, format.rotation, jnp.int32)
 
-    # The first kernel has a program for each row.
-    round_row = functools.partial(_round_row, rows, inputs, format.rotation)
-    rounded = _flat(matrices * lines * rows, jnp.int32), _flat(matrices * rows, jnp.float32)
-    round_rows = warps.launch(round_row, matrices * rows, rounded, [_flat(THREADS, jnp.int32)])
-    smoothing = [] if operands.smoothing is None else [operands.smoothing.ravel()]
-    codes, row_scales = round_rows(operands.x.ravel(), *smoothing)
-
-    # The second has one for each block of outputs, which it computes for all rows.
+    # The second kernel has a program for each block of outputs, which it computes for all rows.
     sizes = rows, inputs, outputs
     has_picks = operands.picks is not None
     multiply_block = functools.partial(_multiply_block, sizes, format.bits, has_picks)
@@ -63,8 +58,28 @@ def multiply(operands: Operands, format: Format) -> jax.Array:
     return y.reshape(matrices, rows, outputs)
 
 
+def round_rows(
+    x: jax.Array, smoothing: jax.Array | None, rotation: int
+) -> tuple[jax.Array, jax.Array]:
+    """A `Rounding` of ``[matrices, rows, in]`` to int8, whose scale is NaN for a non-finite row."""
+    codes, scales = _launch_rounding(x, smoothing, rotation, jnp.int8)
+    return codes.reshape(x.shape), scales.reshape(*x.shape[:-1], 1)
+
+
+def _launch_rounding(x: jax.Array, smoothing: jax.Array | None, rotation: int, dtype: Any) -> Any:
+    """Runs the first kernel, with a program for each row; returns flat codes and scales."""
+    matrices, rows, inputs = x.shape
+    round_row = functools.partial(_round_row, rows, inputs, rotation)
+    results = _flat(x.size // np.dtype(dtype).itemsize, dtype), _flat(matrices * rows, jnp.float32)
+    launch = warps.launch(round_row, matrices * rows, results, [_flat(THREADS, jnp.int32)])
+    return launch(x.ravel(), *([] if smoothing is None else [smoothing.ravel()]))
+
+
 def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs: Any) -> None:
-    """Writes one row's scale, and its codes as words ``[matrices, lines, rows]``."""
+    """Writes one row's scale and codes.
+
+    Codes are bytes ``[matrices, rows, in]`` for XLA, or words ``[matrices, lines, rows]``.
+    """
     x, *smoothing, codes, scales, shared = refs
     matrix, row = _divide(program, rows)
     thread, lines = warps.thread_index(), inputs // _WORD
@@ -99,9 +114,13 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
 
     def write_codes(turn: jax.Array, _: None) -> None:
         line, values = read(turn)
+        rounded = [jnp.round(value * inverse).astype(jnp.int32) for value in values]
+        if codes.dtype == jnp.int8:
+            for i, code in enumerate(rounded):
+                warps.store(codes, program * inputs + _WORD * line + i, code.astype(jnp.int8))
+            return
         word = zeros
-        for i, value in enumerate(values):
-            code = jnp.round(value * inverse).astype(jnp.int32)
+        for i, code in enumerate(rounded):
             word |= (code & 0xFF) << 8 * i
         warps.store(codes, (matrix * lines + line) * rows + row, word)
 

@@ -40,7 +40,7 @@ def test_quantized_steps_cost_about_what_the_float_step_does():
         return (step["launches"] - in_float["launches"]) / (3 * FRAMES)
 
     assert count_further_launches(by_policy) < 1.5
-    # A frame's inputs are smoothed, rotated, measured and rounded. A second loop would exceed this.
-    assert count_further_launches(traced) < 5.5
+    # One kernel smooths, rotates, measures and rounds a frame's inputs. A second would exceed this.
+    assert count_further_launches(traced) < 2.5
     assert by_policy["roofline_ms"] < 1.1 * in_float["roofline_ms"]
     assert traced["roofline_ms"] < 1.15 * in_float["roofline_ms"]

@@ -13,6 +13,7 @@ import pytest
 
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import deployed
+from gossamer.core.quantization import quantize as quantize_model
 from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW
 from gossamer.core.quantization.native import few_rows
@@ -96,6 +97,65 @@ def test_a_gpu_divides_more_rows_among_calls_of_the_kernel(params, number, expec
     monkeypatch.setattr(few_rows, "_check_of", lambda platform: lambda *_: True)
     has_kernel(deployed(product), params, rows(number), platform="cuda")
     assert seen == expected
+
+
+def recur(params, x):
+    return jax.lax.scan(lambda h, _: (jnp.tanh(h @ params["w"]), None), x, length=3)[0]
+
+
+@pytest.fixture(scope="module")
+def training_loop():
+    """The gradient of a quantized recurrence, and its arguments, with 128 rows."""
+    draw = np.random.default_rng(0).normal
+    params, x = {"w": draw(0, 0.1, (64, 64)).astype("f")}, draw(size=(128, 64)).astype("f")
+    model = quantize_model(recur)
+    return jax.value_and_grad(lambda params, x: model(params, x).sum()), params, x
+
+
+def on_two_devices(function):
+    mesh = jax.sharding.Mesh(jax.devices()[:2], "rows")
+
+    def of_device(params, x):
+        return jax.lax.psum(function(jax.lax.pcast(params, "rows", to="varying"), x), "rows")
+
+    return jax.shard_map(of_device, mesh=mesh, in_specs=(jax.P(), jax.P("rows")), out_specs=jax.P())
+
+
+@pytest.mark.slow
+def test_a_training_loop_gets_the_rounding_kernel_unless_xla_shards_it(training_loop, monkeypatch):
+    function, params, x = training_loop
+    assert has_kernel(function, params, x, platform="cuda")
+    assert has_kernel(on_two_devices(function), params, x, platform="cuda")
+    sharding = jax.NamedSharding(jax.sharding.Mesh(jax.devices()[:2], "rows"), jax.P("rows"))
+    assert not has_kernel(function, params, jax.device_put(x, sharding), platform="cuda")
+    monkeypatch.setenv("GOSSAMER_PALLAS", "0")
+    assert not has_kernel(on_two_devices(function), params, x, platform="cuda")
+
+
+@pytest.mark.slow
+def test_an_older_gpu_gets_no_rounding_kernel(training_loop, pretend_device):
+    function, *arguments = training_loop
+    pretend_device(types.SimpleNamespace(compute_capability="8.9"))
+    assert not has_kernel(on_two_devices(function), *arguments, platform="cuda")
+
+
+@pytest.mark.slow
+def test_the_branch_of_a_gpu_keeps_a_training_loops_results(training_loop, monkeypatch):
+    function, *arguments = training_loop
+    expected = jax.jit(function)(*arguments)
+    choose = jax.lax.platform_dependent
+
+    def as_gpu(*arguments, **branches):
+        return branches["cuda"]() if "cuda" in branches else choose(*arguments, **branches)
+
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_gpu)
+    monkeypatch.setattr(calls, "register", lambda: False)
+    with jax.default_matmul_precision("float32"):  # keeps these traces apart from the cached ones
+        traced = jax.jit(on_two_devices(function)).trace(*arguments)
+        assert "few_rows_product" in str(traced.jaxpr)
+        actual = traced.lower().compile()(*arguments)
+    # An input near a tie may get the next code, which moves its row's outputs by a thousandth.
+    chex.assert_trees_all_close(actual, expected, rtol=1e-3, atol=1e-2)
 
 
 def in_passes(operands, format):

@@ -6,7 +6,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.native import gpu_product
+from gossamer.core.quantization.native import few_rows, gpu_product
 
 from . import few_rows_cases as cases
 
@@ -37,3 +37,14 @@ def test_sums_are_exact_and_rows_independent(multiply, sizes):
         lines, steps = operands.lines[::-1], operands.steps[::-1]
         operands = operands._replace(lines=lines, steps=steps, picks=np.int32([1, 0]))
     np.testing.assert_array_equal(multiply(operands, format), expected)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("multiply")
+@pytest.mark.parametrize("sizes", [(2, 3, 640, 17, 4, 128), (1, 35, 32, 8, 8, 1)])
+def test_the_rounding_kernel_alone_gives_the_same_sums(sizes):
+    operands, format, expected = cases.draw(*sizes)
+    operands.x[0, 0], expected[0, 0] = 0, 0
+    operands.x[0, 1, -1], expected[0, 1] = np.inf, np.nan
+    actual = jax.jit(few_rows.multiply_after_kernel, static_argnums=1)(operands, format)
+    np.testing.assert_array_equal(actual, expected)
