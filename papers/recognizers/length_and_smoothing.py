@@ -11,7 +11,7 @@ from .. import figures
 from ..claims import Claim, Row
 from ..trials import Trials
 from . import regularizer_claims, regularizer_study, split_figures
-from .regularized_training import NBEST
+from .regularized_training import NBEST, add_noise
 from .regularizer_claims import Published, claim_fewer_errors, wer
 
 SHORT, FULL = regularizer_study.SHORT, regularizer_study.FULL
@@ -64,7 +64,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             results,
             "c",
             "The gains of the two methods can add up.",
-            None,
+            add_noise,
             "both",
             PUBLISHED["both"],
             than=min("length", "nbest", key=lambda name: wer(results, name)),

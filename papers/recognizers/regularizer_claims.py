@@ -69,7 +69,7 @@ def claim_fewer_errors(
     results: Results,
     letter: str,
     text: str,
-    function: Callable[..., Any] | None,
+    function: Callable[..., Any],
     name: str,
     published: Published,
     than: str = "baseline",

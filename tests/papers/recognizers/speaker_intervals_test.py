@@ -63,3 +63,13 @@ def test_without_shared_speakers_it_is_students_interval():
 def test_one_split_bounds_nothing_and_equal_models_differ_by_nothing():
     assert over_splits([[1, 2]], [[50, 50]])[:3] == (3, -np.inf, np.inf)
     assert over_splits(np.zeros((2, 2)), np.zeros((2, 2)))[:3] == (0, 0, 0)
+
+
+def test_similar_comparisons_of_a_pilot_pool_their_scatter():
+    quiet, words = simulate(np.random.default_rng(0), 8, (1, 3, 4), halves=False)
+
+    def power(amounts):
+        return predict_power(amounts, words, effect=TRUTH, num_splits=12, num_speakers=SPEAKERS)
+
+    # The mean of the variances 1 and 49 is that of five times the noise.
+    assert power([quiet, 7 * quiet]) == pytest.approx(power(5 * quiet))
