@@ -22,10 +22,10 @@ import jax
 import numpy as np
 
 from ..core.guards import extras
+from ..core.training import row_reader
 from ..core.training.host_shares import Share
 from ..core.training.loader import Load, Loader
 from ..core.training.numbered_batches import LearnerRows
-from ..core.training.row_reader import RowReader
 from . import augmentation, cropping, records
 from .config import Changes
 from .data import ImageData, Images
@@ -149,14 +149,14 @@ def _prepare(
             f"{num_learners}."
         )
 
-    plan, read_rows = _Plan(len(data.train), batch_size, seed), RowReader(concurrent)
-    open_image = records.for_cropping(data.train.read, size)
+    plan, source = _Plan(len(data.train), batch_size, seed), data.train.read
+    read_rows = row_reader.RowReader(concurrent)
 
-    def read_image(index: int, draw: _Draw) -> np.ndarray:
-        """Reads and augments a training image: a shift or a crop to `size`, and perhaps a flip."""
-        image = (
-            augmentation.shrink(data.train.read(index), size) if whole_images else open_image(index)
-        )
+    def augment(index: int, fetched: bytes | np.ndarray, draw: _Draw) -> np.ndarray:
+        """Decodes a training image, shifts or crops it to `size`, and perhaps flips it."""
+        image = records.open_fetched(source, index, fetched, None if whole_images else size)
+        if whole_images:
+            image = augmentation.shrink(np.asarray(image), size)
         height, width = cropping.sides(image)
         if max(height, width) <= size:
             pixels = augmentation.shift(np.asarray(image), size, draw.offset)
@@ -165,7 +165,7 @@ def _prepare(
             try:
                 pixels = cropping.crop(image, box, size)
             except ValueError:
-                data.train.read(index)  # Its error names the damaged set, and the remedy.
+                source(index)  # Its error names the damaged set, and the remedy.
                 raise
         return augmentation.flip(pixels) if draw.flips else pixels
 
@@ -179,11 +179,12 @@ def _prepare(
         def read(rows: np.ndarray) -> Batch:
             # Filled in place: memory that a list of images has freed is slow to get again.
             images = np.empty((len(rows), size, size, data.num_channels), np.uint8)
-
-            def fill(place: int) -> None:
-                np.copyto(images[place], read_image(chosen[rows[place]], draws[rows[place]]))
-
-            read_rows(fill, range(len(rows)))
+            # A few files at a time, since those of a whole batch may fill gigabytes.
+            for start in range(0, len(rows), row_reader.NUM_THREADS):
+                part = rows[start : start + row_reader.NUM_THREADS]
+                files = read_rows(functools.partial(records.fetch, source), chosen[part].tolist())
+                for place, (row, file) in enumerate(zip(part, files, strict=True), start):
+                    np.copyto(images[place], augment(chosen[row], file, draws[row]))
             return _finish(data, images, data.train.labels[chosen[rows]])
 
         rows = share.select_rows(batch_size)

@@ -60,9 +60,22 @@ def get_pixel_bits(read: Callable[[int], np.ndarray]) -> int:
     return read.pixel_bits if isinstance(read, _Reader) else STORED_BITS
 
 
-def for_cropping(read: Callable[[int], np.ndarray], size: int) -> Callable[[int], Picture]:
-    """Returns a reader that may leave images larger than `size` to Pillow, or not decode them."""
-    return functools.partial(read.open, crop_size=size) if isinstance(read, _Reader) else read
+def fetch(read: Callable[[int], np.ndarray], index: int) -> bytes | np.ndarray:
+    """Gets an image from its storage, and leaves a record's decoding to `open_fetched`."""
+    return read.fetch(index) if isinstance(read, _Reader) else read(index)
+
+
+def open_fetched(
+    read: Callable[[int], np.ndarray],
+    index: int,
+    fetched: bytes | np.ndarray,
+    crop_size: int | None,
+) -> Picture:
+    """Returns the pixels of a fetched image; for a crop, any form that `cropping` accepts."""
+    if isinstance(fetched, np.ndarray):
+        return fetched
+    assert isinstance(read, _Reader)
+    return read.decode(index, fetched, crop_size)
 
 
 def open_folder(
@@ -85,7 +98,8 @@ def open_with_rows(
     path = pathlib.Path(path).resolve()
     rows = list_images(path, rules, held_out)
     name = f"{path.name}-{_digest(rows, on_error, rules)}"
-    stored = record_folder.store(name, functools.partial(generate, rows, on_error, rules), data_dir)
+    write = functools.partial(generate, rows, on_error, rules)
+    stored = record_folder.store(name, write, data_dir, compress=False)  # as most files are already
     skipped = stored.skipped
     if skipped:
         reasons = "".join(f"\n  {message}" for message in skipped[:3])
@@ -178,20 +192,23 @@ class _Reader(NamedTuple):
 
     def __call__(self, index: int) -> np.ndarray:
         """The decoded image of a record, uint8 ``[height, width, num_channels]``."""
-        image = self.open(index)
-        assert not isinstance(image, Jpeg)
-        return image if isinstance(image, np.ndarray) else images.to_pixels(image, 3)
+        image = open_fetched(self, index, self.fetch(index), crop_size=None)
+        assert isinstance(image, np.ndarray)
+        return image
 
-    def open(self, index: int, crop_size: int | None = None) -> Picture:
-        """Returns an image; one in color that is too large to be kept stays Pillow's.
+    def fetch(self, index: int) -> bytes | np.ndarray:
+        """Returns an image's file, or its pixels if they are kept."""
+        record = self._find_record(index)
+        return self.kept[record] if record in self.kept else self.source[record]["image"]
 
-        If it is also larger than `crop_size`, an ordinary JPEG stays encoded.
+    def decode(self, index: int, content: bytes, crop_size: int | None) -> Picture:
+        """Returns the pixels of an image's file.
+
+        With `crop_size`, an image in color that is too large to be kept stays Pillow's, which
+        spares copying all its pixels. An ordinary JPEG that will be cropped even stays encoded.
         """
-        index = int(index if self.chosen is None else self.chosen[index])
-        if index in self.kept:
-            return self.kept[index]
-        content = self.source[index]["image"]
-        if crop_size is not None and self.num_channels == 3:
+        is_color_crop = crop_size is not None and self.num_channels == 3
+        if crop_size is not None and is_color_crop:
             jpeg = Jpeg.open(content)
             if jpeg and max(jpeg.size) > crop_size and not self._is_kept(jpeg.size):
                 return jpeg
@@ -199,10 +216,16 @@ class _Reader(NamedTuple):
             picture = self.source.decode_content(content, self.rules)
         else:
             picture = images.decode(content, self.rules, pixel_bits=self.pixel_bits)
-        if self._is_kept(picture.size):
-            self.kept[index] = images.to_pixels(picture, self.num_channels)
-            return self.kept[index]
-        return picture if self.num_channels == 3 else images.to_pixels(picture, self.num_channels)
+        is_kept = self._is_kept(picture.size)
+        if is_color_crop and not is_kept:
+            return picture
+        pixels = images.to_pixels(picture, self.num_channels)
+        if is_kept:
+            self.kept[self._find_record(index)] = pixels
+        return pixels
+
+    def _find_record(self, index: int) -> int:
+        return int(index if self.chosen is None else self.chosen[index])
 
     def _is_kept(self, size: tuple[int, int]) -> bool:
         """Tells whether a whole split of images of this size would fit into `KEPT_BYTES`."""

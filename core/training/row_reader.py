@@ -1,25 +1,22 @@
 """Reads the rows of a batch: one after another, or all at once if their storage is slow.
 
 Remote storage answers after milliseconds, so many requests must be under way. But a thread costs
-more than a row from memory or a local disk, so such rows stay in the calling thread.
+more than a row from memory or a local disk, so such rows stay in the calling thread. On a busy
+host, long computations seem to wait too; so callers leave them out of the function that reads.
 """
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-from ..guards import extras
-
-with extras.needed("datasets"):
-    import grain
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
 
 Row = TypeVar("Row")
 Result = TypeVar("Result")
 
-_THREADS = 16  # for each batch; grain's default for a whole dataset
+NUM_THREADS = 32  # twice grain's default, since each batch waits for its slowest row
 _SLOW_SECONDS = 1e-3  # of waiting for a row; a local SSD answers in a tenth of it
 _SLOW_SHARE = 0.5  # of a row's CPU time, below which waiting is the scheduler's noise
-_SLOW_ROWS = 3  # in succession; single rows also wait for Python's lock
+_SLOW_ROWS = 5  # in succession; single rows also wait for Python's lock, or for a core
 _CONCURRENT_BATCHES = 50  # until storage is timed again, since caches fill
 
 
@@ -33,6 +30,12 @@ class RowReader:
     def __init__(self, concurrent: bool = True):
         self._may_use_threads = concurrent
         self._concurrent_batches = 0  # that are left; a race only shifts the next timing
+        # It starts its threads at their first use, and keeps them. grain's iterators would start
+        # new ones for each batch, which takes longer than slow storage on a busy host.
+        self._pool = ThreadPoolExecutor(NUM_THREADS, thread_name_prefix="gossamer-rows")
+
+    def __reduce__(self) -> Any:
+        return RowReader, (self._may_use_threads,)
 
     def __call__(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
         """Returns ``[read(row) for row in rows]``; `read` must not depend on the order of calls."""
@@ -41,7 +44,7 @@ class RowReader:
         results = self._read_while_fast(read, rows) if self._concurrent_batches <= 0 else []
         if len(results) < len(rows):
             self._concurrent_batches -= 1
-            results += _read_concurrently(read, rows[len(results) :])
+            results += self._pool.map(read, rows[len(results) :])
         return results
 
     def _read_while_fast(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
@@ -62,13 +65,3 @@ class RowReader:
                 self._concurrent_batches = _CONCURRENT_BATCHES
                 break
         return results
-
-
-def _read_concurrently(read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
-    results = grain.MapDataset.range(len(rows)).map(lambda index: read(rows[index]))
-    options = grain.ReadOptions(min(_THREADS, len(rows)), prefetch_buffer_size=len(rows))
-    stream = iter(results.to_iter_dataset(options, allow_nones=True))
-    try:
-        return list(stream)
-    finally:
-        stream.close()

@@ -25,7 +25,7 @@ class Storage:
 
 @pytest.mark.parametrize(
     ("waits", "works", "concurrent", "in_caller"),
-    [(0, 1e-5, True, 16), (2e-3, 0.05, True, 16), (5e-3, 2e-3, True, 3), (5e-3, 0, False, 16)],
+    [(0, 1e-5, True, 16), (2e-3, 0.05, True, 16), (5e-3, 2e-3, True, 5), (5e-3, 0, False, 16)],
 )
 def test_only_rows_that_wait_go_to_threads(monkeypatch, waits, works, concurrent, in_caller):
     storage, read_rows = Storage(monkeypatch, waits, works), row_reader.RowReader(concurrent)
