@@ -15,6 +15,8 @@ from numpy.lib.stride_tricks import sliding_window_view
 from PIL import Image, ImageOps
 from scipy import ndimage
 
+from ..core.kernels import blas
+
 _SIZE = 64  # pixels of a side
 _PATCH = 10  # pixels of a side, which makes 36 patches
 _NOISE_BLUR, _SHADING_BLUR = 0.8, 2.5  # Gaussian widths in pixels; details lie between them
@@ -45,6 +47,7 @@ def extract(image: Image.Image) -> Details:
     return Details(whole / (np.linalg.norm(whole) or 1), middle / (contrast + _MIN_CONTRAST))
 
 
+@blas.single_threaded()
 def are_shared(first: Details, second: Details) -> bool:
     """Tells whether two images show the same details, even if mirrored or turned on their side."""
     # Most copies are aligned, and need no search.

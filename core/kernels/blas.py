@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+_LOADERS_OF_SCIPY = "scipy.linalg", "scipy.special"  # either loads the BLAS that JAX also uses
 _LOCK = threading.Lock()  # makes reading the number of threads and lowering it one step
 
 
@@ -21,7 +22,7 @@ def single_threaded() -> Iterator[None]:
 
     A generator must not yield within it, since the user's code would run there.
     """
-    libraries = _find_libraries("scipy.linalg" in sys.modules)
+    libraries = _find_libraries(any(name in sys.modules for name in _LOADERS_OF_SCIPY))
     with contextlib.ExitStack() as stack:
         with _LOCK:
             # The number belongs to the process. A call that begins during that of another thread

@@ -33,6 +33,7 @@ import safetensors.numpy
 
 from ...core.attribution.blocks import fingerprint
 from ...core.files import cache_entries, cache_kinds, locks, whole_file
+from ...core.kernels import blas
 from ..hub.bert import PretrainedClassifier
 from . import _sketches
 from ._sketches import Labels
@@ -150,6 +151,7 @@ def open_index(
     return index._replace(norms=norms, log_odds=log_odds)
 
 
+@blas.single_threaded()  # a small product for each text, between calls of XLA
 def sketch(
     model: PretrainedClassifier,
     projections: _sketches.LayerPairs,

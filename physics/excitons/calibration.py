@@ -21,6 +21,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from ...core.guards import user_warnings
+from ...core.kernels import blas
 from ..tracing import require_concrete
 from ._photocurrent import maps, search
 from ._photocurrent.maps import Map
@@ -53,6 +54,7 @@ class PhotocurrentFit(NamedTuple):
     misfit: float  # scatter about the fit over that from point to point; 1 if only noise is left
 
 
+@blas.single_threaded()
 def fit_photocurrent(
     material: Material,
     photon_energy: ArrayLike,

@@ -15,6 +15,7 @@ import numpy as np
 from scipy.optimize import least_squares
 
 from ...core.guards import user_warnings
+from ...core.kernels import blas
 from ..tracing import require_concrete
 from .materials import LEAST_ENERGY, Material, check_energy
 from .solver import LETTERS, Basis, solve_exciton
@@ -61,6 +62,7 @@ class Fit(NamedTuple):
     evaluations: int  # solutions of the exciton
 
 
+@blas.single_threaded()
 def fit_material(
     start: Material,
     lines: Sequence[Line],

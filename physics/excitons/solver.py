@@ -28,6 +28,7 @@ from jax.typing import ArrayLike
 
 from ...core.guards import user_warnings
 from ...core.jax_tools.accelerators import precise
+from ...core.kernels import blas
 from ..tracing import is_traced
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances
@@ -145,6 +146,7 @@ class Spectrum:
         return self.states.index(name)
 
 
+@blas.single_threaded()
 def solve_exciton(
     material: Material,
     field: ArrayLike | Sequence[float] = 0.0,

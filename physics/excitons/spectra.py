@@ -47,6 +47,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.typing import ArrayLike
 
+from ...core.kernels import blas
 from ..units import HBAR, hbar_squared_over_mass
 from .materials import Material
 from .solver import Spectrum
@@ -86,6 +87,7 @@ DEEP = 3.0  # depths of the barrier below the gap, from which no exciton tunnels
 DARK = (1.0, 1.6, 2.5)  # multiples of `Spectrum.dark_below` at which the background is read
 
 
+@blas.single_threaded()
 def absorption(
     spectrum: Spectrum,
     photon_energy: ArrayLike,
@@ -206,6 +208,7 @@ def check_positive(name: str, value: ArrayLike) -> None:
         raise ValueError(f"`{name}` must be positive, got {value}.")
 
 
+@blas.single_threaded()
 def photocurrent(
     spectrum: Spectrum,
     photon_energy: ArrayLike,

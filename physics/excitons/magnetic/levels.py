@@ -29,6 +29,7 @@ from jax.core import Tracer
 from jax.typing import ArrayLike
 
 from ....core.guards import user_warnings
+from ....core.kernels import blas
 from ...units import BOHR_MAGNETON, hbar_squared_over_mass, scales
 from .. import hamiltonian, laguerre, resonances
 from ..hamiltonian import Basis
@@ -54,6 +55,7 @@ class Level(NamedTuple):
         return (self.sigma_plus + self.sigma_minus) / 2
 
 
+@blas.single_threaded()
 def solve_magnetoexciton(
     material: Material,
     magnetic_field: ArrayLike | Sequence[float],

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from ....core.files import page, whole_file
+from ....core.kernels import blas
 from ...tracing import require_concrete
 from ..fitting import FREE, Fit, Line, choose_free, fit_material
 from ..materials import Material
@@ -51,6 +52,7 @@ def run_study(
     return Study(fit, start, [*lines], [], (*notes, *_screening_notes(fit, lines)))
 
 
+@blas.single_threaded()
 def study_spectra(
     start: Material,
     spectra: Sequence[Spectrum],

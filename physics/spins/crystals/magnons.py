@@ -21,6 +21,7 @@ import itertools
 import numpy as np
 
 from ....core.guards import user_warnings
+from ....core.kernels import blas
 from ...tracing import require_concrete
 from ..model.applicability import is_spin_half, log_spin_half
 from ._derivatives import Expectation, differentiable, drop_zero_bonds
@@ -76,6 +77,7 @@ class Bands:
     labels: dict[int, str]
 
 
+@blas.single_threaded()
 def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
     """Magnon bands of a crystal, by linear spin-wave theory around its classical ground state.
 

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from ....core.guards import user_warnings
+from ....core.kernels import blas
 from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..model.applicability import EASY_PLANE
@@ -56,6 +57,7 @@ def list_cells(size: Sequence[int]) -> np.ndarray:
     return np.array(list(itertools.product(*map(range, size))))
 
 
+@blas.single_threaded()
 def find_order(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) -> Order:
     """Finds the magnetic order of a crystal: its modes of lowest energy in a periodic block.
 
@@ -190,6 +192,7 @@ def reduce_cell(crystal: Crystal) -> tuple[Crystal, np.ndarray]:
     return reduced, np.array([length(row) for row in rows])
 
 
+@blas.single_threaded()
 def mean_field(crystal: Crystal) -> Any:
     """Computes the ordering temperature of a crystal in the mean-field approximation, K.
 

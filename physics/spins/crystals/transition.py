@@ -32,6 +32,7 @@ import numpy as np
 
 from ....core.files import locks
 from ....core.guards import user_warnings
+from ....core.kernels import blas
 from ...tracing import require_concrete
 from ...units import BOLTZMANN
 from ..observables.curie import INDEPENDENT
@@ -142,6 +143,7 @@ class Scan:
     sublattice_errors: np.ndarray | None = None
 
 
+@blas.single_threaded()
 def transition_temperature(
     crystal: Crystal,
     *,
@@ -194,6 +196,7 @@ def transition_temperature(
 
 
 @locks.holding("folder")
+@blas.single_threaded()
 def scan_transition(
     crystal: Crystal,
     *,

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from ....core.kernels import blas
 from ..lexicon import SILENCE
 from .group_sums import sum_groups
 
@@ -134,6 +135,7 @@ def monophones(phones: Iterable[str], *, states: int = 3, silence_states: int = 
     return Tying(ordered, trees)
 
 
+@blas.single_threaded()
 def grow(
     base: Tying,
     statistics: Mapping[Context, Moments],
