@@ -2,6 +2,7 @@
 
     pip install torch
     taskset -c 1 python benchmarks/speech/fusion_speed.py first.flac second.flac
+    taskset -c 1 python benchmarks/speech/fusion_speed.py --short --rounds 5  # about a minute
 
 The sizes are our guess at those of arXiv:2206.07882. All libraries run the same features and the
 same beam search on one thread, interleaved recording by recording.
@@ -87,6 +88,9 @@ def main() -> None:
         default=[Search.prune, math.inf],
         help="pruning thresholds of the search, in nats; inf keeps the beam full",
     )
+    parser.add_argument(
+        "--short", action="store_true", help="only ONNX Runtime's int8, at the first threshold"
+    )
     parser.add_argument("--cpu-time", action="store_true", help="for a machine that is not idle")
     options = parser.parse_args()
     if options.rounds < 1:
@@ -95,10 +99,11 @@ def main() -> None:
 
     guide = load_guide()
     waveforms = [audio.read(path, guide.sample_rate) for path in options.recordings]
-    searches = [Search(BEAM, prune=prune) for prune in options.prune]
+    thresholds = options.prune[:1] if options.short else options.prune
+    searches = [Search(BEAM, prune=prune) for prune in thresholds]
     steerings = {search: [record(guide, x, search) for x in waveforms] for search in searches}
     models = draw_models(len(guide.vocabulary))
-    libraries = build_libraries(models)
+    libraries = build_libraries(models, short=options.short)
     warm_up = record(guide, waveforms[0][: guide.sample_rate], searches[0])
     clock = time.process_time if options.cpu_time else time.perf_counter
     for networks in libraries.values():
@@ -162,13 +167,14 @@ def draw_models(num_labels: int) -> dict[str, Model]:
     return {name: fusion_networks.draw_model(module) for name, module in modules.items()}
 
 
-def build_libraries(models: dict[str, Model]) -> dict[str, Networks]:
-    """Builds the networks in each library and precision."""
+def build_libraries(models: dict[str, Model], *, short: bool = False) -> dict[str, Networks]:
+    """Builds the networks in each library and precision, or if `short` in the two fastest."""
     ours = fusion_networks.in_gossamer(models)
-    libraries, precisions = {OURS: ours}, {"int8": True, "float32": False}
+    libraries = {OURS: ours}
+    precisions = {"int8": True} if short else {"int8": True, "float32": False}
     for name, int8 in precisions.items():
         libraries[f"ONNX Runtime {name}"] = fusion_networks.in_onnx_runtime(models, int8=int8)
-    if peers.find("torch"):
+    if not short and peers.find("torch"):
         for name, int8 in precisions.items():
             libraries[f"PyTorch {name}"] = fusion_networks.in_pytorch(models, ours, int8=int8)
     return libraries
@@ -242,7 +248,8 @@ def print_timings(timings: dict[str, list[list[Timing]]], duration: float) -> No
         return np.array([statistics.median(x.seconds[part] for x in y) for y in timings[name]])
 
     parts = [*MULTIPLIED, "total"]
-    exact = timings["ONNX Runtime float32"][0][0].last_outputs
+    # Without float32, the error is that against int8, which is close to it.
+    exact = timings.get("ONNX Runtime float32", timings["ONNX Runtime int8"])[0][0].last_outputs
     print(f"{'':21}" + "".join(f"{x:>10}" for x in [*parts, "error"]) + "  / ours (by recording)")
     for name in timings:
         row = "".join(f"{medians(name, part).sum() / duration:10.3f}" for part in parts)
