@@ -176,17 +176,17 @@ class Recurrence:
         assert library is not None
         (frames, rows, _), size = projected.shape, self._size
         projected = np.ascontiguousarray(projected, np.float32)
-        # The kernel updates these two copies in place.
-        hidden = np.array(hidden, np.float32, order="C")
-        cell = np.array(cell, np.float32, order="C")
         _check_shape("projected", projected.shape, (frames, rows, 4 * size))
         _check_shape("hidden", hidden.shape, (rows, size))
         _check_shape("cell", cell.shape, (rows, size))
-        outputs = np.empty((frames, rows, size), np.float32)
-        library.lstm(
-            *self._weight, _at(projected), frames, rows, size, _at(hidden), _at(cell), _at(outputs)
-        )
-        return outputs, hidden, cell
+        # One array holds the two states, which the kernel updates in place, and the outputs,
+        # since asking for an address takes as long as a small product.
+        results = np.empty((2 + frames, rows, size), np.float32)
+        results[0], results[1] = hidden, cell
+        first, stride = results.ctypes.data, results.strides[0]
+        places = [ctypes.c_void_p(first + index * stride) for index in range(3)]
+        library.lstm(*self._weight, _at(projected), frames, rows, size, *places)
+        return results[2:], results[0], results[1]
 
 
 class Projection:

@@ -182,10 +182,11 @@ class Layers:
         directions, size = len(bias), bias.shape[1] // 4
         if state is None:
             state = State(*np.zeros((2, directions, size), np.float32))
-        x, site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
-        sites = [] if site is None else [site.of_row(direction) for direction in range(directions)]
-        order = step_order.find(lengths or [len(x.whole if isinstance(x, Codes) else x)])
-        outputs, states = [], []
+        x, hidden_site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
+        sites = [] if hidden_site is None else list(map(hidden_site.of_row, range(directions)))
+        num_frames = len(x.whole if isinstance(x, Codes) else x)
+        order = step_order.find(lengths or [num_frames])
+        outputs, states = np.empty((num_frames, directions, size), np.float32), []
         for direction, frames in enumerate(order.directions[:directions]):
             z = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
             z += bias[direction]
@@ -193,15 +194,15 @@ class Layers:
             site = sites[direction] if sites else None
             before = State(*(part[direction : direction + 1] for part in state))
             hidden_by_step, after = _recur(recurrent, z, site, before, order.stretches)
-            hidden = np.empty_like(hidden_by_step)
-            hidden[frames] = hidden_by_step
-            outputs.append(hidden)
+            outputs[frames, direction] = hidden_by_step
             states.append(after)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
+        shape = num_frames, directions * size
         if not (rounds and sites and self._hands_on_codes):
-            return np.hstack(outputs), last
-        codes = [quantizer.codes(hidden) for quantizer, hidden in zip(sites, outputs, strict=True)]
-        return Codes(np.hstack(codes), np.array([quantizer.scale for quantizer in sites])), last
+            return outputs.reshape(shape), last
+        assert hidden_site is not None
+        scales = np.array([quantizer.scale for quantizer in sites])
+        return Codes(hidden_site.codes(outputs).reshape(shape), scales), last
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
@@ -291,7 +292,9 @@ def _recur(
             z[frames].reshape(-1, num_sequences, z.shape[1]), site, state
         )
         outputs.append(hidden.reshape(-1, hidden.shape[2]))
-    return np.concatenate(outputs), State(*(part[:1] for part in state))
+    return outputs[0] if len(outputs) == 1 else np.concatenate(outputs), State(
+        *(part[:1] for part in state)
+    )
 
 
 def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
@@ -312,5 +315,6 @@ def _join_pairs(frames: np.ndarray, lengths: Sequence[int] | None) -> np.ndarray
 
 def log_softmax(x: np.ndarray) -> np.ndarray:
     """Log-softmax along the last axis."""
-    x = x - x.max(axis=-1, keepdims=True)
-    return x - np.log(np.exp(x).sum(axis=-1, keepdims=True))
+    # The methods `max` and `sum` pass through Python, which a step of a search notices.
+    x = x - np.maximum.reduce(x, axis=-1, keepdims=True)
+    return x - np.log(np.add.reduce(np.exp(x), axis=-1, keepdims=True))

@@ -34,7 +34,10 @@ class Site(NamedTuple):
     def codes(self, x: np.ndarray) -> np.ndarray:
         """Integer codes of float values ``[..., size]``."""
         # On the few rows of a search step, `np.clip` spends most of its time in Python.
-        return np.minimum(np.maximum(np.rint(x * (1 / self.scale)), self.low), self.high)
+        codes = x * (1 / self.scale)
+        np.rint(codes, out=codes)
+        np.maximum(codes, self.low, out=codes)
+        return np.minimum(codes, self.high, out=codes)
 
     def __call__(self, x: np.ndarray) -> np.ndarray:
         """Fake-quantizes float values ``[..., size]``."""
@@ -97,6 +100,8 @@ class Weight:
             return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
         # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
         first, *others = self._prepare_projections(x.scale)
+        if not others:
+            return first(x.whole, native.CODE_INPUTS)
         width = x.whole.shape[1] // len(x.scale)
         total = first(x.whole[:, :width], native.CODE_INPUTS)
         for part, project in enumerate(others, start=1):
