@@ -5,7 +5,6 @@ References:
 """
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
 import numpy as np
 
@@ -23,15 +22,6 @@ from .batch_plan import Bucket, Item, PlannedBatch
 
 Batch = dict[str, np.ndarray]
 Encode = Callable[[np.ndarray], np.ndarray]  # [samples] -> [frames, size]
-
-
-class _Row(NamedTuple):
-    """What a batch still needs of a row that has been read."""
-
-    names: list[str]  # of its utterances
-    texts: list[str]
-    num_samples: int
-    sound: np.ndarray | None  # [samples], only for a frozen encoder
 
 
 def read_batch(
@@ -69,7 +59,7 @@ def read_batch(
         targets: see `loader.batches`.
         encode: see `loader.batches`.
         num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
-        read_rows: reads the rows; by default one after another.
+        read_rows: loads the recordings; by default one after another.
 
     Returns:
         A batch as described in `loader`.
@@ -80,36 +70,28 @@ def read_batch(
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
-    # Rows go straight into one block. If they were all held first, or in two arrays, the allocator
-    # would return their pages to the system after each batch, which costs a fifth of the time.
-    waveforms, paddings = np.empty((2, num_rows, samples if encode is None else 0), np.float32)
-
-    def read_row(place: int) -> _Row:
-        item = planned.items[place]
-        pieces = [utterances[usable[index]] for index in item.indices]
-        sound = _join(item, pieces, sample_rate)[:samples]  # resampling may round up by a sample
-        if encode is None:
-            waveforms[place, : len(sound)], waveforms[place, len(sound) :] = sound, 0
-            paddings[place, : len(sound)], paddings[place, len(sound) :] = 0, 1
-        names, texts = [piece.name for piece in pieces], [piece.text for piece in pieces]
-        return _Row(names, texts, len(sound), None if encode is None else sound)
-
-    rows = (read_rows or RowReader(concurrent=False))(read_row, range(num_rows))
-    batch: Batch = {}
-    if utterances.moments is not None:
-        batch["moments"] = np.stack([utterances.moments[row.names[0]] for row in rows])
+    sounds, texts, others, moments = [], [], [], []
+    positions = [usable[index] for item in planned.items for index in item.indices]
+    loaded = iter((read_rows or map)(utterances.read, positions))
+    for item in planned.items:
+        pieces = [next(loaded) for _ in item.indices]
+        sound = _join(item, pieces, sample_rate)
+        if alternatives is not None:
+            candidates = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
+            others.append(join(candidates, separator))
+        sounds.append(sound[:samples])  # resampling rounds up by less than a sample
+        texts.append(separator.join(piece.text for piece in pieces))
+        moments += utterances.moments_of(pieces[:1]) or []
+    batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
-        batch["waveform"], batch["waveform_paddings"] = waveforms, paddings
+        batch["waveform"], batch["waveform_paddings"] = pad_rows(sounds, (num_rows, samples))
     else:
-        frames = [encode(row.sound) for row in rows if row.sound is not None]
-        shape = num_rows, num_frames(bucket.seconds)
+        frames, shape = [encode(sound) for sound in sounds], (num_rows, num_frames(bucket.seconds))
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
     if vocabulary is not None:
-        labels = [vocabulary.encode(separator.join(row.texts)) for row in rows]
-        shape = num_rows, bucket.labels
+        labels, shape = [vocabulary.encode(text) for text in texts], (num_rows, bucket.labels)
         batch["labels"], batch["label_paddings"] = pad_rows(labels, shape, np.int32)
     if vocabulary is not None and alternatives is not None:
-        others = [_join_alternatives(row, alternatives, separator) for row in rows]
         number = num_alternatives or count_alternatives(alternatives)
         batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
             others, vocabulary, number=number, length=bucket.labels
@@ -123,9 +105,9 @@ def read_batch(
             frame_targets.stretch(
                 targets[usable[item.indices[0]]],
                 item.speed,
-                frame_targets.num_frames(row.num_samples, sample_rate),
+                frame_targets.num_frames(len(sound), sample_rate),
             )
-            for item, row in zip(planned.items, rows, strict=True)
+            for item, sound in zip(planned.items, sounds, strict=True)
         ]
         shape = num_rows, frame_targets.num_frames(samples, sample_rate)
         batch["targets"], batch["target_paddings"] = pad_rows(states, shape, np.int32)
@@ -139,12 +121,6 @@ def read_batch(
 def count_alternatives(alternatives: Alternatives) -> int:
     """Returns the room that a row needs: for the most that an utterance has, and at least one."""
     return max([1, *map(len, alternatives.values())])
-
-
-def _join_alternatives(row: _Row, alternatives: Alternatives, separator: str) -> list[str]:
-    """Returns the other transcripts of a row."""
-    others = [alternatives.get(name, ()) for name in row.names]
-    return join(zip(row.texts, others, strict=True), separator)
 
 
 def _join(item: Item, utterances: Sequence[Utterance], sample_rate: int) -> np.ndarray:
