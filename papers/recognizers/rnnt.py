@@ -35,6 +35,9 @@ _MASKS: dict[str, Any] = {
     "max_time_fraction": 0.05,
     "max_frequency_width": 4,
 }
+# A frame of 80 ms may bring a whole word. Without a limit, a rare loop of the greedy search inserts
+# dozens of words, which outweighs the effects that we look for.
+_SYMBOLS_PER_FRAME = 10
 _TRAINING_SAMPLE = 4  # every fourth training recording is scored
 # The rate is set at each step, so that all runs of a network share one compiled step.
 _OPTIMIZER = optax.chain(
@@ -178,6 +181,7 @@ def search_options(network: Any) -> dict[str, Any]:
         "predictor_step": network.predict_step,
         "joiner": network.join,
         "initial_state": network.initial_state(BATCH_SIZE),
+        "max_symbols_per_frame": _SYMBOLS_PER_FRAME,
     }
 
 
