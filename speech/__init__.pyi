@@ -30,6 +30,8 @@ from .networks.language_model import LanguageModel as LanguageModel
 from .networks.transducer import Transducer as Transducer
 from .pipeline.formats import Segment as Segment
 from .scoring.word_error import word_error_rate as word_error_rate
+from .training.banded_loss import banded_transducer_loss as banded_transducer_loss
+from .training.banded_loss import ctc_centers as ctc_centers
 from .training.batching import batches as batches
 from .training.ctc import ctc_loss as ctc_loss
 from .training.hybrid.aligning import align_frames as align_frames

@@ -439,6 +439,8 @@ def load(
             `length_reward`. Parakeet takes these but `source_model`, and `bits` and
             `activation_bits`. A hybrid, such as `english`, takes `arpa`, `acoustic_scale`,
             `rescore` and `graph_beam`, the pruning threshold of its search in nats (14 by default).
+            With ``cache_frames=True``, a transducer keeps the frames of its frozen encoder on disk
+            (0.2 GB per hour), for recordings that are decoded again, as in tuning a search.
 
     Raises:
         ValueError: if there is no such model, it cannot be downloaded, or it has no such option.

@@ -14,7 +14,6 @@ The methods are mapped over recordings and hypotheses with `jax.vmap`, each as a
 transcript depends on the others of its batch, not even through the scale of a quantizer.
 """
 
-import dataclasses
 import functools
 import math
 from collections.abc import Callable, Sequence
@@ -184,28 +183,13 @@ def of_recognizer(model: Recognizer, *, cached: bool = False) -> Transcriber:
     if config.model.trunk is None:
         return programs.make_transcriber(model.params, manifest, description.front_end(config.data))
     encoder = trunk.find(config.model.trunk)
-    front_end = _CachedTrunk(encoder) if cached else encoder
+    front_end = trunk.CachedTrunk(encoder) if cached else encoder
     return programs.make_transcriber(model.params, manifest, front_end, encoder.size)
 
 
 @functools.lru_cache(maxsize=2)
 def _find_programs(module: Any) -> Programs:
     return Programs(module.apply)
-
-
-@dataclasses.dataclass(frozen=True)
-class _CachedTrunk:
-    """The `Features` of a frozen encoder, for whole recordings, from its cache on disk."""
-
-    encoder: trunk.Trunk
-    is_running: bool = False
-
-    def stream(self) -> "_CachedTrunk":
-        return self
-
-    def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
-        assert is_last
-        return self.encoder.recall(samples).astype(np.float32)
 
 
 def make_language_model(apply: Apply, params: Any) -> ArrayNetwork:

@@ -28,6 +28,7 @@ _KEPT_BIASES = 16  # of recordings that bring their own hotwords, and are decode
 
 def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     bias, module = pop_bias(options), options.pop("module", None)
+    cache_frames = options.pop("cache_frames", False)
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
         if options.get("beam") != 1:  # greedy search takes none of the bundled language models
@@ -54,7 +55,20 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     if path.is_dir():
         path = packed_recognizer.run_file(path)
     in_jax = runtime == "jax"
-    return _fuse(open_transcriber(path, module, in_jax=in_jax), search, bias, in_jax=in_jax)
+    transcriber = open_transcriber(path, module, in_jax=in_jax)
+    if cache_frames:
+        transcriber = _with_cached_frames(transcriber)
+    return _fuse(transcriber, search, bias, in_jax=in_jax)
+
+
+def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
+    """Returns a transducer whose frozen encoder, if it has one, encodes no recording twice."""
+    from ..runtime import trunk
+
+    if not isinstance(transcriber.front_end, trunk.Trunk):
+        return transcriber
+    cached = trunk.CachedTrunk(transcriber.front_end)
+    return Transcriber.of(transcriber.manifest, cached, transcriber.networks)
 
 
 def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) -> Transcriber:

@@ -81,6 +81,22 @@ class Trunk(NamedTuple):
         return TrunkStream(self)
 
 
+class CachedTrunk(NamedTuple):
+    """A frozen encoder for whole recordings, whose frames come from its cache on disk."""
+
+    encoder: Trunk
+    is_running: bool = False
+
+    def stream(self) -> "CachedTrunk":
+        """Starts a recording."""
+        return self
+
+    def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
+        """Returns the frames ``[frames, size]`` of a whole recording."""
+        assert is_last
+        return self.encoder.recall(samples).astype(np.float32)
+
+
 class TrunkStream:
     """Encodes one recording in chunks of any length."""
 

@@ -35,22 +35,33 @@ def banded_transducer_loss(
     width: int,
     blank_id: int = 0,
 ) -> jax.Array:
-    """The transducer loss of the alignments in a band; exact if the band holds all the labels.
+    """Computes the RNN-T loss of the alignments in a band, at a cost that is linear in the frames.
+
+    The result is at least `joint_transducer_loss`, and equals it if the band holds all the labels.
 
     Args:
         joiner: a pure function of frames ``[batch, T, 1, E]`` and prefixes ``[batch, T, width, P]``
             to logits ``[batch, T, width, vocabulary]``.
-        encoded: ``[batch, T, E]``.
-        predicted: ``[batch, U + 1, P]``.
-        encoded_paddings: ``[batch, T]``.
+        encoded: ``[batch, T, E]``, the encoder's frames.
+        predicted: ``[batch, U + 1, P]``, the predictor's output after 0 to U labels.
+        encoded_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         labels: ``[batch, U]`` integers.
-        label_paddings: ``[batch, U]``.
-        centers: ``[batch, T]``, roughly the number of labels emitted up to each frame.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
+        centers: ``[batch, T]``, roughly the number of labels emitted up to each frame, as from
+            `ctc_centers` once the CTC loss has learned to align.
         width: prefixes per frame, at least 2.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
         ``[batch]``; under `jax.jit`, NaN for a sequence with a label outside the vocabulary.
+
+    Example:
+        >>> encoded, predicted = jnp.zeros((1, 2, 3)), jnp.zeros((1, 2, 3))  # 2 frames, 1 label
+        >>> targets = jnp.zeros((1, 2)), jnp.array([[1]]), jnp.zeros((1, 1))
+        >>> loss = gossamer.speech.banded_transducer_loss(
+        ...     jnp.add, encoded, predicted, *targets, centers=jnp.array([[0, 1]]), width=2)
+        >>> round(float(loss[0]), 2)  # 2 alignments of 3 symbols each: -log(2 / 27)
+        2.6
     """
     width = min(width, predicted.shape[1])
     starts = band_starts(centers, encoded_paddings, label_paddings, width)
@@ -140,17 +151,23 @@ def ctc_centers(
     *,
     blank_id: int = 0,
 ) -> jax.Array:
-    """The number of labels emitted up to each frame, ``[batch, T]``, by the CTC logits.
+    """Returns the number of labels that CTC emits up to each frame, ``[batch, T]``.
 
     This is the Viterbi alignment with one label or blank per frame; forward probabilities alone
     lag after every unclear label. A text with more labels than frames is spread evenly.
 
     Args:
         logits: ``[batch, T, vocabulary]``; no gradient reaches them.
-        paddings: ``[batch, T]``.
-        labels: ``[batch, U]``.
-        label_paddings: ``[batch, U]``.
+        paddings: ``[batch, T]``, 1 at the trailing padded frames.
+        labels: ``[batch, U]`` integers.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
+
+    Example:
+        >>> logits = jax.nn.one_hot(jnp.array([[0, 2, 0, 1]]), 3)  # the blank is 0
+        >>> targets = jnp.zeros((1, 4)), jnp.array([[2, 1]]), jnp.zeros((1, 2))
+        >>> gossamer.speech.ctc_centers(logits, *targets).tolist()
+        [[0, 1, 1, 2]]
     """
     blank_id = resolve_blank_id(blank_id, logits.shape[-1])
     over_blank = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))

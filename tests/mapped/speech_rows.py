@@ -93,6 +93,23 @@ def loss_with_durations(seed):
     return loss_of_given_networks(seed, durations=(0, 1, 2))
 
 
+@row("speech.banded_transducer_loss", "speech.ctc_centers")
+def banded_loss(seed):
+    def loss(outputs, targets):
+        weights, encoded, predicted = outputs
+        return speech.banded_transducer_loss(
+            lambda frame, prefix: (frame * prefix) @ weights,
+            encoded,
+            predicted,
+            *targets,
+            centers=speech.ctc_centers(encoded @ weights, *targets),
+            width=3,
+        )
+
+    outputs = draw(SIZE, VOCABULARY, seed=seed), frames(seed)[0], draw(2, 4, SIZE, seed=seed)
+    return loss, outputs, (frames(seed)[1], *transcripts(seed))
+
+
 @row("speech.ctc_loss")
 def ctc_loss(seed):
     def loss(logits, targets):

@@ -15,6 +15,7 @@ import gossamer
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.pipeline.engine import Engine, Result
+from gossamer.speech.runtime import trunk
 from gossamer.speech.transcript import Transcript, Word
 
 PATH = PROMPTS / "agent-pass.flac"
@@ -306,3 +307,16 @@ def test_exports_and_jax_agree_with_numpy(prompts, tmp_path):
     ):
         assert other.transcribe(PATH).text == prompts.transcribe(PATH).text
         assert [x[:3] for x in other.align(PATH, TEXT).words] == expected
+
+
+@pytest.mark.slow
+def test_cached_frames_give_the_same_words_and_are_encoded_once(tmp_path, monkeypatch):
+    def transcribe(**options):
+        return gossamer.speech.load("english-transducer", beam=1, **options).transcribe(PATH)
+
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
+    expected = transcribe()
+    assert not list(tmp_path.rglob("*.npy"))
+    assert transcribe(cache_frames=True) == expected
+    monkeypatch.setattr(trunk.Trunk, "encode", lambda *_: pytest.fail("it encodes again"))
+    assert transcribe(cache_frames=True) == expected
