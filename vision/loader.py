@@ -184,7 +184,7 @@ def _prepare(
                 part = rows[start : start + row_reader.NUM_THREADS]
                 files = read_rows(functools.partial(records.fetch, source), chosen[part].tolist())
                 for place, (row, file) in enumerate(zip(part, files, strict=True), start):
-                    np.copyto(images[place], augment(chosen[row], file, draws[row]))
+                    np.copyto(images[place], augment(int(chosen[row]), file, draws[row]))
             return _finish(data, images, data.train.labels[chosen[rows]])
 
         rows = share.select_rows(batch_size)

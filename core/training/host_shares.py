@@ -13,8 +13,6 @@ from typing import Any
 import jax
 import numpy as np
 
-from .. import processes
-
 
 @dataclasses.dataclass(frozen=True)
 class Share:
@@ -59,14 +57,15 @@ class Share:
 def reading_shares(batches: Any, sharding: jax.NamedSharding | None) -> Iterator[None]:
     """Lets one of our loaders read only this process's share, while a step consumes its batches.
 
-    Nothing changes in a single process, for other iterators, or for a loader with a sharding.
+    Nothing changes for a step on one process's devices, for other iterators, or for a loader that
+    has a sharding.
 
     Args:
         batches: any iterator.
         sharding: the sharding that the step gives to each array of a batch, if it is known.
     """
     is_ours = hasattr(batches, "set_sharding")
-    if sharding is None or not processes.are_several() or not is_ours or batches.sharding:
+    if sharding is None or sharding.is_fully_addressable or not is_ours or batches.sharding:
         yield
         return
     batches.set_sharding(sharding)

@@ -15,6 +15,7 @@ SCRIPT = """
 import json, sys
 import gossamer, jax, numpy as np
 from gossamer.core import processes, training
+from gossamer.core.training import host_shares
 from gossamer.core.training.loader import Loader
 from jax.experimental import multihost_utils
 
@@ -33,6 +34,11 @@ def make(**options):
 # Whole NumPy batches, for processes that run independently or cut out their own rows.
 whole = next(make(num_devices=4))["x"]
 assert isinstance(whole, np.ndarray) and whole[2 * host].tolist() == [4 * host, 4 * host + 1]
+
+# So they stay for a step on the devices of one process.
+alone = gossamer.parallelize(lambda x: x, 2, engine="shard_map", devices=jax.local_devices())
+with host_shares.reading_shares(batches := make(num_devices=2), alone.learner_sharding):
+    assert isinstance(next(batches)["x"], np.ndarray)
 
 # The devices of a process need not be neighbors in the mesh.
 mesh = gossamer.make_mesh((2, 2), ("host", "device"))
