@@ -13,7 +13,7 @@ from gossamer.speech.transcriber.transcriber import Search
 
 @pytest.mark.checkout
 @pytest.mark.release
-def test_small_networks_agree_along_the_search_of_the_trained_model(monkeypatch):
+def test_small_networks_agree_along_the_search_of_the_trained_model(monkeypatch, capsys):
     from gossamer.benchmarks.speech import fusion_speed  # a wheel has no benchmarks
 
     model = dataclasses.replace(
@@ -40,3 +40,11 @@ def test_small_networks_agree_along_the_search_of_the_trained_model(monkeypatch)
     for name, output in outputs.items():
         error = fusion_speed.largest_error(output, outputs["ONNX Runtime float32"])
         assert error < tolerances[name.split()[-1]]
+
+    words = ["--short", "--rounds", "1", str(PROMPTS / "please-try-again.flac")]
+    monkeypatch.setattr("sys.argv", ["fusion_speed", *words])
+    monkeypatch.setattr(fusion_speed, "use_one_thread", lambda: None)  # it would outlast the test
+    monkeypatch.setattr(fusion_speed, "print_floor", lambda *arguments: None)  # reads 5 GB
+    fusion_speed.main()
+    printed = capsys.readouterr().out
+    assert printed.count("ONNX Runtime") == printed.count("ONNX Runtime int8") == 1
