@@ -13,8 +13,9 @@ from typing import Any
 import jax
 import numpy as np
 
-from ... import pack_model, quantize, speech
-from ...core.quantization import sawb_plus
+from ... import quantize, speech
+from ...core.quantization import deploy_variables, sawb_plus
+from ...core.quantization.files.model_size import compression_report
 from .. import claims, figures
 from ..claims import Claim, Control, Row
 from ..trials import Trials, by_key
@@ -36,7 +37,7 @@ class Plan:
 
 
 SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, 20), runs=4, sample_size=12)
-FULL = Plan(minutes=110, steps=Steps(300, 600, 1200, 200, 80), runs=4, sample_size=16)
+FULL = Plan(minutes=110, steps=Steps(300, 600, 1200, 200, 120), runs=4, sample_size=16)
 CAPTION = (
     "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
     "our small networks, without the frozen encoder."
@@ -165,22 +166,23 @@ def _compress_large_system() -> float:
     """Returns bytes in float over bytes in four bits, for the networks of arXiv:2103.09935."""
     labels = np.zeros((1, 2), np.int32)
     frames = np.zeros((1, 8, 240), np.float32), np.zeros((1, 8), np.float32)
-    reports = []
 
-    def pack(in_float: Any, *inputs: np.ndarray) -> None:
-        model = quantize(in_float, POLICIES["tailored"])
-        variables = model.from_float(in_float.init(jax.random.key(0), *inputs), *inputs)
-        reports.append(pack_model(model, variables).report)
+    def deploy(in_float: Any, *inputs: np.ndarray) -> Any:
+        policy = in_float.named_policies[POLICIES["tailored"]]
+        # The policy derives the scales of weights from their values, and learns none.
+        variables = in_float.init(jax.random.key(0), *inputs) | {"clips": {"weights": {}}}
+        return deploy_variables(policy, variables)["params"]
 
-    def pack_all() -> None:
+    def deploy_all() -> list[Any]:
         config = speech.TransducerConfig.preset("2103.09935")
-        pack(speech.Transducer(config, _PAPERS_LABELS), *frames, labels)
+        networks = [deploy(speech.Transducer(config, _PAPERS_LABELS), *frames, labels)]
         for name in "source", "external":
             config = speech.LanguageModelConfig.preset(name)
-            pack(speech.LanguageModel(config, _PAPERS_LABELS), labels)
+            networks.append(deploy(speech.LanguageModel(config, _PAPERS_LABELS), labels))
+        return networks
 
-    jax.eval_shape(pack_all)  # Shapes and types suffice, so no weights are drawn.
-    return sum(x.float_bytes for x in reports) / sum(x.bytes for x in reports)
+    # Shapes and types suffice, so no weights are drawn.
+    return compression_report(jax.eval_shape(deploy_all)).ratio
 
 
 def _gain_of_fusion(results: dict[str, Any], system: str) -> claims.Estimate:

@@ -42,7 +42,7 @@ LANGUAGE_MODELS = {
     "source": speech.LanguageModelConfig(size=96, embedding_size=32, dropout=0.0),  # as predictor
 }
 PEAK_RATE = 1e-2
-RETRAINING_RATE = 2e-3
+RETRAINING_RATE = 3e-3
 CTC_WEIGHT = 0.3  # of the auxiliary loss, as in `gossamer train transducer`
 BAND = 8  # label prefixes per frame; the whole lattice of 16 s would take most of a step's time
 
