@@ -16,7 +16,7 @@ Result = TypeVar("Result")
 NUM_THREADS = 32  # twice grain's default, since each batch waits for its slowest row
 _SLOW_SECONDS = 1e-3  # of waiting for a row; a local SSD answers in a tenth of it
 _SLOW_SHARE = 0.5  # of a row's CPU time, below which waiting is the scheduler's noise
-_SLOW_ROWS = 5  # in succession; single rows also wait for Python's lock, or for a core
+_SLOW_ROWS = 8  # in succession; single rows also wait for Python's lock, or for a core
 _CONCURRENT_BATCHES = 50  # until storage is timed again, since caches fill
 
 
@@ -30,6 +30,7 @@ class RowReader:
     def __init__(self, concurrent: bool = True):
         self._may_use_threads = concurrent
         self._concurrent_batches = 0  # that are left; a race only shifts the next timing
+        self._slow_rows = 0  # in succession, also across batches of few rows
         # It starts its threads at their first use, and keeps them. grain's iterators would start
         # new ones for each batch, which takes longer than slow storage on a busy host.
         self._pool = ThreadPoolExecutor(NUM_THREADS, thread_name_prefix="gossamer-rows")
@@ -49,19 +50,20 @@ class RowReader:
 
     def _read_while_fast(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
         """Reads rows in this thread, and stops early if the storage proves slow."""
-        results, slow_rows = [], 0
+        results = []
         clock, cpu_clock = time.perf_counter(), time.thread_time()
         for row in rows:
             results.append(read(row))
             start, clock = clock, time.perf_counter()
             if clock - start < _SLOW_SECONDS:  # The CPU's clock is a system call; spare it.
-                slow_rows = 0
+                self._slow_rows = 0
                 continue
             cpu_start, cpu_clock = cpu_clock, time.thread_time()
             worked = cpu_clock - cpu_start  # also for any fast rows since the last slow one
             waited = clock - start - worked
-            slow_rows = slow_rows + 1 if waited > max(_SLOW_SECONDS, _SLOW_SHARE * worked) else 0
-            if slow_rows == min(_SLOW_ROWS, len(rows)):
-                self._concurrent_batches = _CONCURRENT_BATCHES
+            is_slow = waited > max(_SLOW_SECONDS, _SLOW_SHARE * worked)
+            self._slow_rows = self._slow_rows + 1 if is_slow else 0
+            if self._slow_rows >= _SLOW_ROWS:
+                self._slow_rows, self._concurrent_batches = 0, _CONCURRENT_BATCHES
                 break
         return results
