@@ -32,7 +32,7 @@ class Plan:
 
 
 SHORT = Plan(Setup(texts=320), seeds=3)
-FULL = Plan(Setup(texts=1024), seeds=6)
+FULL = Plan(Setup(texts=1024), seeds=5)  # the fewest with a power of 80%, by the pilot
 CAPTION = "Means with 95% intervals; each gray dot is one seed."
 
 _PILOT_SEEDS = 3
