@@ -19,6 +19,7 @@ from ..runtime.trunk import num_frames
 from ..text import Vocabulary
 from . import frame_targets
 from .batch_plan import Bucket, Item, PlannedBatch
+from .buffer_pool import BufferPool
 
 Batch = dict[str, np.ndarray]
 Encode = Callable[[np.ndarray], np.ndarray]  # [samples] -> [frames, size]
@@ -41,6 +42,7 @@ def read_batch(
     encode: Encode | None = None,
     num_alternatives: int | None = None,
     read_rows: RowReader | None = None,
+    buffers: BufferPool | None = None,
 ) -> Batch:
     """Loads, augments and pads the rows of a batch, or of a part of one.
 
@@ -60,6 +62,7 @@ def read_batch(
         encode: see `loader.batches`.
         num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
         read_rows: loads the recordings; by default one after another.
+        buffers: gives the memory of the waveforms; by default it is new.
 
     Returns:
         A batch as described in `loader`.
@@ -70,21 +73,28 @@ def read_batch(
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
-    sounds, texts, others, moments = [], [], [], []
+    sounds, lengths, texts, others, moments = [], [], [], [], []
+    width = samples if encode is None else 0
+    waveforms, paddings = (buffers or BufferPool()).empty((2, num_rows, width))
     positions = [usable[index] for item in planned.items for index in item.indices]
     loaded = iter((read_rows or map)(utterances.read, positions))
-    for item in planned.items:
+    for row, item in enumerate(planned.items):
         pieces = [next(loaded) for _ in item.indices]
-        sound = _join(item, pieces, sample_rate)
+        sound = _join(item, pieces, sample_rate)[:samples]  # resampling may round up by a sample
+        lengths.append(length := len(sound))
+        if encode is None:
+            waveforms[row, :length], waveforms[row, length:] = sound, 0
+            paddings[row, :length], paddings[row, length:] = 0, 1
+        else:
+            sounds.append(sound)
         if alternatives is not None:
             candidates = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
             others.append(join(candidates, separator))
-        sounds.append(sound[:samples])  # resampling rounds up by less than a sample
         texts.append(separator.join(piece.text for piece in pieces))
         moments += utterances.moments_of(pieces[:1]) or []
     batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
-        batch["waveform"], batch["waveform_paddings"] = pad_rows(sounds, (num_rows, samples))
+        batch["waveform"], batch["waveform_paddings"] = waveforms, paddings
     else:
         frames, shape = [encode(sound) for sound in sounds], (num_rows, num_frames(bucket.seconds))
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
@@ -105,9 +115,9 @@ def read_batch(
             frame_targets.stretch(
                 targets[usable[item.indices[0]]],
                 item.speed,
-                frame_targets.num_frames(len(sound), sample_rate),
+                frame_targets.num_frames(length, sample_rate),
             )
-            for item, sound in zip(planned.items, sounds, strict=True)
+            for item, length in zip(planned.items, lengths, strict=True)
         ]
         shape = num_rows, frame_targets.num_frames(samples, sample_rate)
         batch["targets"], batch["target_paddings"] = pad_rows(states, shape, np.int32)

@@ -47,6 +47,7 @@ from ..text import Vocabulary
 from . import batch_plan
 from .batch_plan import Bucket, Lengths
 from .batch_reading import Batch, Encode, count_alternatives, read_batch
+from .buffer_pool import BufferPool
 
 with extras.needed("speech"):
     import grain
@@ -297,6 +298,7 @@ def prepare(
         targets=targets,
         encode=encode,
         num_alternatives=count_alternatives(alternatives or {}),
+        buffers=BufferPool(),
     )
     return plan, load
 

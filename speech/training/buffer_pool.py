@@ -1,0 +1,38 @@
+"""Reuses the memory of batches that nothing refers to any more.
+
+The allocator returns large arrays to the system, which then clears each page of the next batch at
+its first use. In a virtual machine that took a third of the loader's time.
+"""
+
+import collections
+import math
+import weakref
+from typing import Any
+
+import numpy as np
+
+_MOST_FREE = 8  # buffers; more become free at once only if a script has collected batches
+
+
+class BufferPool:
+    """A source of float32 arrays. Threads may share one, and a process gets an empty one."""
+
+    def __init__(self) -> None:
+        self._free: collections.deque[np.ndarray] = collections.deque(maxlen=_MOST_FREE)
+
+    def __reduce__(self) -> Any:
+        return BufferPool, ()
+
+    def empty(self, shape: tuple[int, ...]) -> np.ndarray:
+        """Returns an array of any values, whose memory returns when it and its views are gone."""
+        size = math.prod(shape)
+        try:
+            buffer = self._free.pop()
+        except IndexError:
+            buffer = None
+        if buffer is None or len(buffer) < size:  # So all buffers grow to the largest shape.
+            buffer = np.empty(size, np.float32)
+        # Views refer to the array that wraps a memoryview; those of a slice would skip the slice.
+        array = np.frombuffer(buffer.data, np.float32, size)
+        weakref.finalize(array, self._free.append, buffer)
+        return array.reshape(shape)
