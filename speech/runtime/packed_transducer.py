@@ -22,8 +22,8 @@ from . import description, shape_checks, trunk
 from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax, read_layers
 from .array_products import State, Value
 
-# Of features that are encoded at once, 82 s. It bounds the memory: 42 MB of gates with 640 cells.
-_MAX_FRAMES = 4096
+# Frames times gates that are encoded at once, 64 MB. With 256 cells that is a batch of long pieces.
+_MAX_GATES = 1 << 24
 
 
 def read(
@@ -150,7 +150,7 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
         return [encoded, *(states[name] for name in state_shapes)]
 
     def run_all(features: list[np.ndarray]) -> list[np.ndarray]:
-        groups = np.cumsum([len(frames) for frames in features]) // _MAX_FRAMES
+        groups = np.cumsum([len(frames) for frames in features]) * 4 * size // _MAX_GATES
         encoded = []
         for group in np.unique(groups):
             members = [features[index] for index in np.flatnonzero(groups == group)]
