@@ -1,0 +1,228 @@
+"""arXiv:2112.01433: decentralized SGD adjusts its own learning rate, and tolerates a larger one.
+
+`self_adjusting_trials` has the runs; this module plans and judges them.
+"""
+
+import dataclasses
+from typing import Any
+
+import numpy as np
+
+from ... import dpsgd
+from ...core.training import landscape
+from .. import claims, figures
+from ..claims import Claim, Control, Estimate, Row, over_seeds
+from ..trials import Trials
+from .self_adjusting_trials import (
+    ARMS,
+    DIAGNOSED_RATE,
+    EVERY,
+    METHODS,
+    RATE_FACTOR,
+    Plan,
+    smoothing,
+)
+from .self_adjusting_trials import measure as measure
+from .workers import Recipe
+
+# The pilot starts the searches of both methods at one rate. All rates are powers of `RATE_FACTOR`.
+_GUESSES = {"MLP": (1.26, 1.26), "CNN": (1.0, 1.0), "DBLSTM": (3.17, 3.17)}
+SHORT = Plan(Recipe(1, 16, epoch=1024), 200, _GUESSES, splits=4, seeds_per_split=1)
+FULL = Plan(Recipe(2, 24, epoch=2560), 400, _GUESSES, splits=8, seeds_per_split=2)
+PILOT = dataclasses.replace(FULL, first_rates=_GUESSES, splits=4, seeds_per_split=2)
+CAPTION = (
+    "Left: DPSGD's effective learning rate divided by the nominal one (median and quartiles), as "
+    "in the paper's figure 2b. Right: the share of runs that are stable up to a learning rate."
+)
+
+LEAST_TOLERANCE = 25  # percent, about one step of the search; the paper has 100 to 700
+LEAST_RISE = 0.1  # of the effective rate; our choice
+PUBLISHED_BALANCE = round(100 * 7 / 18)
+_POINTS = 20  # of the effective rate's curve
+
+
+def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
+    """Finds the stable rates and their scatter, on other seeds and without any test speaker."""
+    return measure(PILOT, data, trials, is_pilot=True)
+
+
+def _lead(stable: dict[str, Any]) -> np.ndarray:
+    """Returns by how many steps of the search DPSGD's stable rate exceeds SSGD's, for each seed."""
+    return np.log(np.divide(stable["DPSGD"], stable["SSGD"])) / np.log(RATE_FACTOR)
+
+
+def _tolerance(stable: dict[str, Any]) -> Estimate:
+    """Estimates by how many percent DPSGD's highest stable rate exceeds SSGD's."""
+    steps = over_seeds(_lead(stable), comparisons=len(ARMS))
+    # Equal leads in all seeds still leave half a step open.
+    ends = np.minimum(steps.low, steps.value - 0.5), np.maximum(steps.high, steps.value + 0.5)
+    value, low, high = 100 * (RATE_FACTOR ** np.array([steps.value, *ends]) - 1)
+    return Estimate(value, low, high, comparisons=steps.comparisons)
+
+
+def _balances(networks: dict[str, Any]) -> np.ndarray:
+    """Returns the share of networks where DPSGD leads, minus that where it trails, in percent.
+
+    There is one value for each split of the DBLSTM; the other networks average several seeds.
+    """
+    splits = len(networks["DBLSTM"]["SSGD"])
+    # The first rates are rounded, so equal limits may differ by a small part of a step.
+    signs = [np.sign(_lead(stable).round(1)) for stable in networks.values()]
+    return 100 * np.mean([x.reshape(splits, -1).mean(axis=1) for x in signs], axis=0)
+
+
+def _against_itself(stable: dict[str, Any]) -> dict[str, Any]:
+    """Puts half of SSGD's seeds in the place of DPSGD."""
+    return {"SSGD": stable["SSGD"][::2], "DPSGD": stable["SSGD"][1::2]}
+
+
+def _first_and_last(diagnoses: dict[str, Any]) -> tuple[np.ndarray, np.ndarray]:
+    """Returns each seed's mean effective rate in the first and in the last tenth of the steps."""
+    curves = np.array(diagnoses["effective_rate"])  # [seeds, points]
+    tenth = max(1, curves.shape[1] // 10)
+    return curves[:, :tenth].mean(axis=1), curves[:, -tenth:].mean(axis=1)
+
+
+def _rises(diagnoses: dict[str, Any]) -> np.ndarray:
+    first, last = _first_and_last(diagnoses)
+    return last - first
+
+
+def _smoothings(diagnoses: dict[str, Any]) -> np.ndarray:
+    # Equal workers have a ratio of 1, which rounding errors must not take below the bar.
+    return np.round(diagnoses["smoothing"], 3)
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """Judges the abstract's claims."""
+    stable, diagnoses = results["stable"], results["diagnoses"]
+    halves = {name: _against_itself(x) for name, x in stable.items()}
+    by_chance = "SSGD with other seeds"
+
+    def tolerates(letter: str, text: str, name: str, published: str) -> Claim:
+        return Claim(
+            letter,
+            text,
+            dpsgd,
+            "Increase in the highest stable learning rate over SSGD",
+            _tolerance(stable[name]),
+            claims.gain(LEAST_TOLERANCE),
+            "%",
+            digits=0,
+            control=Control(by_chance, _tolerance(halves[name])),
+            published=published,
+        )
+
+    return [
+        Claim(
+            "a",
+            "DPSGD adds landscape-dependent noise that adjusts its learning rate.",
+            landscape.effective_learning_rate,
+            "Rise of effective / nominal rate, from the first to the last 10% of steps",
+            over_seeds(_rises(diagnoses["DPSGD"])),
+            claims.gain(LEAST_RISE),
+            digits=2,
+            control=Control("SSGD", over_seeds(_rises(diagnoses["SSGD"]))),
+            published="Low for 700 steps, then near 1 (figure 2b)",
+        ),
+        Claim(
+            "b",
+            "This noise smooths the loss landscape.",
+            smoothing,
+            "Change of the workers' mean gradient in an early step, over that of the true gradient",
+            over_seeds(_smoothings(diagnoses["DPSGD"])),
+            claims.at_most(1.0),
+            digits=2,
+            control=Control("SSGD", over_seeds(_smoothings(diagnoses["SSGD"]))),
+            published="Proved for Gaussian weight differences (theorem 1)",
+        ),
+        tolerates(
+            "b",
+            "An MLP therefore tolerates a higher learning rate than with SSGD.",
+            "MLP",
+            "Converges at a rate of 1, where SSGD fails (figure 2a)",
+        ),
+        Claim(
+            "c",
+            "DPSGD often converges at learning rates at which SSGD diverges.",
+            dpsgd,
+            "Share of the networks where DPSGD is stable at a higher rate, minus the reverse",
+            over_seeds(_balances(stable)),
+            claims.gain(PUBLISHED_BALANCE),
+            "%",
+            digits=0,
+            control=Control(by_chance, over_seeds(_balances(halves))),
+            published="In 7 of 18 tasks, and the reverse in none (section 4)",
+        ),
+        tolerates(
+            "d",
+            "CNNs on images tolerate a higher learning rate.",
+            "CNN",
+            "2 to 4 times, for 5 of 16 networks (tables 4 and 8)",
+        ),
+        tolerates("d", "So do LSTMs on speech.", "DBLSTM", "4 to 8 times (table 5)"),
+        Claim("d", "The gain holds across 18 models and tasks.", None, "Would need GPU-months"),
+    ]
+
+
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns the course of the effective rate, and each network's stable rate."""
+    first, last = map(np.mean, _first_and_last(results["diagnoses"]["DPSGD"]))
+    published = {"MLP": "above 1", "CNN": "2 to 4, in 5 of 16", "DBLSTM": "4 to 8"}
+    rows = [
+        Row("Effective / nominal learning rate", "low, then 1", f"{first:.2f}, then {last:.2f}")
+    ]
+    for name, stable in results["stable"].items():
+        ratio = Estimate(*(1 + percent / 100 for percent in _tolerance(stable)[:3]))
+        rows.append(
+            Row(f"{name}: stable rate, DPSGD / SSGD", published[name], ratio.describe("", 2))
+        )
+    return rows
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """Says how the test was made."""
+    recipe, stable = results["recipe"], results["stable"]
+    gaussian = over_seeds(results["diagnoses"]["DPSGD"]["gaussian"]).describe("", 2)
+    mlp, cnn, dblstm = (ARMS[name].batch for name in ("MLP", "CNN", "DBLSTM"))
+    return [
+        f"As in the paper, the MLP has five workers that all average (batch {mlp:,}). A two-layer "
+        f"CNN (batch {cnn}) and a DBLSTM with {recipe['layers']} layers of {recipe['cells']} cells "
+        f"({dblstm} segments) have 16 workers that average in random pairs. The DBLSTM has "
+        f"{len(stable['DBLSTM']['SSGD'])} splits of the speakers, the others "
+        f"{len(stable['CNN']['SSGD'])} seeds.",
+        "A run is stable if its final training loss is below 2/3 of a uniform guess's loss. Each "
+        f"seed searches the limit in steps of {RATE_FACTOR - 1:.0%}.",
+        f"The effective rate and the smoothing are the MLP's, at a rate of {DIAGNOSED_RATE:g} "
+        "without warmup. With the workers equally far apart in random directions, as the theorem "
+        f"assumes, the ratio in (b) is {gaussian}.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """Draws the effective rate over the steps, and stability against the rate."""
+    titles = "Effective learning rate", "MLP, digits", "CNN, images", "DBLSTM, speech"
+    figure, (first, *others) = figures.row_of_panels(*titles)
+    curves = np.array(results["diagnoses"]["DPSGD"]["effective_rate"])
+    # Single steps scatter widely, so each point pools some steps of all seeds.
+    parts = np.array_split(np.arange(curves.shape[1]), min(_POINTS, curves.shape[1]))
+    low, median, high = np.transpose([np.percentile(curves[:, x], (25, 50, 75)) for x in parts])
+    steps = [EVERY * part.mean() for part in parts]
+    first.fill_between(steps, low, high, color=figures.COOL, alpha=0.2, linewidth=0)
+    first.plot(steps, median, color=figures.COOL)
+    first.axhline(1.0, color=figures.INK, linewidth=1)
+    first.set(xlabel="step", ylabel="effective / nominal")
+    for panel, stable in zip(others, results["stable"].values(), strict=True):
+        limits = np.array([stable[method] for method in METHODS])  # [methods, seeds]
+        ends = np.nanmin(limits) / RATE_FACTOR, np.nanmax(limits) * RATE_FACTOR
+        rates = np.geomspace(*ends, 200)
+        for method, of_seeds, color in zip(METHODS, limits, figures.COLORS, strict=False):
+            shares = 100 * np.mean(of_seeds >= rates[:, None], axis=1)
+            panel.semilogx(rates, shares, color=color, label=method)
+        ticks = np.geomspace(*ends, 4)
+        panel.set_xticks(ticks, [f"{rate:.2g}" for rate in ticks])
+        panel.set(xlabel="peak learning rate", ylim=(-5, 105))
+        panel.minorticks_off()
+    others[0].set_ylabel("stable runs, %")
+    others[0].legend(frameon=False)
+    return figure
