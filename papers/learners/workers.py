@@ -83,8 +83,8 @@ class Training:
     def __init__(self, recipe: Recipe, data: AlignedSpeech, number: int, *, is_pilot: bool):
         self.recipe, self.seed = recipe, number
         self.split = data.speakers.split(number, is_pilot=is_pilot)
-        self.frames = _without_deltas(data.frames_of(self.split.corpus.train))
-        self.held_out = _without_deltas(data.frames_of(self.split.corpus.test))
+        self.frames = _without_deltas(data.frames_of(self.split.train_indices))
+        self.held_out = _without_deltas(data.frames_of(self.split.test_indices))
         config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.0)
         self.model = speech.AcousticModel(config, data.alignment.num_pdfs)
         self.start = _init(self.model, jax.random.key(number))

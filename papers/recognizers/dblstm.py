@@ -7,7 +7,6 @@ are also computed once, and all batches have one shape, so that a training run t
 
 import dataclasses
 import functools
-from collections.abc import Iterable
 from typing import Any
 
 import jax
@@ -55,18 +54,17 @@ class AlignedSpeech:
         """The tied state of each frame of all recordings."""
         return speech.align_frames(self.speakers.corpus, num_pdfs=_NUM_PDFS)
 
-    def frames_of(self, utterances: Iterable[Any]) -> Frames:
-        """Returns the frames of some recordings, such as those of a split's ``corpus.train``."""
-        features, targets = zip(*(self._by_name[x.name] for x in utterances), strict=True)
+    def frames_of(self, indices: np.ndarray) -> Frames:
+        """Returns the frames of some recordings, such as a split's `train_indices`."""
+        features, targets = zip(*(self._by_index[index] for index in indices), strict=True)
         recordings = np.repeat(np.arange(len(targets)), [len(x) for x in targets])
         return Frames(np.concatenate(features), np.concatenate(targets), recordings)
 
     @functools.cached_property
-    def _by_name(self) -> dict[str, tuple[np.ndarray, np.ndarray]]:
+    def _by_index(self) -> dict[int, tuple[np.ndarray, np.ndarray]]:
         """The features and the targets of each recording."""
-        corpus = self.speakers.corpus
         stream = speech.batches(
-            corpus,
+            self.speakers.corpus,
             batch_size=_RECORDINGS_AT_ONCE,
             num_buckets=1,
             num_epochs=1,
@@ -78,7 +76,7 @@ class AlignedSpeech:
             targets = np.where(batch["target_paddings"] == 0, batch["targets"], NO_TARGET)
             for row, index in enumerate(batch["index"]):
                 is_real = paddings[row] == 0
-                found[corpus.train[int(index)].name] = features[row, is_real], targets[row, is_real]
+                found[index] = features[row, is_real], targets[row, is_real]
         return found
 
 

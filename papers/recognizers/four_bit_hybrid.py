@@ -14,7 +14,7 @@ from ..claims import Claim, Control, Estimate, Row
 from ..trials import Trials, by_key
 from . import dblstm
 from .four_bit_hybrid_trials import NOT_RETRAINED, POLICIES, Recipe, run_split
-from .speaker_intervals import over_splits
+from .speaker_intervals import over_splits, predict_power
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,14 +26,16 @@ class Plan:
     splits: int
 
 
-SHORT = Plan(Recipe(layers=2, cells=32, steps=200, fine_tuning_steps=60), rate=1e-3, splits=4)
-FULL = Plan(Recipe(layers=3, cells=64, steps=600, fine_tuning_steps=200), rate=1e-3, splits=20)
+SHORT = Plan(Recipe(layers=2, cells=32, steps=200, fine_tuning_steps=60), rate=4e-3, splits=4)
+FULL = Plan(Recipe(layers=3, cells=64, steps=600, fine_tuning_steps=200), rate=4e-3, splits=12)
 PILOT_RATES, PILOT_SPLITS = (2.5e-4, 1e-3, 4e-3), 3
 
 # Table 1 for 300 hours: WER in percent, as the mean of Switchboard and CallHome.
 PUBLISHED = {"float": 13.9, "8 bits": 13.9, "MAX": 15.0, "SAWB": 14.6, "PACT": 14.4, "BAC": 14.2}
 MINIMAL_LOSS = 0.5  # points of WER, by the abstract
 TIME_SAVED = 10  # percent, by section 4.1
+# Shown above the abstract's "minimal" loss, and not shown below the paper's own result.
+_MUCH_WORSE = claims.Rule(1, MINIMAL_LOSS, round(PUBLISHED["MAX"] - PUBLISHED["float"], 1))
 # Each row of table 1 changes one quantizer of the row above.
 _IMPROVEMENTS = (
     ("SAWB", "MAX", sawb, "For a DBLSTM's weights, SAWB beats clipping at the maximum."),
@@ -129,8 +131,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             max_abs,
             "WER increase over float",
             _cost(results, "MAX"),
-            # Shown above the abstract's "minimal" loss, and not shown below the paper's own result.
-            claims.Rule(1, MINIMAL_LOSS, _published_cost("MAX")),
+            _MUCH_WORSE,
             " points",
             control=Control("8 bits", _cost(results, "8 bits")),
             published=_published("MAX"),
@@ -145,6 +146,17 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             " points",
             control=Control(NOT_RETRAINED, _cost(results, NOT_RETRAINED)),
             published=_published("BAC"),
+        ),
+        Claim(
+            "b",
+            "With SAWB and BAC, it is more accurate than with naive quantization.",
+            fixed,
+            "WER reduction, BAC versus MAX",
+            over_splits(_excess(results, "MAX", "BAC", "errors"), results["words"]),
+            claims.gain(_published_cost("MAX", "BAC")),
+            " points",
+            control=Control("Float versus 8 bits", _cost(results, "8 bits")),
+            published=_published("BAC", "MAX"),
         ),
         *improvements,
         Claim(
@@ -188,10 +200,65 @@ def compare(results: dict[str, Any]) -> list[Row]:
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     recipe, splits = results["recipe"], len(results["words"])
+    is_unfinished = recipe == dataclasses.asdict(FULL.recipe) and splits < FULL.splits
+    count = f"{splits} of the {FULL.splits} planned" if is_unfinished else splits
     in_float = over_splits(results["float"]["errors"], results["words"]).value
     return [
         f"The DBLSTM has {recipe['layers']} layers of {recipe['cells']} cells, and {in_float:.1f}% "
-        f"WER in float ({splits} splits). Every policy, and float too, fine-tunes the same float "
+        f"WER in float ({count} splits). Every policy, and float too, fine-tunes the same float "
         "network; the paper trained these rows from scratch. Targets come from one alignment of "
         "all speakers."
+    ]
+
+
+def choose_rate(pilot_results: dict[str, Any]) -> int:
+    """Returns the position of the rate with the fewest validation errors under all policies."""
+    errors = [np.sum([x[row]["errors"] for row in POLICIES]) for x in pilot_results["by rate"]]
+    return int(np.argmin(errors))
+
+
+def predict_powers(pilot_results: dict[str, Any], splits: int) -> dict[str, float]:
+    """Predicts the chance of a verdict on each claim, if the pilot's estimates are true.
+
+    "SAWB", "PACT" and "BAC" are the steps down table 1. Under "..., by WER" stands the chance that
+    WER would show the paper's own step.
+    """
+    by_rate = pilot_results["by rate"]
+    chosen = by_rate[choose_rate(pilot_results)]
+    sizes = {"num_splits": splits, "num_speakers": pilot_results["tested speakers"]}
+
+    def power(row: str, than: str, quantity: str, rule: claims.Rule, **options: Any) -> float:
+        totals = chosen["words"] if quantity == "errors" else chosen[row]["loss"]
+        value = over_splits(_excess(chosen, row, than, quantity), totals).value
+        # The interval may clear either bar of the rule.
+        distance = max(rule.sign * (value - rule.bar), rule.sign * (rule.least - value))
+        pooled = [_excess(x, row, than, quantity) for x in by_rate]
+        return predict_power(pooled, totals, **({"effect": distance} | sizes | options))
+
+    powers = {
+        "naive": power("MAX", "float", "errors", _MUCH_WORSE),
+        "little loss": power("BAC", "float", "errors", claims.at_most(MINIMAL_LOSS)),
+        "beats naive": power("MAX", "BAC", "errors", claims.gain(_published_cost("MAX", "BAC"))),
+    }
+    for row, than, *_ in _IMPROVEMENTS:
+        rule, count = claims.gain(_published_gain(row, than)), len(_IMPROVEMENTS)
+        powers[row] = power(than, row, "loss", rule, comparisons=count)
+        effect = _published_cost(than, row)
+        powers[f"{row}, by WER"] = power(
+            than, row, "errors", rule, comparisons=count, effect=effect
+        )
+    return powers
+
+
+def describe_design(pilot_results: dict[str, Any]) -> list[str]:
+    """Says what the pilot chose, and the power of the full experiment."""
+    rates, powers = pilot_results["rates"], predict_powers(pilot_results, FULL.splits)
+    chosen = rates[choose_rate(pilot_results)]
+    by_wer = [powers.pop(f"{row}, by WER") for row, *_ in _IMPROVEMENTS]
+    return [
+        f"For the DBLSTM, validation WER chose the learning rate {chosen}, of {min(rates)} to "
+        f"{max(rates)}. If the pilot's estimates are true, {FULL.splits} splits decide each claim "
+        f"on accuracy with a power of at least {min(powers.values()):.0%}. Single quantizers are "
+        "compared by held-out loss, as in the paper's figure 2: WER would "
+        f"have a power of {min(by_wer):.0%} to {max(by_wer):.0%}."
     ]

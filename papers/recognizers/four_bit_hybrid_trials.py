@@ -58,7 +58,7 @@ def run_split(
 
     It has each speaker's "words", and ``[row]["errors"]`` and ``[row]["loss"]`` of each speaker.
     """
-    frames, scored = data.frames_of(split.corpus.train), data.frames_of(split.corpus.test)
+    frames, scored = data.frames_of(split.train_indices), data.frames_of(split.test_indices)
     score = functools.partial(_score, split, scored, _decoder(data, split))
     models = _make_models(recipe, data.alignment.num_pdfs)
     features, targets = frames.draw_segments(np.random.default_rng(seed), _CALIBRATION_BATCH)
