@@ -41,7 +41,7 @@ class Plan:
 
 
 SHORT = Plan(rnnt.SHORT, splits=2, steps=60, rate=RATES[0])
-FULL = Plan(rnnt.FULL, splits=2, steps=200, rate=RATES[0])
+FULL = Plan(rnnt.FULL, splits=6, steps=200, rate=RATES[1])  # by the pilot
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
