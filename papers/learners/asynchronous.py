@@ -34,7 +34,7 @@ from .asynchronous_trials import measure as measure
 from .workers import EPOCHS, Arm, Recipe
 
 # The quick experiment tunes nothing. As in the paper's figure 3, its arms share one rate.
-SHORT = Plan(Recipe(1, 16, epoch=1024), dict.fromkeys(ARMS, 1.0), splits=4, splits_by_clocks=2)
+SHORT = Plan(Recipe(1, 16, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=2, splits_by_clocks=2)
 # 2,560 segments are an epoch of half of AN4's speakers.
 FULL = Plan(Recipe(2, 24, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=6, splits_by_clocks=4)
 CAPTION = (
@@ -223,7 +223,7 @@ def describe(results: dict[str, Any]) -> list[str]:
     is_lowered = rates < np.array([*results["rates"].values()])[:, None]
     default_order = _gain(results, DEFAULT_ORDER, "synchronous").describe("%", 1)
     return [
-        f"A DBLSTM with {recipe['layers']} layers of {recipe['cells']} cells trains by the paper's "
+        f"A {recipe['layers']}-layer DBLSTM with {recipe['cells']} cells trains by the paper's "
         f"schedule on {rates.shape[1]} splits of the speakers, with 16 workers unless noted. We "
         "judge by held-out loss, and take the paper's relative WER gains as the gains that matter.",
         f"{is_lowered.sum()} of {rates.size} runs diverged, and were repeated at lower rates.",

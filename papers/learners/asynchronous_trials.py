@@ -110,12 +110,13 @@ def tune(recipe: Recipe, data: str | None, trials: Trials) -> dict[str, Any]:
 
 def _until_stable(training: Training, arm: Arm, rate: float, shuffle: int = 0) -> dict[str, Any]:
     """Repeats a run that diverges at ever lower rates, as section IV-B does."""
-    run = training.in_lockstep(arm, rate, shuffle=shuffle)
-    for lowerings in range(1, _ATTEMPTS):
-        if run["converged"]:
-            break
+    failed = []
+    for lowerings in range(_ATTEMPTS):
         run = training.in_lockstep(arm, rate / RATE_FACTOR**lowerings, shuffle=shuffle)
-    return run
+        if run["converged"]:
+            return run
+        failed.append(run)
+    return failed[0]  # No lower rate helps, as on data that is too hard for the network.
 
 
 def _tune_rate(trainings: list[Training], arm: Arm) -> dict[str, Any]:

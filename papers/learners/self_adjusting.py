@@ -27,7 +27,7 @@ from .workers import Recipe
 
 # The pilot starts the searches of both methods at one rate. All rates are powers of `RATE_FACTOR`.
 _GUESSES = {"MLP": (1.26, 1.26), "CNN": (1.0, 1.0), "DBLSTM": (3.17, 3.17)}
-SHORT = Plan(Recipe(1, 16, epoch=1024), 200, _GUESSES, splits=4, seeds_per_split=1)
+SHORT = Plan(Recipe(1, 16, epoch=2560), 200, _GUESSES, splits=4, seeds_per_split=1)
 FULL = Plan(Recipe(2, 24, epoch=2560), 400, _GUESSES, splits=8, seeds_per_split=2)
 PILOT = dataclasses.replace(FULL, first_rates=_GUESSES, splits=4, seeds_per_split=2)
 CAPTION = (
@@ -187,7 +187,7 @@ def describe(results: dict[str, Any]) -> list[str]:
     mlp, cnn, dblstm = (ARMS[name].batch for name in ("MLP", "CNN", "DBLSTM"))
     return [
         f"As in the paper, the MLP has five workers that all average (batch {mlp:,}). A two-layer "
-        f"CNN (batch {cnn}) and a DBLSTM with {recipe['layers']} layers of {recipe['cells']} cells "
+        f"CNN (batch {cnn}) and a {recipe['layers']}-layer DBLSTM with {recipe['cells']} cells "
         f"({dblstm} segments) have 16 workers that average in random pairs. The DBLSTM has "
         f"{len(stable['DBLSTM']['SSGD'])} splits of the speakers, the others "
         f"{len(stable['CNN']['SSGD'])} seeds.",

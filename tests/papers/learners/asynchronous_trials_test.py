@@ -39,4 +39,5 @@ def test_a_run_that_diverges_is_repeated_at_lower_rates(limit, expected):
 
 
 def test_a_run_that_never_converges_is_kept_as_it_is():
-    assert not trials._until_stable(Training(0.0), ARM, 4.0)["converged"]
+    run = trials._until_stable(Training(0.0), ARM, 4.0)
+    assert (run["rate"], run["converged"]) == (4.0, False)
