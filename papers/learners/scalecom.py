@@ -19,7 +19,7 @@ from ...core.gradient_compression import clt_k, local_top_k, scalecom
 from ...core.gradient_compression.error_feedback import traffic
 from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
-from ..claims import Claim, Control, over_range, over_seeds
+from ..claims import Claim, Control, Row, over_range, over_seeds
 from ..trials import Trials
 from . import tasks, tuning
 from .tasks import Rows, Task, TaskModel
@@ -304,6 +304,27 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         ),
         *(keeps_accuracy(*place, rate) for place in places for rate in RATES),
     ]
+
+
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns our figures beside the abstract's."""
+    usual, *_, most = results["learners"]
+    sent = results["bytes"]["ScaleCom"]
+    growth = f"{sent[-1] / sent[0] - 1:+.0%} from {usual} to {most}"
+
+    def accuracy_lost(setting: str, rate: int) -> str:
+        return over_seeds(_losses(results, setting, rate)).describe(" points", 1)
+
+    rows = [Row("Traffic as replicas are added", "does not build up", growth)]
+    for name, setting, rate in (
+        ("images", f"images, {usual}", 65),
+        ("images, large batch", f"images, {most}", 400),
+        ("text", "language", 400),
+        ("speech", "speech", 400),
+    ):
+        quantity = f"Accuracy lost at {rate}x: {name}"
+        rows.append(Row(quantity, "not significant", accuracy_lost(setting, rate)))
+    return rows
 
 
 def describe(results: dict[str, Any]) -> list[str]:
