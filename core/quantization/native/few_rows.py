@@ -175,10 +175,10 @@ def _check_of(platform: str, product: Product | None = None) -> Callable[[Operan
 
 def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
     """Compiles the primitive for a GPU or TPU."""
-    module = context.module_context
-    is_on_one_device = getattr(module.axis_context, "num_devices", None) == 1
-    manual_axes = getattr(module.axis_context, "manual_axes", None)
-    is_manual = bool(manual_axes) and manual_axes == {*module.axis_context.mesh.axis_names}
+    devices: Any = context.module_context.axis_context
+    is_on_one_device = getattr(devices, "num_devices", None) == 1
+    manual_axes = getattr(devices, "manual_axes", None)
+    is_manual = bool(manual_axes) and manual_axes == {*devices.mesh.axis_names}
     is_local = is_on_one_device or is_manual
     is_exported = is_for_export(context)  # for a device that cannot be checked
     may_use_kernel = os.environ.get("GOSSAMER_PALLAS") != "0" and not is_exported
@@ -218,7 +218,7 @@ def _suits_rounding(operands: Operands, format: Format) -> bool:
     return fits and _check_of("cuda", multiply_after_kernel)(shapes, format)
 
 
-def _find_shapes(operands: Operands) -> Operands:
+def _find_shapes(operands: Operands) -> Any:
     return jax.tree.map(lambda array: jax.ShapeDtypeStruct(array.shape, array.dtype), operands)
 
 
