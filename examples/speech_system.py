@@ -91,7 +91,7 @@ def claim(run, *inputs):
 def main(data, text, run, steps, seed):
     """Trains in float and then in 4 bits, and scores the saved files on the validation set."""
     corpus, key = speech.open_data(data), jax.random.key(seed)
-    batches = partial(speech.batches, corpus, batch_size=16, num_buckets=2, speed=(0.9, 1.1))
+    batches = partial(speech.batches, corpus, batch_size=16, speed=(0.9, 1.1))
     sentences = text.read_text(encoding="utf-8").splitlines() if text else []
     audio = [hashlib.sha256(utterance.waveform.tobytes()).digest() for utterance in corpus.train]
     claim(run, audio, corpus.train.texts, corpus.vocabulary, sentences, steps, seed)
@@ -102,13 +102,15 @@ def main(data, text, run, steps, seed):
         train_language_model(files["external"], corpus, sentences, steps, key)
         fusion = {"language_model": files["external"], "source_model": files["source"]}
 
-    first = jax.device_put(next(batches()))
+    first = jax.device_put(next(batches(num_buckets=1)))
     x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
     model = speech.Transducer(RNNT, len(corpus.vocabulary))
     start = jax.jit(model.init)(key, *x, first["labels"])
     for layer in start["params"]["output"], start["params"]["ctc_output"]:
         layer["bias"] = layer["bias"].at[0].set(4)  # Most frames are blanks; this saves steps.
-    loss, stream = partial(transducer_loss, model, None), batches(num_devices=4, seed=seed)
+    # Each bucket saves padding and costs a compilation, so the longer stage has more of them.
+    stream = batches(num_devices=4, num_buckets=3, seed=seed)
+    loss = partial(transducer_loss, model, None)
     start = train(run / "start", loss, start, stream, 1e-2, steps, key)
     speech.save(files["start"], model, start, corpus)
 
@@ -121,7 +123,7 @@ def main(data, text, run, steps, seed):
     # The float control trains on as the 4-bit model does: same steps, batches and regularizers.
     for name, net, variables in ("int4", int4, calibrated), ("float", model, start):
         loss = partial(transducer_loss, net, source)
-        stream = batches(num_devices=4, seed=seed + 1, alternatives=nbest)
+        stream = batches(num_devices=4, num_buckets=2, seed=seed + 1, alternatives=nbest)
         variables = train(run / name, loss, variables, stream, 2e-3, steps // 6, key)
         speech.save(files[name], net, variables, corpus)
     for name, options in ("float", {}), ("int4", {}), ("int4", fusion):
@@ -134,6 +136,6 @@ if __name__ == "__main__":
     parser.add_argument("--data", default="prompts", help="a manifest; default: bundled prompts")
     parser.add_argument("--text", type=Path, help="more sentences, for an external language model")
     parser.add_argument("--run", type=Path, default="runs/speech_system", help="resumes if it can")
-    parser.add_argument("--steps", type=int, default=2400, help="training steps in float")
+    parser.add_argument("--steps", type=int, default=1800, help="training steps in float")
     parser.add_argument("--seed", type=int, default=0)
     main(**vars(parser.parse_args()))
