@@ -203,12 +203,18 @@ def describe(results: dict[str, Any]) -> list[str]:
     is_unfinished = recipe == dataclasses.asdict(FULL.recipe) and splits < FULL.splits
     count = f"{splits} of the {FULL.splits} planned" if is_unfinished else splits
     in_float = over_splits(results["float"]["errors"], results["words"]).value
-    return [
+    notes = [
         f"The DBLSTM has {recipe['layers']} layers of {recipe['cells']} cells, and {in_float:.1f}% "
         f"WER in float ({count} splits). Every policy, and float too, fine-tunes the same float "
         "network; the paper trained these rows from scratch. Targets come from one alignment of "
         "all speakers."
     ]
+    if _loss_reduction(results, "float", "8 bits").low > 0:
+        notes.append(
+            "Even 8 bits raise the held-out loss measurably. So the control that we had fixed for "
+            "the single quantizers passes too, and none of their gains counts as shown."
+        )
+    return notes
 
 
 def choose_rate(pilot_results: dict[str, Any]) -> int:
