@@ -155,10 +155,13 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 def compare(results: dict[str, Any]) -> list[Row]:
     """Returns the points of WER that naive quantization and the paper's recipe cost."""
-    quantities = {"naive": "RNN-T, naive: WER points lost", "recipe": "RNN-T, BAC: WER points lost"}
     return [
-        Row(text, f"{_published_cost(name):.1f}", _cost(results, name).describe("", 1))
-        for name, text in quantities.items()
+        Row(
+            f"RNN-T, {label}: WER increase",
+            f"{_published_cost(name):.1f} points",
+            _cost(results, name).describe(" points", 1),
+        )
+        for name, label in (("naive", "naive 4 bits"), ("recipe", "4 bits with BAC"))
     ]
 
 
@@ -170,7 +173,7 @@ def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     wer = 100 * np.sum(results["float"]) / np.sum(results["words"])
     return [
-        f"Over {len(results['words'])} splits, the float RNN-T has {wer:.1f}% WER. Each quantized "
+        f"The RNN-T has {wer:.1f}% WER in float ({len(results['words'])} splits). Each quantized "
         "model is compared with a float model that trained equally long."
     ]
 
@@ -200,9 +203,9 @@ def describe_design(pilot_results: dict[str, Any]) -> list[str]:
     """Says what the pilot chose, and the power of the full experiment."""
     powers = predict_powers(pilot_results)
     return [
-        f"For the RNN-T, validation WER chose the learning rate {choose_rate(pilot_results)} "
-        f"among {len(RATES)}. If the pilot's costs are true, {FULL.splits} splits have a power of "
-        f"{powers['naive']:.0%} for (a) and {powers['recipe']:.0%} for (b)."
+        f"For the RNN-T, validation WER chose the learning rate {choose_rate(pilot_results)}, of "
+        f"{min(RATES)} and {max(RATES)}. If the pilot's costs are true, {FULL.splits} splits "
+        f"have a power of {powers['naive']:.0%} for (a) and {powers['recipe']:.0%} for (b)."
     ]
 
 

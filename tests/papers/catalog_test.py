@@ -18,16 +18,22 @@ def seeds(value):
     return (value * np.roll(SCATTER, round(10 * value))).tolist()
 
 
+def by_speaker(value):
+    """A table of four splits that each score four speakers."""
+    return [seeds(value + split / 10) for split in range(4)]
+
+
 def four_bits(s):
-    frames = {"float": 20, "8 bits": 20.1}
-    frames |= zip(("BAC", "PACT", "SAWB", "MAX")[::s], (19.2, 23.3, 27.4, 31.5), strict=True)
-    words = {"float": 20, "float, not retrained": 20.1}
-    words |= {"MAX, not retrained": 22.1 + 3 * s, "BAC": 22.2 - 3 * s}
-    seconds = {"learned": seeds(1.0), "learned again": seeds(1.0), "fixed": seeds(1 - 0.3 * s)}
+    words = [[100] * 4] * 4
+    errors = {"float": 20, "8 bits": 20, "MAX, not retrained": 30}
+    errors |= zip(("BAC", "PACT", "SAWB", "MAX")[::s], (19.2, 23.3, 27.4, 31.5), strict=True)
+    hybrid = {row: dict.fromkeys(("errors", "loss"), by_speaker(x)) for row, x in errors.items()}
+    seconds = {"PACT": seeds(1.0), "PACT again": seeds(1.0), "BAC": seeds(1 - 0.3 * s)}
+    errors = {"baseline": 20, "float": 20, "8 bits": 20.1}
+    errors |= {"naive": 22.1 + 3 * s, "recipe": 22.2 - 3 * s}
     return {
-        "hybrid": {row: {"frames": seeds(x)} for row, x in frames.items()},
-        "transducer": {row: {"words": seeds(x)} for row, x in words.items()},
-        "seconds": seconds,
+        "hybrid": hybrid | {"words": words, "seconds": seconds},
+        "transducer": {row: by_speaker(x) for row, x in errors.items()} | {"words": words},
     }
 
 

@@ -10,13 +10,18 @@ from gossamer.core.runs import progress
 from gossamer.papers import catalog, excitons, magnets, report
 from gossamer.papers.claims import Verdict
 from gossamer.papers.learners import dpsgd, rings, scalecom
+from gossamer.papers.recognizers import four_bit_hybrid, four_bit_transducer, four_bits, rnnt
 from gossamer.papers.recognizers import plan as speech
 from gossamer.papers.spans import agreement
 
 MAGNETS = "2104.07937"
 SPEECH = speech.Plan(4, 2, 1, cells=8, first_epochs=1, epochs=1, retraining_epochs=1, text_epochs=1)
+RNNT = rnnt.Setup(generated_speakers=8, replicas=1, shapes=1, first_steps=2, steps=3)
 MINIATURES = {
-    "2108.12074": SPEECH,
+    "2108.12074": four_bits.Plan(
+        four_bit_hybrid.Plan(four_bit_hybrid.Recipe(2, 8, 2, 2), rate=1e-3, splits=2),
+        four_bit_transducer.Plan(RNNT, splits=2, steps=2, rate=1e-3),
+    ),
     "2206.07882": SPEECH,
     "2203.15176": dataclasses.replace(SPEECH, as_published=True),
     "2108.10803": SPEECH,
