@@ -121,6 +121,10 @@ class Rule(NamedTuple):
             return Verdict.NOT_SHOWN
         return Verdict.TOO_SMALL
 
+    def margin(self, value: float) -> float:
+        """Returns how far an interval around a value may reach, and still give a verdict."""
+        return max(self.sign * (value - self.bar), self.sign * (self.least - value))
+
     def describe(self) -> str:
         """Puts the rule into a few words."""
         beyond, short = ("above", "below") if self.sign > 0 else ("below", "above")

@@ -25,11 +25,12 @@ from .self_adjusting_trials import (
 from .self_adjusting_trials import measure as measure
 from .workers import Recipe
 
-# The pilot starts the searches of both methods at one rate. All rates are powers of `RATE_FACTOR`.
-_GUESSES = {"MLP": (1.26, 1.26), "CNN": (1.0, 1.0), "DBLSTM": (3.17, 3.17)}
-SHORT = Plan(Recipe(1, 16, epoch=2560), 200, _GUESSES, splits=4, seeds_per_split=1)
-FULL = Plan(Recipe(2, 24, epoch=2560), 400, _GUESSES, splits=8, seeds_per_split=2)
-PILOT = dataclasses.replace(FULL, first_rates=_GUESSES, splits=4, seeds_per_split=2)
+_GUESSED_LIMITS = {"MLP": 1.26, "CNN": 1.0, "DBLSTM": 3.17}
+_PILOT_LIMITS = _GUESSED_LIMITS | {"DBLSTM": 2.52}
+# 2,560 segments are an epoch of half of AN4's speakers.
+FULL = Plan(Recipe(2, 24, epoch=2560), 400, _PILOT_LIMITS, splits=16, seeds_per_split=1)
+SHORT = Plan(Recipe(1, 16, epoch=2560), 200, _PILOT_LIMITS, splits=4, seeds_per_split=1)
+PILOT = dataclasses.replace(FULL, first_rates=_GUESSED_LIMITS, splits=4, seeds_per_split=2)
 CAPTION = (
     "Left: DPSGD's effective learning rate divided by the nominal one (median and quartiles), as "
     "in the paper's figure 2b. Right: the share of runs that are stable up to a learning rate."
@@ -66,7 +67,7 @@ def _balances(networks: dict[str, Any]) -> np.ndarray:
     There is one value for each split of the DBLSTM; the other networks average several seeds.
     """
     splits = len(networks["DBLSTM"]["SSGD"])
-    # The first rates are rounded, so equal limits may differ by a small part of a step.
+    # Equal limits may differ by floating-point error.
     signs = [np.sign(_lead(stable).round(1)) for stable in networks.values()]
     return 100 * np.mean([x.reshape(splits, -1).mean(axis=1) for x in signs], axis=0)
 
@@ -182,20 +183,46 @@ def compare(results: dict[str, Any]) -> list[Row]:
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    recipe, stable = results["recipe"], results["stable"]
+    recipe, count = results["recipe"], len(results["stable"]["DBLSTM"]["SSGD"])
+    if recipe == dataclasses.asdict(FULL.recipe) and count < FULL.splits:
+        count = f"{count} of the {FULL.splits} planned"
     gaussian = over_seeds(results["diagnoses"]["DPSGD"]["gaussian"]).describe("", 2)
     mlp, cnn, dblstm = (ARMS[name].batch for name in ("MLP", "CNN", "DBLSTM"))
     return [
         f"As in the paper, the MLP has five workers that all average (batch {mlp:,}). A two-layer "
         f"CNN (batch {cnn}) and a {recipe['layers']}-layer DBLSTM with {recipe['cells']} cells "
-        f"({dblstm} segments) have 16 workers that average in random pairs. The DBLSTM has "
-        f"{len(stable['DBLSTM']['SSGD'])} splits of the speakers, the others "
-        f"{len(stable['CNN']['SSGD'])} seeds.",
+        f"({dblstm} segments) have 16 workers that average in random pairs. "
+        f"There are {count} repetitions, each with a new seed and split of the speakers.",
         "A run is stable if its final training loss is below 2/3 of a uniform guess's loss. Each "
         f"seed searches the limit in steps of {RATE_FACTOR - 1:.0%}.",
         f"The effective rate and the smoothing are the MLP's, at a rate of {DIAGNOSED_RATE:g} "
         "without warmup. With the workers equally far apart in random directions, as the theorem "
         f"assumes, the ratio in (b) is {gaussian}.",
+    ]
+
+
+def predict_powers(pilot_results: dict[str, Any], repetitions: int) -> dict[str, float]:
+    """Predicts the chance of a verdict on each claim, if the pilot's estimates are true."""
+
+    def power(values: np.ndarray, rule: claims.Rule, comparisons: int = 1) -> float:
+        distance, deviation = rule.margin(values.mean()), values.std(ddof=1)
+        return claims.power(distance, deviation, repetitions, comparisons=comparisons)
+
+    stable, diagnoses = pilot_results["stable"], pilot_results["diagnoses"]["DPSGD"]
+    in_steps = claims.gain(np.log1p(LEAST_TOLERANCE / 100) / np.log(RATE_FACTOR))
+    return {name: power(_lead(x), in_steps, len(ARMS)) for name, x in stable.items()} | {
+        "rise": power(_rises(diagnoses), claims.gain(LEAST_RISE)),
+        "smoothing": power(_smoothings(diagnoses), claims.at_most(1.0)),
+        "balance": power(_balances(stable), claims.gain(PUBLISHED_BALANCE)),
+    }
+
+
+def describe_design(pilot_results: dict[str, Any]) -> list[str]:
+    """Says what the pilot chose, and the power of the full experiment."""
+    least = min(predict_powers(pilot_results, FULL.splits).values())
+    return [
+        "The pilot chose where the searches start. If its estimates are true, "
+        f"{FULL.splits} repetitions decide each claim with a power of at least {least:.0%}."
     ]
 
 
@@ -208,15 +235,17 @@ def draw(results: dict[str, Any]) -> Any:
     parts = np.array_split(np.arange(curves.shape[1]), min(_POINTS, curves.shape[1]))
     low, median, high = np.transpose([np.percentile(curves[:, x], (25, 50, 75)) for x in parts])
     steps = [EVERY * part.mean() for part in parts]
-    first.fill_between(steps, low, high, color=figures.COOL, alpha=0.2, linewidth=0)
-    first.plot(steps, median, color=figures.COOL)
+    first.fill_between(steps, low, high, color=figures.WARM, alpha=0.2, linewidth=0)
+    first.plot(steps, median, color=figures.WARM)
     first.axhline(1.0, color=figures.INK, linewidth=1)
     first.set(xlabel="step", ylabel="effective / nominal")
     for panel, stable in zip(others, results["stable"].values(), strict=True):
         limits = np.array([stable[method] for method in METHODS])  # [methods, seeds]
         ends = np.nanmin(limits) / RATE_FACTOR, np.nanmax(limits) * RATE_FACTOR
         rates = np.geomspace(*ends, 200)
-        for method, of_seeds, color in zip(METHODS, limits, figures.COLORS, strict=False):
+        for method, of_seeds, color in zip(
+            METHODS, limits, (figures.INK, figures.WARM), strict=True
+        ):
             shares = 100 * np.mean(of_seeds >= rates[:, None], axis=1)
             panel.semilogx(rates, shares, color=color, label=method)
         ticks = np.geomspace(*ends, 4)
@@ -224,5 +253,5 @@ def draw(results: dict[str, Any]) -> Any:
         panel.set(xlabel="peak learning rate", ylim=(-5, 105))
         panel.minorticks_off()
     others[0].set_ylabel("stable runs, %")
-    others[0].legend(frameon=False)
+    others[1].legend(frameon=False, fontsize=9, handlelength=1, loc="upper right")
     return figure

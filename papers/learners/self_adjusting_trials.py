@@ -43,7 +43,7 @@ class Plan:
 
     recipe: Recipe  # of the DBLSTM
     steps: int  # of the MLP and the CNN, of which the first fifth warms up
-    first_rates: Mapping[str, tuple[float, float]]  # where the searches of `METHODS` start
+    first_rates: Mapping[str, float]  # where both methods' searches start, by network
     splits: int  # of the speakers, and seeds of the MLP's diagnoses
     seeds_per_split: int  # of the MLP and the CNN, which are cheaper
 
@@ -107,14 +107,14 @@ def _arm_of(network: str, method: str) -> Arm:
 
 
 def _search_both(
-    converges: Callable[[str, float], bool], first_rates: tuple[float, float], seed: int
+    converges: Callable[[str, float], bool], first_rate: float, seed: int
 ) -> dict[str, float]:
     """Returns each method's highest stable rate."""
     # Each seed shifts the grid, so that its rounding averages out.
     shift = RATE_FACTOR ** np.random.default_rng(seed).uniform(-0.5, 0.5)
     return {
-        method: find_highest_stable(functools.partial(converges, method), shift * first)
-        for method, first in zip(METHODS, first_rates, strict=True)
+        method: find_highest_stable(functools.partial(converges, method), shift * first_rate)
+        for method in METHODS
     }
 
 

@@ -180,11 +180,6 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     ]
 
 
-def word_error_rates(results: dict[str, Any]) -> dict[str, Estimate]:
-    """Estimates the WER increase over float under each policy, in points."""
-    return {row: _cost(results, row) for row in POLICIES if row != "float"}
-
-
 def compare(results: dict[str, Any]) -> list[Row]:
     """Returns the cost of naive quantization and of the paper's recipe."""
     return [
@@ -236,10 +231,8 @@ def predict_powers(pilot_results: dict[str, Any], splits: int) -> dict[str, floa
     def power(row: str, than: str, quantity: str, rule: claims.Rule, **options: Any) -> float:
         totals = chosen["words"] if quantity == "errors" else chosen[row]["loss"]
         value = over_splits(_excess(chosen, row, than, quantity), totals).value
-        # The interval may clear either bar of the rule.
-        distance = max(rule.sign * (value - rule.bar), rule.sign * (rule.least - value))
         pooled = [_excess(x, row, than, quantity) for x in by_rate]
-        return predict_power(pooled, totals, **({"effect": distance} | sizes | options))
+        return predict_power(pooled, totals, **({"effect": rule.margin(value)} | sizes | options))
 
     powers = {
         "naive": power("MAX", "float", "errors", _MUCH_WORSE),

@@ -89,3 +89,13 @@ def test_the_power_is_the_share_of_simulated_experiments_that_show_the_gain(comp
     share = np.mean([claims.over_seeds(x, comparisons=comparisons).low > 0 for x in experiments])
     expected = claims.power(2.0, 2.5, 12, comparisons=comparisons)
     assert share == pytest.approx(expected, abs=0.075)  # three standard errors of 400 draws
+
+
+@pytest.mark.parametrize("rule", [claims.gain(2), claims.at_most(1), claims.at_least(1)])
+@pytest.mark.parametrize("value", [-3.0, 0.5, 1.5])
+def test_an_interval_within_the_margin_decides_and_a_wider_one_does_not(rule, value):
+    def verdict(half_width):
+        return rule(claims.Estimate(value, value - half_width, value + half_width))
+
+    assert verdict(0.99 * rule.margin(value)) != claims.Verdict.TOO_SMALL
+    assert verdict(1.01 * rule.margin(value)) == claims.Verdict.TOO_SMALL
