@@ -11,7 +11,7 @@ from ... import delay_by_one, dpsgd
 from ...core.asynchrony import schemes
 from .. import claims, figures
 from ..claims import Claim, Control, Estimate, Row
-from ..recognizers.speaker_intervals import over_splits
+from ..recognizers.speaker_intervals import over_splits, predict_power
 from ..trials import Trials
 from . import asynchronous_trials
 from .asynchronous_trials import (
@@ -35,7 +35,8 @@ from .workers import EPOCHS, Arm, Recipe
 
 # The quick experiment tunes nothing. As in the paper's figure 3, its arms share one rate.
 SHORT = Plan(Recipe(1, 16, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=2, splits_by_clocks=2)
-# 2,560 segments are an epoch of half of AN4's speakers.
+# 2,560 segments are an epoch of half of AN4's speakers. The rates are not tuned yet: `pilot` gives
+# each arm's, and `predict_powers` the number of splits.
 FULL = Plan(Recipe(2, 24, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=6, splits_by_clocks=4)
 CAPTION = (
     "Our counterparts of the paper's figure 4, table III and table IV. Losses are those of the "
@@ -231,6 +232,46 @@ def describe(results: dict[str, Any]) -> list[str]:
         "sending the weights twice.",
         "In gossamer's default order (ATC), the fixed ring's loss reduction versus synchronous SGD "
         f"is {default_order}.",
+    ]
+
+
+def predict_powers(pilot_results: dict[str, Any], plan: Plan) -> dict[str, float]:
+    """Predicts the chance of a verdict on each claim, if the pilot's estimates are true."""
+
+    def power(pair: Any, rule: claims.Rule, splits: int, comparisons: int = 1) -> float:
+        return predict_power(
+            *pair,
+            effect=rule.margin(over_splits(*pair).value),
+            num_splits=splits,
+            num_speakers=pilot_results["tested speakers"],
+            comparisons=comparisons,
+        )
+
+    def of_gain(scheme: str, rivals: tuple[str, ...], workers: int, comparisons: int) -> float:
+        rival = _best_rival(pilot_results, rivals, workers)
+        pair = _reduction(*(_runs(pilot_results, x, workers) for x in (scheme, rival)))
+        least = max(_published_gain(scheme, rivals, workers)[0], LEAST_GAIN)
+        return power(pair, claims.gain(least), plan.splits, comparisons)
+
+    powers = {x: of_gain(x, ("synchronous",), 16, len(VARIANTS)) for x in VARIANTS}
+    powers["large batches"] = power(_growth(pilot_results), claims.gain(LEAST_GAIN), plan.splits)
+    for workers in WORKERS:
+        powers[f"{workers} workers"] = of_gain("delay-by-one", RINGS, workers, len(WORKERS))
+    powers["shuffling"] = of_gain("random ring", ("fixed ring",), 64, 1)
+    for ring in RINGS:
+        pair, rule = _rise(pilot_results, ring), claims.at_most(TOLERATED)
+        powers[f"{ring}, one slow"] = power(pair, rule, plan.splits_by_clocks)
+    return powers
+
+
+def describe_design(pilot_results: dict[str, Any]) -> list[str]:
+    """Says what the pilot chose, and the power of the full experiment."""
+    least = min(predict_powers(pilot_results, FULL).values())
+    return [
+        "Each arm has the rate of lowest validation loss among those that were stable on three "
+        "splits, in steps of 26%. The intervals take these rates as given.",
+        f"If the pilot's estimates are true, {FULL.splits} splits ({FULL.splits_by_clocks} for "
+        f"the slow worker) decide each claim with a power of at least {least:.0%}.",
     ]
 
 

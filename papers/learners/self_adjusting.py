@@ -174,7 +174,8 @@ def compare(results: dict[str, Any]) -> list[Row]:
         Row("Effective / nominal learning rate", "low, then 1", f"{first:.2f}, then {last:.2f}")
     ]
     for name, stable in results["stable"].items():
-        ratio = Estimate(*(1 + percent / 100 for percent in _tolerance(stable)[:3]))
+        value, low, high = (1 + percent / 100 for percent in _tolerance(stable)[:3])
+        ratio = Estimate(value, low, high)
         rows.append(
             Row(f"{name}: stable rate, DPSGD / SSGD", published[name], ratio.describe("", 2))
         )

@@ -86,7 +86,7 @@ class Training:
         self.frames = _without_deltas(data.frames_of(self.split.train_indices))
         self.held_out = _without_deltas(data.frames_of(self.split.test_indices))
         config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.0)
-        self.model = speech.AcousticModel(config, data.alignment.num_pdfs)
+        self.model: Any = speech.AcousticModel(config, data.alignment.num_pdfs)
         self.start = _init(self.model, jax.random.key(number))
 
     def in_lockstep(self, arm: Arm, rate: float, *, shuffle: int = 0) -> dict[str, Any]:
@@ -168,7 +168,7 @@ def _gradient(model: Any, weights: Any, segments: Any, key: jax.Array) -> Any:
 def _gradients(model: Any, weights: Any, batch: Any) -> Any:
     """Returns each worker's gradient at its own weights; all arrays are ``[workers, ...]``."""
     unused_key = jax.random.key(0)  # there is no dropout
-    return jax.lax.map(lambda x: _gradient(model, *x, unused_key), (weights, batch))
+    return jax.lax.map(lambda x: _gradient(model, x[0], x[1], unused_key), (weights, batch))
 
 
 @jax.jit(static_argnums=0)

@@ -232,7 +232,8 @@ def predict_powers(pilot_results: dict[str, Any], splits: int) -> dict[str, floa
         totals = chosen["words"] if quantity == "errors" else chosen[row]["loss"]
         value = over_splits(_excess(chosen, row, than, quantity), totals).value
         pooled = [_excess(x, row, than, quantity) for x in by_rate]
-        return predict_power(pooled, totals, **({"effect": rule.margin(value)} | sizes | options))
+        options.setdefault("effect", rule.margin(value))
+        return predict_power(pooled, totals, **sizes, **options)
 
     powers = {
         "naive": power("MAX", "float", "errors", _MUCH_WORSE),

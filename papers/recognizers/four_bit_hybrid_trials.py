@@ -163,7 +163,7 @@ def _pad_recordings(frames: Frames) -> list[tuple[np.ndarray, np.ndarray, np.nda
     features = np.zeros((*is_real.shape, frames.features.shape[1]), np.float32)
     targets = np.full(is_real.shape, dblstm.NO_TARGET, np.int32)
     features[is_real], targets[is_real] = frames.features, frames.targets
-    arrays = features, np.float32(~is_real), targets
+    arrays = features, (~is_real).astype(np.float32), targets
     return list(zip(*(np.split(x, len(x) // _RECORDINGS_AT_ONCE) for x in arrays), strict=True))
 
 
