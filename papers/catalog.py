@@ -40,8 +40,15 @@ PAPERS = (
         _RECORDINGS,
     ),
     Paper("2108.10803", "Exposure bias in RNN-T models", "recognizers.exposure_bias", _RECORDINGS),
-    Paper("2112.01433", "Decentralized SGD adjusts its learning rate", "learners.dpsgd", _IMAGES),
-    Paper("2110.11199", "Asynchronous decentralized training", "learners.rings", _IMAGES),
+    Paper(
+        "2112.01433",
+        "Decentralized SGD adjusts its learning rate",
+        "learners.self_adjusting",
+        _RECORDINGS,
+    ),
+    Paper(
+        "2110.11199", "Asynchronous decentralized training", "learners.asynchronous", _RECORDINGS
+    ),
     Paper("2104.11125", "ScaleCom: sparse gradients that scale", "learners.scalecom", _IMAGES),
     Paper("2106.04753", "Attribution to spans of training text", "spans.agreement", _ASPECTS),
     Paper("2302.11373", "Excitons of WSe2 in an electric field", "excitons", "", is_random=False),

@@ -84,16 +84,13 @@ def exposure_bias(number):
 
 
 def decentralized_sgd(number):
-    mlp, lstm = estimate(number, "therefore tolerates"), estimate(number, "LSTMs")
-    interval = f"({mlp.low:.0f} to {mlp.high:.0f})"
-    return [f"{mlp.value:.0f}% higher", interval, f"{-lstm.value:.0f}% lower"]
+    lstm = estimate(number, "LSTMs")
+    return [f"{-lstm.value:.0f}% lower", f"({-lstm.high:.0f} to {-lstm.low:.0f})"]
 
 
 def asynchronous_training(number):
-    random_ring = -estimate(number, "The random ring beats").value
-    fixed_ring = -estimate(number, "The fixed ring beats").value
-    straggler = with_interval(estimate(number, "The random ring tolerates"), "%")
-    return [straggler, f"{random_ring:.1f} to {fixed_ring:.1f}%"]
+    slowdowns = read_paper(number)["slowdowns"]
+    return [f"{slowdowns[x][1]:.1f} times" for x in ("random ring", "delay-by-one")]
 
 
 def scalecom(number):

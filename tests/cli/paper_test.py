@@ -6,7 +6,7 @@ import pytest
 
 from gossamer.cli import main
 from gossamer.papers import catalog, excitons
-from gossamer.papers.learners import rings
+from gossamer.papers.learners import asynchronous_trials, workers
 
 
 def test_the_list_has_the_ten(capsys):
@@ -24,7 +24,7 @@ def test_the_list_has_the_ten(capsys):
         (["2302.11373", "--pilot"], "has no pilot; leave out `--pilot`"),
         (["2110.11199", "--pilot", "--full"], "pass one of them"),
         (["--full"], "name a paper by its number"),
-        (["2110.11199", "--data", "missing"], "or the path of a folder, got 'missing'"),
+        (["2110.11199", "--data", "missing.tsv"], "missing.tsv"),
         (["2203.15176", "--data", "missing.tsv"], "missing.tsv"),
     ],
 )
@@ -47,16 +47,19 @@ def test_the_long_form_has_a_page_of_its_own(capsys, tmp_path, monkeypatch):
 def quick_rings(tmp_path, monkeypatch):
     """The rings' test with a stand-in for its trainings, whose losses tell their seeds."""
 
-    def by_epochs(task, steps, scheme, num_learners, smaller, rate, seed, repetition=0):
-        return {"dev": rate, "test": [1 + seed] * rings.EPOCHS}
+    class Training:
+        def __init__(self, recipe, data, number, *, is_pilot):
+            self.recipe, self.loss = recipe, 1 + number
 
-    def by_clocks(*_, seed, **__):
-        return {"times": [1], "losses": [1 + seed]}
+        def in_lockstep(self, arm, rate, shuffle):
+            curve = [self.loss] * workers.EPOCHS
+            return self.by_clocks() | {"curve": curve, "rate": rate, "converged": True}
+
+        def by_clocks(self, *_):
+            return {"loss": [self.loss] * 2, "mean": self.loss}
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(rings, "SHORT", rings.Plan(16, seeds=2, rates=(0.1,), learners=(4,)))
-    monkeypatch.setattr(rings, "_train_by_epochs", by_epochs)
-    monkeypatch.setattr(rings.ring_training, "train_by_clocks", by_clocks)
+    monkeypatch.setattr(asynchronous_trials, "Training", Training)
 
 
 @pytest.mark.release
@@ -68,8 +71,8 @@ def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tm
     assert "This is the quick experiment" in page
     assert "Our full experiment: shown" in page
     results = json.loads((folder / "result.json").read_text(encoding="utf-8"))["results"]
-    for setting in results["epochs"]["4"], results["slow"]:
-        assert [x[-1] for x in setting["fixed ring"]["losses"][:2]] == [3001, 3002]
+    for runs in *results["lockstep"].values(), results["clocks"]["fixed ring"]["one slow"]:
+        assert runs["mean"][:2] == [3001, 3002]
 
 
 def test_a_file_is_no_folder_for_the_pages(tmp_path, capsys):

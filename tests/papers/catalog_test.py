@@ -9,6 +9,7 @@ import pytest
 
 from gossamer.papers import catalog, magnets
 from gossamer.papers.claims import Verdict
+from gossamer.papers.learners import asynchronous_trials as ring_trials
 
 SCATTER = np.array([0.99, 1.0, 1.01, 1.0])  # of four seeds
 
@@ -54,30 +55,28 @@ def regularizers(*names):
 
 
 def dpsgd(s):
-    def converged(limit):
-        return [[rate < limit] * 4 for rate in range(6)]
-
-    grid = {"rates": [2.0**i for i in range(6)], "SSGD": converged(3), "DPSGD": converged(3 + s)}
-    diagnoses = [
-        {"effective_rate": [0.5, 0.5 + 0.3 * s * x], "smoothing": x / 2**s} for x in SCATTER
-    ]
-    control = [{"effective_rate": [1], "smoothing": 1}] * 4
-    grids = dict.fromkeys(("perceptron", "CNN", "LSTM"), grid)
-    return {"diagnoses": diagnoses, "control": control} | grids
+    stable = {"SSGD": seeds(1.0), "DPSGD": seeds(2.0**s)}
+    rising = [[0.5, 0.5 + 0.3 * s * x] for x in SCATTER]
+    diagnoses = {
+        "DPSGD": {"effective_rate": rising, "smoothing": seeds(2.0**-s)},
+        "SSGD": {"effective_rate": [[1]] * 4, "smoothing": [1] * 4},
+    }
+    return {"diagnoses": diagnoses, "stable": dict.fromkeys(("MLP", "CNN", "DBLSTM"), stable)}
 
 
 def rings(s):
-    def setting(fixed, random, delayed):
-        losses = {"synchronous": 1, "fixed ring": fixed, "random ring": random}
-        losses |= dict.fromkeys(("delay-by-one", "again"), delayed)
-        return {name: {"losses": np.transpose([seeds(x)])} for name, x in losses.items()}
+    def runs(loss):
+        return {"loss": np.outer(seeds(loss), [1, 2, 3])}  # [splits, speakers]
 
+    large = {"fixed ring": 1 - 0.2 * s, "random ring": 1 - 0.4 * s, "delay-by-one": 1 - 0.6 * s}
+    lockstep = {
+        ring_trials.name_of(x): runs(large.get(x.scheme, 1) if x.batch == ring_trials.LARGE else 1)
+        for x in ring_trials.ARMS
+    }
+    slowed = dict.fromkeys(ring_trials.RINGS, 1.2 - 0.2 * s) | {"delay-by-one": 9}
     return {
-        "learners": (16, 64),
-        "epochs": dict.fromkeys(("16", "64"), setting(1 - 0.2 * s, 1 - 0.4 * s, 1 - 0.6 * s)),
-        "small batch": setting(1, 1, 1),
-        "few": setting(1, 1, 1),
-        "slow": setting(1.2 - 0.2 * s, 1.2 - 0.2 * s, 9),
+        "lockstep": lockstep | {ring_trials.AGAIN: runs(large["delay-by-one"])},
+        "clocks": {x: {"equally fast": runs(1), "one slow": runs(y)} for x, y in slowed.items()},
     }
 
 
@@ -168,18 +167,17 @@ def test_independent_noise_is_not_similar():
     assert test.judge(results)[0].verdict == Verdict.NOT_SHOWN
 
 
-def test_networks_on_which_dpsgd_never_converges_count_against_it():
-    results = dpsgd(1)
-    for name in "CNN", "LSTM":
-        results[name] = results[name] | {"DPSGD": [[False] * 4] * 6}
+def test_networks_on_which_dpsgd_is_less_stable_count_against_it():
+    results = dpsgd(-1)
+    results["stable"]["MLP"] = dpsgd(1)["stable"]["MLP"]
     (claim,) = (x for x in catalog.find("2112.01433").load().judge(results) if x.letter == "c")
     assert (round(claim.estimate.value), claim.verdict) == (-33, Verdict.NOT_SHOWN)
 
 
-def test_a_grid_of_rates_at_which_nothing_fails_decides_nothing():
+def test_a_search_of_rates_that_finds_no_limit_decides_nothing():
     results = dpsgd(1)
-    results["CNN"] = results["CNN"] | dict.fromkeys(("SSGD", "DPSGD"), [[True] * 4] * 6)
-    (claim,) = (x for x in catalog.find("2112.01433").load().judge(results) if "CNN" in x.quantity)
+    results["stable"]["CNN"] = {"SSGD": seeds(1.0), "DPSGD": [2.0, 2.0, 2.0, np.nan]}
+    (claim,) = (x for x in catalog.find("2112.01433").load().judge(results) if "CNN" in x.text)
     assert claim.verdict == Verdict.TOO_SMALL
 
 

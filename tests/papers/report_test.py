@@ -9,7 +9,8 @@ import pytest
 from gossamer.core.runs import progress
 from gossamer.papers import catalog, excitons, magnets, report
 from gossamer.papers.claims import Verdict
-from gossamer.papers.learners import dpsgd, rings, scalecom
+from gossamer.papers.learners import asynchronous, scalecom, self_adjusting
+from gossamer.papers.learners.workers import Recipe
 from gossamer.papers.recognizers import four_bit_hybrid, four_bit_transducer, four_bits, rnnt
 from gossamer.papers.recognizers import plan as speech
 from gossamer.papers.spans import agreement
@@ -25,14 +26,14 @@ MINIATURES = {
     "2206.07882": SPEECH,
     "2203.15176": dataclasses.replace(SPEECH, as_published=True),
     "2108.10803": SPEECH,
-    "2112.01433": dpsgd.Plan(seeds=2, steps=10, rates=2, factor=4.0),
-    "2110.11199": rings.Plan(learners=(4, 4), horizon=16, seeds=2, rates=(0.1, 0.4)),
+    "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
+    "2110.11199": dataclasses.replace(asynchronous.SHORT, recipe=Recipe(1, 4, epoch=256)),
     "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
     "2106.04753": agreement.Plan(texts=32, queries=4, seeds=2, layers=1, variants=1, subsets=3),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
 }
-IN_CI = "2110.11199", "2302.11373"  # the others compile for half a minute or more
+IN_CI = ("2302.11373",)  # the others compile for half a minute or more
 
 
 @pytest.fixture(scope="module")

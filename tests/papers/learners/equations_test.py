@@ -14,7 +14,7 @@ from gossamer import topology
 from gossamer.core import asynchrony, gossip
 from gossamer.core.asynchrony import schemes, stragglers
 from gossamer.core.training import landscape
-from gossamer.papers.learners import ring_training
+from gossamer.papers.learners import workers
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +69,7 @@ MATRICES = {
 
 @pytest.mark.parametrize("scheme", MATRICES)
 def test_algorithms_3_and_4(scheme):
-    assert_close(train(ring_training.make_optimizer(scheme, SGD, L)), equation_2(MATRICES[scheme]))
+    assert_close(train(workers.make_optimizer(scheme, SGD, L)), equation_2(MATRICES[scheme]))
 
 
 def test_form_b_is_equation_16():
@@ -81,7 +81,7 @@ def test_synchronous_sgd_is_algorithm_2():
     weights = np.zeros((3, L))
     for _ in range(STEPS):
         weights = (weights - RATE * g(weights)) @ UNIFORM
-    assert_close(train(ring_training.make_optimizer("synchronous", SGD, L)), weights)
+    assert_close(train(workers.make_optimizer("synchronous", SGD, L)), weights)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_consensus_comes_as_equations_10_and_14_say(n):
 
 
 def test_the_schedule_of_section_4b():
-    rates = 3.2 * ring_training.schedule(np.array([0, 5, 10.5, 11.5, 15.5]))
+    rates = 3.2 * workers.schedule(np.array([0, 5, 10.5, 11.5, 15.5]))
     assert_close(rates, [0.32, 1.76, 3.2 / 2**0.5, 1.6, 0.4])
 
 
