@@ -23,7 +23,7 @@ class Paper(NamedTuple):
 _RECORDINGS = "a manifest of short English recordings, with their speakers"
 _RECORDINGS_AND_TEXT = "such a manifest, or a folder with recordings.tsv and a large text.txt"
 _IMAGES = "a folder of images, or the name of a data set of `gossamer train vision`"
-_ASPECTS = "a folder with train.xml and test.xml, as MAMS and SemEval-2014 have them"
+_ASPECTS = "a folder with train.xml, test.xml and, for the pilot, val.xml, as MAMS has them"
 
 PAPERS = (
     Paper("2108.12074", "4-bit LSTM speech recognizers", "recognizers.four_bits", _RECORDINGS),
@@ -50,7 +50,7 @@ PAPERS = (
         "2110.11199", "Asynchronous decentralized training", "learners.asynchronous", _RECORDINGS
     ),
     Paper("2104.11125", "ScaleCom: sparse gradients that scale", "learners.scalecom", _IMAGES),
-    Paper("2106.04753", "Attribution to spans of training text", "spans.agreement", _ASPECTS),
+    Paper("2106.04753", "Attribution to spans of training text", "spans.verdicts", _ASPECTS),
     Paper("2302.11373", "Excitons of WSe2 in an electric field", "excitons", "", is_random=False),
     Paper("2104.07937", "Ferromagnetism in two-dimensional VSe2", "magnets", ""),
 )

@@ -108,10 +108,9 @@ def scalecom(number):
 
 
 def span_attribution(number):
-    results = read_paper(number)
-    correlation = np.mean(results["faithfulness"]["TracInF"])
-    masked, whole = (np.mean(results["agreement"][name]) for name in ("TracIn++", "TracInF"))
-    return [f"correlation {correlation:.2f}", f"{masked:.3f}, against {whole:.3f}"]
+    assert estimate(number, "TracIn++ beats TracIn").high < 0
+    assert estimate(number, "TracIn++ beats influence").high < 0
+    return [f"correlation {estimate(number, 'faithful').value:.2f}"]
 
 
 def excitons(number):

@@ -23,7 +23,7 @@ from scipy.special import expit
 
 from ...core.jax_tools.trees import named_leaves
 from ..hub.bert import PretrainedClassifier
-from . import _index, _sketches
+from . import _index
 from ._sketches import LayerPairs
 from .spans import Formula, Hidden, hide, locate, quantities_of
 
@@ -125,56 +125,6 @@ def mask_spans(
     return Hidden._make(map(np.concatenate, zip(*rows, strict=True)))
 
 
-def score_formulas(
-    model: PretrainedClassifier,
-    variants: Sequence[Any],
-    train: Hidden,
-    queries: Hidden,
-    projections: LayerPairs,
-    formulas: Sequence[Formula],
-    *,
-    cosines: bool,
-) -> dict[Formula, SpanScores]:
-    """Computes `score_spans` for several formulas, which share their gradients."""
-    query_quantities, train_quantities = zip(*map(quantities_of, formulas), strict=True)
-
-    def sketch(params: Any, texts: Hidden, quantity: str) -> list[np.ndarray]:
-        """Sketches [N, D] of the spans' effects and of the whole texts, as in `SpanScores`."""
-        variant = model._replace(params=params)
-        sketch_texts = _sketch_losses if quantity == "loss" else _sketch_logits
-        whole = sketch_texts(variant, projections, texts.ids, texts.label)
-        masked = sketch_texts(variant, projections, texts.masked, texts.label)
-        return [_to_unit_length(rows) if cosines else rows for rows in (whole - masked, whole)]
-
-    totals = np.zeros((len(formulas), 2, len(queries.label), len(train.label)))
-    for params in variants:
-        of_queries = {name: sketch(params, queries, name) for name in set(query_quantities)}
-        for part in _parts(len(train.label)):
-            texts = Hidden._make(column[part] for column in train)
-            of_texts = {name: sketch(params, texts, name) for name in set(train_quantities)}
-            for formula, total in zip(formulas, totals, strict=True):
-                query_quantity, train_quantity = quantities_of(formula)
-                pairs = zip(of_queries[query_quantity], of_texts[train_quantity], strict=True)
-                total[:, :, part] += [left @ right.T for left, right in pairs]
-    return dict(zip(formulas, map(SpanScores._make, totals / len(variants)), strict=True))
-
-
-def multiply_gradients(
-    model: PretrainedClassifier, projections: LayerPairs, train: Hidden, queries: Hidden
-) -> np.ndarray:
-    """Computes inner products [Q, N] of the gradients of the losses of whole texts.
-
-    With `draw_projections` this is a term of TracIn, with `whiten_projections` the influence
-    function under K-FAC's curvature.
-    """
-
-    def of_losses(texts: Hidden, part: slice) -> np.ndarray:
-        return _sketch_losses(model, projections, texts.ids[part], texts.label[part])
-
-    asked = of_losses(queries, slice(None))
-    return np.hstack([asked @ of_losses(train, part).T for part in _parts(len(train.label))])
-
-
 def draw_projections(model: PretrainedClassifier, size: int = SIZE, seed: int = 0) -> LayerPairs:
     """Draws random projections under which products of sketches estimate those of gradients."""
     generator = np.random.default_rng(seed)
@@ -187,14 +137,6 @@ def draw_projections(model: PretrainedClassifier, size: int = SIZE, seed: int = 
     return {
         name.removesuffix("/kernel"): (draw(len(x) + 1), draw(x.shape[1])) for name, x in kernels
     }
-
-
-def whiten_projections(model: PretrainedClassifier, train: Hidden, size: int = SIZE) -> LayerPairs:
-    """Fits projections that apply the inverse curvature, damped as for `gossamer explain`."""
-    damping = _index.Recipe(size).factor_damping
-    texts = _without_padding(train.ids)
-    fitted = _sketches.fit_projections(model, texts, train.label, size=size, damping=damping)
-    return jax.device_put(fitted)
 
 
 def _to_unit_length(sketches: np.ndarray) -> np.ndarray:

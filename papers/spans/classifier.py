@@ -65,7 +65,7 @@ class Training:
         checkpoints = []
         for period in np.array_split(steps, _CHECKPOINTS):
             for step in period:
-                state = self.advance(state, batches[step], rates[step])
+                state = self.advance(state, batches[step], float(rates[step]))
             checkpoints.append(Checkpoint(state, rates[period].sum()))
         return checkpoints
 

@@ -34,6 +34,10 @@ class Plan:
 SHORT = Plan(Setup(texts=320), seeds=3)
 FULL = Plan(Setup(texts=1024), seeds=5)  # the fewest with a power of 80%, by the pilot
 CAPTION = "Means with 95% intervals; each gray dot is one seed."
+CHANGED_RULES = (
+    "An earlier run on the test split judged (a) by the gain over random spans, which scores of "
+    "whole texts achieve too. Localization replaced it before this run.",
+)
 
 _PILOT_SEEDS = 3
 _STEP_SIZES = (1e-3, 1e-2)  # that the pilot tries

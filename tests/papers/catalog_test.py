@@ -95,10 +95,12 @@ def scalecom(s, steps=40_000):
 
 
 def spans(s):
-    rivals = dict.fromkeys(("chance", "TracIn", "influence", "TracInF", "retrieval"), seeds(0.3))
-    agreement = rivals | {"TracIn++": seeds(0.3 + 0.1 * s)}
-    faithfulness = {"TracInF": seeds(0.5 + 0.2 * s), "chance": seeds(0.1)}
-    return {"agreement": agreement, "faithfulness": faithfulness}
+    rival = {"agreement": seeds(0.3), "faithfulness": seeds(0.1)}
+    methods = dict.fromkeys(("chance", "TracIn", "influence", "retrieval"), rival)
+    methods["TracInF"] = rival | {"faithfulness": seeds(0.5 + 0.2 * s)}
+    of_spans = {"agreement": seeds(0.3 + 0.1 * s), "localization": seeds(0.1 * s)}
+    methods |= dict.fromkeys(("TracIn++", "default"), of_spans | {"control": seeds(-0.01)})
+    return {"methods": methods}
 
 
 def excitons(s):

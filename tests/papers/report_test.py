@@ -13,7 +13,7 @@ from gossamer.papers.learners import asynchronous, scalecom, self_adjusting
 from gossamer.papers.learners.workers import Recipe
 from gossamer.papers.recognizers import four_bit_hybrid, four_bit_transducer, four_bits, rnnt
 from gossamer.papers.recognizers import plan as speech
-from gossamer.papers.spans import agreement
+from gossamer.papers.spans import experiment, verdicts
 
 MAGNETS = "2104.07937"
 SPEECH = speech.Plan(4, 2, 1, cells=8, first_epochs=1, epochs=1, retraining_epochs=1, text_epochs=1)
@@ -29,7 +29,7 @@ MINIATURES = {
     "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
     "2110.11199": dataclasses.replace(asynchronous.SHORT, recipe=Recipe(1, 4, epoch=256)),
     "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
-    "2106.04753": agreement.Plan(texts=32, queries=4, seeds=2, layers=1, variants=1, subsets=3),
+    "2106.04753": verdicts.Plan(experiment.Setup(32, layers=1, variants=1, subsets=3), seeds=2),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
 }
@@ -52,10 +52,11 @@ def root(tmp_path_factory):
     ],
     ids=lambda paper: paper.number,
 )
+@pytest.mark.filterwarnings("ignore:the model is sure")  # a miniature classifier learns nothing
 def test_a_miniature_writes_its_page_and_resumes(paper, root, needs_hub, monkeypatch):
     if paper.number == "2106.04753":
         with needs_hub():
-            agreement.minilm.load_minilm()
+            experiment.minilm.load_minilm()
     assert_writes_its_page_and_resumes(paper, root, monkeypatch)
 
 

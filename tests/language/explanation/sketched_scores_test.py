@@ -58,8 +58,8 @@ def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
         np.testing.assert_allclose(scores, (units @ units.mT).mean(axis=0), atol=1e-4)
 
     g = gradients(jax.nn.log_softmax, model.params, ids)
-    found = sketched_scores.multiply_gradients(model, whole, texts, texts)
-    np.testing.assert_allclose(found, g @ g.T, atol=1e-4 * np.abs(g @ g.T).max())
+    found = sketched_scores.score_spans(model, [model.params], texts, texts, whole, cosines=False)
+    np.testing.assert_allclose(found.whole_texts, g @ g.T, atol=1e-4 * np.abs(g @ g.T).max())
 
     whole_losses, masked_losses = (
         np.array([gradients(jax.nn.log_softmax, v, x) for v in variants]) for x in (ids, masked)
