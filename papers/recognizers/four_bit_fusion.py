@@ -1,217 +1,248 @@
 """arXiv:2206.07882: a transducer and its language models in four bits, with density ratio.
 
-The search has a beam of 16. It adds the score of an external language model, and subtracts that of
-a model of the training transcripts. All three networks are retrained in four bits.
-
-A data folder with outside text runs the study of `read_speech`. A manifest alone, or generated
-data, runs the cross-validation that the other speech papers share. The criteria are the same.
+The search adds the score of an external language model, and subtracts that of a model of the
+training transcripts. `fusion_system` trains the three networks. Each run retrains them in float and
+in four bits, and scores half of the test speakers with a wide beam. It also times all beam widths.
 """
 
-import functools
+import dataclasses
 import itertools
-from pathlib import Path
+import time
 from typing import Any
 
 import jax
 import numpy as np
 
-from ...core.quantization import sawb_plus
+from ... import quantize, speech
+from ...core.quantization import deploy_variables, sawb_plus
 from ...core.quantization.files.model_size import compression_report
-from ...core.quantization.sites import deploy_variables
-from ...speech.config import language_model, transducer
-from ...speech.config.run import PolicyName
-from ...speech.decoding import density_ratio
-from ...speech.decoding.fusion import FusedModels
-from ...speech.networks.calibration import draw_variables
-from ...speech.networks.language_model import LanguageModel
-from ...speech.networks.policies import named_policy, with_policy
-from ...speech.networks.transducer import Transducer
 from .. import claims, figures
-from ..claims import Claim, Control, over_seeds
+from ..claims import Claim, Control, Row
 from ..trials import Trials, by_key
-from . import fusion_trials, plan, retraining
-from .read_speech import MANIFEST, TEXT, Budget, ReadSpeech
-from .transducers import Transducers
+from . import fusion_data
+from .fusion_data import Scored
+from .fusion_system import Fusion, Steps, Systems
+from .speaker_intervals import over_splits, predict_power
 
-SHORT, FULL = plan.SHORT, plan.FULL
-CAPTION = "WER with a beam of 16, minus the WER of the float RNN-T without language models."
-CHANGED_RULES = (
-    "All three systems share one set of fusion weights, since noise from tuning them separately "
-    "could look like a real difference. This rule was added after seeing results on AN4; all "
-    "criteria were fixed before the run on LibriSpeech.",
-    "Speed, size and training cost get no verdict, since we know neither the paper's hardware nor "
-    "its networks.",
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of an experiment."""
+
+    minutes: float  # the most training speech
+    steps: Steps
+    runs: int  # of retraining; two together score every test speaker
+    sample_size: int  # recordings on which the weights are tuned, and each run times the beams
+    beams: tuple[int, ...] = (1, 2, 4, 8, 16)  # the claims are tested with the last
+
+
+SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, 20), runs=4, sample_size=12)
+FULL = Plan(minutes=110, steps=Steps(300, 600, 1200, 200, 120), runs=4, sample_size=16)
+CAPTION = (
+    "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
+    "our small networks, without the frozen encoder."
 )
 
-# We have not read which quantizers the paper has. Only a policy that rounds nearly every weight
+# We have not read which quantizers the paper has. Only a policy that quantizes nearly every weight
 # can make the whole 7.6 times smaller.
-POLICIES: dict[str, PolicyName | None] = {
-    "float": None,
-    "naive": "int4_max",
-    "tailored": "int4_paper",
-}
-BEAM = 16
-# Of the external model, of the source model, and the reward for each label.
-WEIGHTS = ((0.3, 0.0, 0.0), (0.3, 0.0, 0.5), (0.6, 0.2, 0.5), (0.6, 0.4, 0.0), (1.0, 0.5, 0.5))
-
-_SYSTEMS = {"float": "float", "naive": "4-bit, naive", "tailored": "4-bit, tailored"}
-_SEARCHES = {"alone": "Without language models", "fused": "With density-ratio fusion"}
-_NO_MODELS = (0.0, 0.0, 0.0)
-_PAPERS_LABELS = 46
-_SHORT_BUDGET = Budget(
-    train_stride=8,
-    validation_stride=12,
-    transducer_steps=400,
-    external_steps=400,
-    fine_tuning_steps=50,
+POLICIES = {"float": None, "tailored": "int4_paper", "naive": "int4_max"}
+# From mild fusion up to about the weights of the bundled `english-transducer`. Each reward roughly
+# offsets the mean score of a label, which would otherwise cause deletions.
+CANDIDATES = (
+    Fusion(0.4, 0.2, 0.3),
+    Fusion(0.8, 0.3, 0.9),
+    Fusion(0.8, 0.6, 0.4),
+    Fusion(1.1, 0.6, 0.9),
 )
+MARGIN = 1.3  # points of WER that the transducer of arXiv:2108.12074 loses
+LEAST_GAIN = 1.5  # points of WER, from the abstract
+PILOT_RUNS = 3
+
+_COMPARED = {"float": "float", "tailored": "4 bits"}
+_PAPERS_LABELS = 46
 
 
-def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Measures errors as ``[system][search]``, and the compression ratio of large networks."""
-    if data is not None and any((Path(data) / name).exists() for name in (MANIFEST, TEXT)):
-        study = ReadSpeech(Budget() if sizes == FULL else _SHORT_BUDGET, Path(data), trials)
-        results = fusion_trials.measure(study, POLICIES, BEAM)
-    else:
-        results = _cross_validate(Transducers(sizes, data, trials))
-    return results | {"ratio": _ratio_of_sizes()}
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """Measures word errors as ``[run][speaker]``, and the CPU times of all beam widths."""
+    sets = fusion_data.load(data, plan.minutes)
+    systems = Systems(sets, plan.steps, trials)
+    fusion, beam = _tune(systems, sets.validation, plan), plan.beams[-1]
+    runs = trials.seeds(plan.runs)
+
+    def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
+        return _score_systems(systems, list(POLICIES), sets.test.half(run), run, beam, fusion)
+
+    def sweep(run: int, size: int, beams: tuple[int, ...], fusion: Fusion) -> dict[str, Any]:
+        return _sweep_beams(systems, sets.test.half(run).sample(size, run), run, beams, fusion)
+
+    scores = systems.trials.each("test runs", score, [(run, beam, fusion) for run in runs])
+    cases = [(run, plan.sample_size, plan.beams, fusion) for run in runs]
+    return {
+        "data": sets.describe(),
+        "weights": list(fusion),
+        "beams": list(plan.beams),
+        "scores": by_key(scores),
+        "sweep": by_key(systems.trials.each("beam widths", sweep, cases)),
+        "ratio": _compress_large_system(),
+    }
 
 
-def _cross_validate(study: Transducers) -> dict[str, Any]:
-    """Measures WERs in percent, as ``[system][search][fold]``."""
-    results: dict[str, Any] = {"data": study.recordings.name, "recipe": study.baseline._asdict()}
+def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
+    """Chooses the fusion weights, and measures the scatter of (a), on the validation speakers."""
+    sets = fusion_data.load(data, FULL.minutes)
+    systems = Systems(sets, FULL.steps, trials)
+    fusion = _tune(systems, sets.validation, FULL)
 
-    def try_weights(system: str, weights: tuple[float, ...]) -> float:
-        return _search(study, system, 0, weights, study.folds[0].dev)
+    def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
+        return _score_systems(systems, list(_COMPARED), sets.validation, run, beam, fusion)
 
-    tried = study.trials.each(
-        "weights of fusion", try_weights, itertools.product(POLICIES, WEIGHTS)
-    )
-    # One choice for all three systems: the chance in three choices would pass for a difference.
-    errors = np.reshape(tried, (len(POLICIES), len(WEIGHTS)))
-    results["weights"] = weights = WEIGHTS[errors.mean(axis=0).argmin()]
-    for system in POLICIES:
-        cases = [(system, weights, fold) for fold in range(study.plan.folds)]
-        folds = study.trials.each(f"folds, {system}", functools.partial(_test, study), cases)
-        results[system] = by_key(folds)
+    cases = [(run, FULL.beams[-1], fusion) for run in trials.seeds(PILOT_RUNS)]
+    return {
+        "scores": by_key(systems.trials.each("pilot runs", score, cases)),
+        "weights": list(fusion),
+        "runs": FULL.runs,
+        "test_words": sets.test.count_words().tolist(),
+    }
+
+
+def _tune(systems: Systems, validation: Scored, plan: Plan) -> Fusion:
+    """Returns the weights with the fewest validation errors in float and in 4 bits together.
+
+    All systems share them, since the noise of separate choices would pass for a difference.
+    """
+    run = systems.trials.first_seed
+
+    def count(fusion: Fusion, size: int, beam: int) -> float:
+        total = 0.0
+        for number, system in enumerate(_COMPARED):  # each on recordings of its own
+            recognizer = systems.load(POLICIES[system], run, beam, fusion)
+            total += _count_errors(recognizer, validation.sample(size, number)).sum()
+        return total
+
+    cases = [(fusion, plan.sample_size, plan.beams[-1]) for fusion in CANDIDATES]
+    return CANDIDATES[np.argmin(systems.trials.each("fusion weights", count, cases))]
+
+
+def _count_errors(recognizer: speech.SpeechRecognizer, scored: Scored) -> np.ndarray:
+    """Returns each speaker's word errors."""
+    waveforms = (utterance.waveform for utterance in scored.recordings)
+    heard = recognizer.transcribe_all(waveforms, recognizer.sample_rate)
+    return scored.count_errors([transcription.text for transcription in heard])
+
+
+def _score_systems(
+    systems: Systems, names: list[str], scored: Scored, run: int, beam: int, fusion: Fusion
+) -> dict[str, Any]:
+    """Returns each speaker's "words", and each system's errors in them."""
+    results = {"words": scored.count_words()}
+    for name in names:
+        results[name] = _count_errors(systems.load(POLICIES[name], run, beam, fusion), scored)
     return results
 
 
-def _test(study: Transducers, system: str, weights: tuple[float, ...], fold: int) -> dict[str, Any]:
-    """Scores a system on a fold: alone, with language models, and with only their label reward."""
-    *_, reward = weights
-    searches = {"alone": _NO_MODELS, "fused": weights, "rewarded": (0.0, 0.0, reward)}
-    rows = study.folds[fold].test
-    return {name: _search(study, system, fold, chosen, rows) for name, chosen in searches.items()}
+def _sweep_beams(
+    systems: Systems, sample: Scored, run: int, beams: tuple[int, ...], fusion: Fusion
+) -> dict[str, Any]:
+    """Decodes a sample with each beam width in turn, so that all meet the same load of the CPU."""
+    # The control of the gain from fusion comes first, and leaves the frozen frames in their cache.
+    reward = Fusion(length_reward=fusion.length_reward)
+    rewarded = _count_errors(systems.load(POLICIES["tailored"], run, beams[-1], reward), sample)
+
+    results: dict[str, Any] = {x: {"alone": {}, "fused": {}} for x in _COMPARED}
+    for beam, search, system in itertools.product(beams, ("alone", "fused"), _COMPARED):
+        if search == "fused" and beam == 1:  # Greedy search takes no language model.
+            continue
+        weights = fusion if search == "fused" else Fusion()
+        recognizer = systems.load(POLICIES[system], run, beam, weights)
+        started = time.process_time()
+        errors = _count_errors(recognizer, sample)
+        cpu_seconds = time.process_time() - started
+        results[system][search][beam] = {"errors": errors, "cpu_seconds": cpu_seconds}
+    sizes = {"words": sample.count_words(), "seconds": sample.recordings.seconds.sum()}
+    return results | sizes | {"rewarded": rewarded}
 
 
-def _search(
-    study: Transducers, system: str, fold: int, weights: tuple[float, ...], rows: np.ndarray
-) -> float:
-    """Counts the word errors of a whole system, with the integer weights that would be deployed."""
-    network = study.network(POLICIES[system])
-    retrained = retraining.retrain_transducer(study, POLICIES[system], fold)
-    variables = retraining.deployed(network, retrained)
-    external, source = (_language_model(study, system, fold, x) for x in (True, False))
-    networks, text_variables = zip(external, source, strict=True)
-    external_weight, source_weight, reward = weights
-    # Density ratio: the source model stands for what the transducer has learned of the texts, and
-    # is subtracted.
-    fused = FusedModels(networks, text_variables, (external_weight, -source_weight), reward)
-    return study.count_errors(network, variables, rows, BEAM, fused)
+def _compress_large_system() -> float:
+    """Returns bytes in float over bytes in four bits, for the networks of arXiv:2103.09935."""
+    labels = np.zeros((1, 2), np.int32)
+    frames = np.zeros((1, 8, 240), np.float32), np.zeros((1, 8), np.float32)
 
+    def deploy(in_float: Any, *inputs: np.ndarray) -> Any:
+        policy = in_float.named_policies[POLICIES["tailored"]]
+        # The policy derives the scales of weights from their values, and learns none.
+        variables = in_float.init(jax.random.key(0), *inputs) | {"clips": {"weights": {}}}
+        return deploy_variables(policy, variables)["params"]
 
-def _language_model(
-    study: Transducers, system: str, fold: int, is_external: bool
-) -> tuple[LanguageModel, Any]:
-    """Returns a fold's language model, retrained for a system and with deployed weights."""
-    model, policy = study.text_model(fold, is_external=is_external), POLICIES[system]
-
-    def retrain() -> dict[str, Any]:
-        return model.retrain(
-            study.text_variables(model, fold), policy, study.trials.first_seed + fold
-        )
-
-    variables = study.trials.arrays((model.config, system, fold), retrain)
-    network = model.network(policy)
-    return network, retraining.deployed(network, variables)
-
-
-def _ratio_of_sizes() -> float:
-    """Returns bytes in float over bytes in four bits, for the presets of the three networks."""
-    labels = jax.ShapeDtypeStruct((1, 2), np.int32)
-    frames = [jax.ShapeDtypeStruct(shape, np.float32) for shape in ((1, 8, 240), (1, 8))]
-
-    def quantize_all(key: jax.Array) -> list[Any]:
-        network = with_policy(Transducer(transducer.PRESETS["paper"], _PAPERS_LABELS), "int4_paper")
-        drawn = [draw_variables(network, key, *frames, labels)]
-        for config in language_model.PRESETS.values():
-            text_model = with_policy(LanguageModel(config, _PAPERS_LABELS), "int4_paper")
-            drawn.append(draw_variables(text_model, key, labels))
-        return [deploy_variables(network.policy, variables)["params"] for variables in drawn]
+    def deploy_all() -> list[Any]:
+        config = speech.TransducerConfig.preset("2103.09935")
+        networks = [deploy(speech.Transducer(config, _PAPERS_LABELS), *frames, labels)]
+        for name in "source", "external":
+            config = speech.LanguageModelConfig.preset(name)
+            networks.append(deploy(speech.LanguageModel(config, _PAPERS_LABELS), labels))
+        return networks
 
     # Shapes and types suffice, so no weights are drawn.
-    return compression_report(jax.eval_shape(quantize_all, jax.random.key(0))).ratio
+    return compression_report(jax.eval_shape(deploy_all)).ratio
 
 
-def _estimate(results: dict[str, Any], errors: Any, baseline: Any = 0) -> claims.Estimate:
-    """Estimates a WER, or its difference from a baseline, over test recordings or over folds."""
-    differences = np.subtract(errors, baseline)
-    if "words" in results:
-        return fusion_trials.over_recordings(differences, results["words"])
-    return over_seeds(differences)
+def _gain_of_fusion(results: dict[str, Any], system: str) -> claims.Estimate:
+    """Estimates the points of WER that a system gains by fusion, with the widest beam."""
+    sweep, beam = results["sweep"], str(results["beams"][-1])
+    alone, fused = (sweep[system][search][beam]["errors"] for search in ("alone", "fused"))
+    return over_splits(np.subtract(alone, fused), sweep["words"])
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims."""
-    floats, naive, tailored = (results[system] for system in POLICIES)
-    gain = _estimate(results, tailored["alone"], tailored["fused"])
+    scores, sweep = results["scores"], results["sweep"]
+    gain = _gain_of_fusion(results, "tailored")
     # Four bits can keep no more of a gain than the language models bring in float.
-    if _estimate(results, floats["alone"], floats["fused"]).value < 1.5:
+    if _gain_of_fusion(results, "float").value < LEAST_GAIN:
         gain = gain._replace(high=np.inf)
-    by_reward = _estimate(results, tailored["alone"], tailored["rewarded"])
+    alone = sweep["tailored"]["alone"][str(results["beams"][-1])]["errors"]
+    by_reward = over_splits(np.subtract(alone, sweep["rewarded"]), sweep["words"])
 
-    def excess(system: dict[str, Any], than: dict[str, Any]) -> claims.Estimate:
-        return _estimate(results, system["fused"], than["fused"])
+    def excess(system: str, than: str) -> claims.Estimate:
+        return over_splits(np.subtract(scores[system], scores[than]), scores["words"])
 
     return [
         Claim(
             "a",
             "A 4-bit RNN-T with 4-bit language models is nearly as accurate as the float system.",
-            sawb_plus,
+            quantize,
             "WER increase over float",
-            excess(tailored, floats),
-            claims.at_most(1.3),  # what the transducer of arXiv:2108.12074 loses
+            excess("tailored", "float"),
+            claims.at_most(MARGIN),
             " points",
-            control=Control("Naive clipping", excess(naive, floats)),
+            control=Control("Naive clipping", excess("naive", "float")),
         ),
         Claim(
             "b",
             "This accuracy requires quantizers tailored to each part of the network.",
-            named_policy,
+            sawb_plus,
             "WER increase with every clipping threshold at the maximum",
-            excess(naive, tailored),
+            excess("naive", "tailored"),
             claims.gain(1.0),
             " points",
-            control=Control("Float instead of naive clipping", excess(floats, tailored)),
+            control=Control("Float instead", excess("float", "tailored")),
         ),
         Claim(
             "b",
             "The tailored quantizers also limit the cost of training.",
             None,
-            "The abstract names no baseline; see 2108.12074 for fixed versus learned thresholds",
+            "The abstract names no baseline",
         ),
         Claim(
             "c",
             "The 4-bit system is 7.6 times smaller than the float system.",
             None,
-            f"The paper's model sizes are unknown to us; our guess gives {results['ratio']:.1f}",
+            f"We must guess the paper's sizes, and get {results['ratio']:.1f}",
         ),
         Claim(
             "d",
             "With a wide beam and density-ratio fusion, the real-time factor is 0.06.",
             None,
-            "The paper uses simulated hardware; `gossamer bench fusion_speed` measures a CPU",
+            "The paper uses simulated hardware",
         ),
         Claim(
             "d",
@@ -222,12 +253,28 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         Claim(
             "e",
             "The 4-bit system keeps most of the gain from language models: over 1.5 points of WER.",
-            density_ratio,
-            "WER reduction from language model fusion in the 4-bit system",
+            speech.density_ratio,
+            "WER reduction from fusion in 4 bits",
             gain,
-            claims.at_least(1.5),
+            claims.at_least(LEAST_GAIN),
             " points",
-            control=Control("Per-label reward without language models", by_reward),
+            control=Control("Per-label reward alone", by_reward),
+        ),
+    ]
+
+
+def compare(results: dict[str, Any]) -> list[Row]:
+    """Returns the abstract's figures beside ours."""
+    cost, naive_cost, *_, gain = judge(results)
+    float_gain, gain_in_4_bits = (_gain_of_fusion(results, x).value for x in _COMPARED)
+    kept = f"{gain_in_4_bits / float_gain:.0%}" if float_gain > 0 else "float gains nothing"
+    return [
+        Row("WER increase of 4 bits, with fusion", "nearly none", cost.figure),
+        Row("Further increase with naive quantizers", "claimed", naive_cost.figure),
+        Row("WER reduction from fusion, in 4 bits", "over 1.5 points", gain.figure),
+        Row("Share of float's reduction", "most", kept),
+        Row(
+            "Compression, at the paper's assumed size", "7.6 times", f"{results['ratio']:.1f} times"
         ),
     ]
 
@@ -235,46 +282,54 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     external, source, reward = results["weights"]
-    notes = [
-        "The naive policy is `int4_max`, and the tailored one `int4_paper`.",
-        f"Beam search weights the external language model by {external:g} and the source model by "
-        f"{source:g}, and adds a reward of {reward:g} per label. These values were tuned jointly "
-        "for the three systems on the validation speakers.",
-    ]
-    if "words" in results:
-        return [
-            *notes,
-            "Intervals come from a paired bootstrap over the test recordings. They do not cover "
-            "other training seeds or other speakers.",
-            "All systems, including float, read features from the frozen encoder of the `english` "
-            "model, which has 4-bit weights.",
-        ]
+    scores = results["scores"]
+    in_float = over_splits(scores["float"], scores["words"]).value
     return [
-        *notes,
-        "Intervals are over cross-validation folds of speakers.",
-        "With synthetic recordings, the external model trains on ten times as much text. With a "
-        "manifest, it is only larger than the source model, and trains on the same transcripts.",
+        f"The beam is {results['beams'][-1]}. Validation speakers chose the weights: {external:g} "
+        f"for the external model, {source:g} for the source model, and {reward:g} per label. "
+        f"The float WER is then {in_float:.1f}%.",
+        f"Intervals cover the speakers and {len(scores['words'])} retrainings of the same float "
+        "networks. Each is scored on half of the speakers; for (e), on a sample.",
     ]
 
 
-def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
-    """Lists the WER of each system with and without language models."""
-    rows = [["System", *_SEARCHES.values()]]
-    for system, label in _SYSTEMS.items():
-        estimates = [_estimate(results, results[system][search]) for search in _SEARCHES]
-        rows.append([label, *(x.describe("%", 1) for x in estimates)])
-    return {f"WER on the test speakers, with a beam of {BEAM}:": rows}
+def describe_design(pilot: dict[str, Any]) -> list[str]:
+    """Says how likely the full plan is to show (a)."""
+    scores = pilot["scores"]
+    differences = np.subtract(scores["tailored"], scores["float"])
+    cost = 100 * differences.sum() / np.sum(scores["words"])
+
+    def power(effect: float, runs: int, speakers: int) -> float:
+        sizes = {"num_splits": runs, "num_speakers": speakers}
+        return predict_power(differences, scores["words"], effect=effect, **sizes)
+
+    planned, distance = (pilot["runs"], len(pilot["test_words"])), abs(MARGIN - cost)
+    return [
+        f"In {len(differences)} pilot runs, 4 bits cost {cost:.1f} points. At that cost, the power "
+        f"to decide (a) is {power(distance, *planned):.0%}, and even 24 runs on 100 speakers would "
+        f"have {power(distance, 24, 100):.0%}. At no cost, it is {power(MARGIN, *planned):.0%}."
+    ]
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Draws each system's difference in WER from the float transducer alone."""
-    figure, panels = figures.row_of_panels(*_SEARCHES.values(), sharey=True)
-    for panel, search in zip(panels, _SEARCHES, strict=True):
-        panel.axhline(0.0, color=figures.INK, linewidth=0.8)
-        for place, system in enumerate(_SYSTEMS):
-            change = _estimate(results, results[system][search], results["float"]["alone"])
-            panel.vlines(place, change.low, change.high, color=figures.COOL)
-            panel.plot(place, change.value, "o", color=figures.COOL)
-        panel.set_xticks(range(len(_SYSTEMS)), list(_SYSTEMS.values()))
-        panel.set(xlim=(-0.6, len(_SYSTEMS) - 0.4), ylabel="WER difference, points")
+    """Draws WER and real-time factor against beam width."""
+    figure, (accuracy, speed) = figures.row_of_panels("Accuracy", "Speed")
+    sweep = results["sweep"]
+    searches = {"alone": ("--", "alone"), "fused": ("-", "with fusion")}
+    for (system, name), color in zip(_COMPARED.items(), figures.COLORS, strict=False):
+        for search, (line, words) in searches.items():
+            by_beam = sweep[system][search]
+            beams = [int(beam) for beam in by_beam]
+            rates = [100 * np.sum(x["errors"]) / np.sum(sweep["words"]) for x in by_beam.values()]
+            factors = [sum(x["cpu_seconds"]) / sum(sweep["seconds"]) for x in by_beam.values()]
+            style = {"color": color, "linestyle": line, "marker": "o", "label": f"{name}, {words}"}
+            accuracy.plot(beams, rates, **style)
+            speed.plot(beams, factors, **style)
+    for panel in accuracy, speed:
+        panel.set_xscale("log", base=2)
+        panel.set_xticks(results["beams"], list(map(str, results["beams"])))
+        panel.set_xlabel("Beam width")
+    accuracy.set_ylabel("WER, %")
+    speed.set(ylabel="CPU seconds per second of speech", ylim=(0, None))
+    speed.legend(frameon=False)
     return figure
