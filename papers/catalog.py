@@ -22,7 +22,7 @@ class Paper(NamedTuple):
 
 _RECORDINGS = "a manifest of short English recordings, with their speakers"
 _RECORDINGS_AND_TEXT = "such a manifest, or a folder with recordings.tsv and a large text.txt"
-_IMAGES = "a folder of images, or the name of a data set of `gossamer train vision`"
+_IMAGES = "a data set of images, or a folder with images/, text.txt and recordings.tsv"
 _ASPECTS = "a folder with train.xml, test.xml and, for the pilot, val.xml, as MAMS has them"
 
 PAPERS = (
@@ -36,10 +36,12 @@ PAPERS = (
     Paper(
         "2203.15176",
         "Length perturbation and n-best label smoothing",
-        "recognizers.length_and_nbest",
+        "recognizers.length_and_smoothing",
         _RECORDINGS,
     ),
-    Paper("2108.10803", "Exposure bias in RNN-T models", "recognizers.exposure_bias", _RECORDINGS),
+    Paper(
+        "2108.10803", "Exposure bias in RNN-T models", "recognizers.predictor_noise", _RECORDINGS
+    ),
     Paper(
         "2112.01433",
         "Decentralized SGD adjusts its learning rate",

@@ -7,6 +7,7 @@ both rates. Every array is compressed. Each method chooses its learning rate in 
 import dataclasses
 import functools
 import itertools
+from pathlib import Path
 from typing import Any
 
 import jax
@@ -14,12 +15,14 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ...core import learners
-from ...core.gradient_compression import clt_k, local_top_k, scalecom
-from ...core.gradient_compression.error_feedback import traffic
+from ... import parallelize, replicate, scalecom
+from ...core.files import table_file
+from ...core.gradient_compression import clt_k, error_feedback, local_top_k
 from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
 from ..claims import Claim, Control, Row, over_range, over_seeds
+from ..recognizers import dblstm
+from ..recognizers.fusion_data import MANIFEST, TEXT
 from ..trials import Trials
 from . import tasks, tuning
 from .tasks import Rows, Task, TaskModel
@@ -30,13 +33,16 @@ class Plan:
     """The sizes of the test."""
 
     steps: int
-    seeds: int
+    seeds: int  # on images
+    other_seeds: int  # on text and on speech
     learning_rates: tuple[float, ...] = (0.05, 0.2, 0.8)
     learners: tuple[int, int, int] = (8, 32, 64)  # the first has the usual batch
 
 
-SHORT = Plan(steps=6_500, seeds=3)  # an element is sent a hundred times at the rate of 65
-FULL = Plan(steps=40_000, seeds=5)  # and here at the rate of 400
+SHORT = Plan(
+    steps=6_500, seeds=3, other_seeds=3
+)  # an element is sent a hundred times at the rate of 65
+FULL = Plan(steps=40_000, seeds=5, other_seeds=5)  # and here at the rate of 400
 CAPTION = (
     "Traffic: bytes sent per replica and step, for a million weights at a compression ratio of 65. "
     "Similarity: top-k overlap during training; the line marks independent noise. "
@@ -54,6 +60,8 @@ CHANGED_RULES = (
 ROWS = 32  # of a learner's batch
 DENSE, RATES = 1, (65, 400)
 LEAST_SENDS = 100  # of an element, on average; in a shorter run a loss may only be a delay
+IMAGES = "images"  # the subfolder of a data folder
+PILOT_SEEDS = 3
 BAR = 0.5  # points of accuracy: the loss that we call significant
 
 # Steps after which similarity is measured. The first lets each element have its turn at the rate of
@@ -87,7 +95,7 @@ def train(
         optimizer = optax.chain(scalecom(rate, beta, warmup_steps=warmup, dense=False), optimizer)
 
     params = network.init(key)
-    start = params, learners.replicate(optimizer.init(params), batch_shape[0])
+    start = params, replicate(optimizer.init(params), batch_shape[0])
     advance = functools.partial(_advance, network, rows, optimizer, batch_shape)
     (params, states), _ = jax.lax.scan(advance, start, jax.random.split(key, steps))
     if rate == DENSE:
@@ -130,7 +138,7 @@ def follow_agreement(
     course = {str(step): [] for step in COURSE}
     for key in map(jax.random.key, seeds):
         params = task.network.init(key)
-        carry = params, learners.replicate(optimizer.init(params), num_learners)
+        carry = params, replicate(optimizer.init(params), num_learners)
         for first, last in itertools.pairwise((0, *COURSE)):
             carry, share = go_on(task.train, carry, key, first, last)
             course[str(last)].append(float(share))
@@ -153,7 +161,7 @@ def agreement_of_noise(network: TaskModel, num_learners: int, seeds: range) -> d
     Chance is far above 1 / rate: the leader is part of the mean, and small arrays send an element.
     """
     key = jax.random.key(seeds[0])
-    like = learners.replicate(network.init(key), num_learners)
+    like = replicate(network.init(key), num_learners)
     keys = jax.random.split(key, len(seeds) + _NOISE_DRAWS)
     shares = jax.lax.map(lambda x: agreement(optax.tree.random_like(x, like), RATES[0]), keys)
     control, others = np.split(np.asarray(shares), [len(seeds)])
@@ -162,45 +170,87 @@ def agreement_of_noise(network: TaskModel, num_learners: int, seeds: range) -> d
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures, for each setting and rate, the chosen learning rate and each seed's accuracy."""
-    images, name = tasks.images(data)
-    usual = plan.learners[0]
-    settings = {f"images, {n}": (images, n) for n in plan.learners}
-    settings["language"] = tasks.characters(), usual
-    settings["speech"] = tasks.speech(trials, is_recurrent=False), usual
+    has_all = _has_all_tasks(data)
+    images, name = tasks.images(str(Path(data) / IMAGES) if data and has_all else data)
+    others, other_names = _load_text_and_speech(data)
+    usual, seeds = plan.learners[0], trials.seeds(plan.seeds)
     results: dict[str, Any] = {
-        "data": f"{name}; the telephone prompts' texts; generated speech",
+        "data": f"{name}; {other_names}",
         "steps": plan.steps,
         "learners": plan.learners,
         "bytes": _count_bytes(plan.learners),
         "overhead": _count_overhead(),
-        "noise": agreement_of_noise(images.network, usual, trials.seeds(plan.seeds)),
+        "noise": agreement_of_noise(images.network, usual, seeds),
     }
+    for number in plan.learners:
+        setting = f"images, {number}"
+        results[setting] = _compare_rates(plan, setting, images, number, plan.seeds, trials)
+    for setting, task in others.items():
+        results[setting] = _compare_rates(plan, setting, task, usual, plan.other_seeds, trials)
+    learning_rate = results[f"images, {usual}"][str(RATES[0])]["learning_rate"]
+    results["course"] = follow_agreement(images, usual, learning_rate, seeds)
+    return results
+
+
+def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
+    """Measures the scatter on text and on speech, with the validation rows as test rows."""
+    others, _ = _load_text_and_speech(data)
+    return {
+        setting: _compare_rates(
+            FULL, setting, task._replace(test=task.dev), FULL.learners[0], PILOT_SEEDS, trials
+        )
+        for setting, task in others.items()
+    }
+
+
+def _has_all_tasks(data: str | None) -> bool:
+    """Tells a folder with images, text and recordings from a data set of images alone."""
+    if data is None or not any((Path(data) / name).exists() for name in (MANIFEST, TEXT)):
+        return False
+    for name in IMAGES, MANIFEST, TEXT:
+        if not (Path(data) / name).exists():
+            raise ValueError(
+                f"{data} has no {name}; the folder needs {IMAGES}/, {TEXT} and {MANIFEST}."
+            )
+    return True
+
+
+def _load_text_and_speech(data: str | None) -> tuple[dict[str, Task], str]:
+    """Returns both tasks, and the names of their data."""
+    text, manifest, text_name = None, None, "the telephone prompts' texts"
+    if data and _has_all_tasks(data):
+        text, manifest = table_file.read_text(Path(data) / TEXT), str(Path(data) / MANIFEST)
+    characters, aligned = tasks.characters(text), dblstm.load(manifest)
+    if text is not None:
+        text_name = f"{len(characters.train.y):,} training characters of {TEXT}"
+    others = {"language": characters, "speech": tasks.frames(aligned)}
+    return others, f"{text_name}; {aligned.speakers.name}"
+
+
+def _compare_rates(
+    plan: Plan, setting: str, task: Task, num_learners: int, seeds: int, trials: Trials
+) -> dict[str, Any]:
+    """Trains with dense gradients, at both rates, and briefly; each at its best learning rate."""
     methods = {str(rate): (plan.steps, rate) for rate in (DENSE, *RATES)}  # JSON's keys are strings
     # The control sends as many elements as the lower rate, in a few dense steps. If that loses
     # nothing either, the task is too easy to tell what compression costs.
     warmup = plan.steps // 20
     methods["brief"] = warmup + (plan.steps - warmup) // RATES[0], DENSE
-    for setting, (task, num_learners) in settings.items():
-        # The paper turns its low-pass filter on where the batch is larger than usual.
-        beta = 1.0 if num_learners == usual else 0.1
-        study = trials.of("scalecom", (plan.steps, num_learners, beta), task.contents())
-        run = functools.partial(_run, task, num_learners, beta)
-        tuned = tuning.tune_and_repeat(
-            study,
-            f"trainings: {setting}",
-            run,
-            methods,
-            learning_rates=plan.learning_rates,
-            seeds=plan.seeds,
-            cost=lambda accuracies: -accuracies["dev"],
-        )
-        results[setting] = {
-            rate: {"test": seeds["test"], "agreement": seeds["agreement"], "learning_rate": chosen}
-            for rate, (chosen, seeds, _) in tuned.items()
-        }
-    learning_rate = results[f"images, {usual}"][str(RATES[0])]["learning_rate"]
-    results["course"] = follow_agreement(images, usual, learning_rate, trials.seeds(plan.seeds))
-    return results
+    # The paper turns its low-pass filter on where the batch is larger than usual.
+    beta = 1.0 if num_learners == plan.learners[0] else 0.1
+    tuned = tuning.tune_and_repeat(
+        trials.of("scalecom", (plan.steps, num_learners, beta), task.contents()),
+        f"trainings: {setting}",
+        functools.partial(_run, task, num_learners, beta),
+        methods,
+        learning_rates=plan.learning_rates,
+        seeds=seeds,
+        cost=lambda accuracies: -accuracies["dev"],
+    )
+    return {
+        rate: {"test": runs["test"], "agreement": runs["agreement"], "learning_rate": chosen}
+        for rate, (chosen, runs, _) in tuned.items()
+    }
 
 
 def _run(
@@ -219,14 +269,17 @@ def _count_bytes(numbers: tuple[int, ...]) -> dict[str, list[float]]:
         "ScaleCom": (clt_k(), RATES[0]),
         "local top-k": (local_top_k(), RATES[0]),
     }
-    return {name: [traffic(*x, _WEIGHTS, n) for n in numbers] for name, x in methods.items()}
+    return {
+        name: [error_feedback.traffic(*x, _WEIGHTS, n) for n in numbers]
+        for name, x in methods.items()
+    }
 
 
 def _count_overhead() -> float:
     """Counts the operations of compressing a layer's gradient, in percent of training it."""
     link = scalecom(RATES[0], beta=0.1)
-    arguments = jax.eval_shape(lambda x: learners.replicate((x, link.init(x)), 2), _WEIGHTS)
-    update = learners.parallelize(lambda gradients, state: link.update(gradients, state), 2)
+    arguments = jax.eval_shape(lambda x: replicate((x, link.init(x)), 2), _WEIGHTS)
+    update = parallelize(lambda gradients, state: link.update(gradients, state), 2)
     costs: Any = update.lower(*arguments).compile().cost_analysis()
     compressing = costs["flops"] / 2  # of one of the two learners
     # For each weight and row, the forward pass and the two gradients multiply and add once each.
@@ -272,10 +325,11 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         )
 
     text = "The replicas' gradients are similar"
-    similarity = [are_similar(f"{text} after convergence.", "at the last step", shares)]
-    if "course" in results:  # which those of release 0.6.0 lack
-        early = results["course"][str(COURSE[0])]
-        similarity.append(are_similar(f"{text} early in training.", f"at step {COURSE[0]}", early))
+    early = results["course"][str(COURSE[0])]
+    similarity = [
+        are_similar(f"{text} after convergence.", "at the last step", shares),
+        are_similar(f"{text} early in training.", f"at step {COURSE[0]}", early),
+    ]
 
     places = [("d", f"with {usual} replicas", f"images, {usual}")]
     for n in larger:
@@ -350,6 +404,21 @@ def describe(results: dict[str, Any]) -> list[str]:
     ]
 
 
+def describe_design(pilot_results: dict[str, Any]) -> list[str]:
+    """Says how likely the full experiment is to decide the claims on text and on speech."""
+    powers = []
+    for setting in pilot_results:
+        losses = np.array([_losses(pilot_results, setting, rate) for rate in RATES])
+        deviation = np.sqrt(losses.var(axis=1, ddof=1).mean())  # pooled, since seeds are few
+        for rate, loss in zip(RATES, losses.mean(axis=1), strict=True):
+            power = claims.power(BAR - loss, deviation, FULL.other_seeds)
+            powers.append(f"{power:.0%} for {setting} at {rate}")
+    return [
+        f"If the pilot's estimates are true, {FULL.other_seeds} seeds decide (f) with a power of "
+        f"{', '.join(powers)}. The experiments on images had no pilot."
+    ]
+
+
 def draw(results: dict[str, Any]) -> Any:
     """Draws the traffic against the number of learners, the similarity, and each accuracy."""
     titles = "Traffic", "Similarity", "Ratio 65", "Ratio 400"
@@ -361,7 +430,7 @@ def draw(results: dict[str, Any]) -> Any:
     first.set(xlabel="replicas", ylabel="kB", xticks=numbers)
     first.legend(frameon=False)
     last = results[f"images, {numbers[0]}"]["65"]["agreement"]
-    course = results.get("course", {}) | {"last": last}
+    course = results["course"] | {"last": last}
     figures.plot_estimates(second, {step: 100 * np.array(x) for step, x in course.items()}, "%")
     second.axhline(100 * results["noise"]["chance"], color=figures.INK, linewidth=0.8)
     second.set_xlabel("step")

@@ -2,6 +2,7 @@
 
 import dataclasses
 import itertools
+import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 
@@ -11,24 +12,17 @@ import numpy as np
 import optax
 import PIL.Image
 
+from ... import speech, vision
 from ...core.guards import extras
-from ...speech.config.hybrid import AcousticModelConfig
-from ...speech.corpora import corpus
-from ...speech.networks.acoustic_model import AcousticModel
-from ...speech.networks.calibration import draw_variables
-from ...speech.text import Vocabulary
-from ...vision import data as image_data
-from ..recognizers import hybrids, recordings
-from ..trials import Trials
+from ..recognizers import dblstm
 
 with extras.needed("datasets"):
     import sklearn.datasets
 
 SIDE = 10  # pixels, to which images are shrunk
 _CONTEXT = 4  # characters from which the next one is predicted
-_SEGMENT = 21  # frames, as arXiv:2110.11199 unrolls its LSTMs
-_SPEAKERS = 24  # generated ones; six are held out
-_DECIBELS = (-3.0, 9.0)  # of their speech over noise, so that no network gets all frames right
+_LEAST_WORDS = 100
+_MOST_CHARACTERS = 800_000  # of a text; its test rows then resolve a tenth of a point
 
 
 class TaskModel(Protocol):
@@ -46,7 +40,7 @@ class TaskModel(Protocol):
 class Rows(NamedTuple):
     """Inputs and their classes."""
 
-    x: Any  # [rows, ...] float32
+    x: Any  # [rows, ...] float32, or one-hot bytes
     y: Any  # [rows, ...] int32
 
     def take(self, chosen: Any) -> "Rows":
@@ -115,25 +109,6 @@ class Convolutional:
         return x.reshape(len(x), -1) @ kernel + bias
 
 
-@dataclasses.dataclass(frozen=True)
-class Recurrent:
-    """The acoustic model of a hybrid, with one bidirectional LSTM layer."""
-
-    classes: int
-
-    @property
-    def _model(self) -> AcousticModel:
-        return AcousticModel(AcousticModelConfig(1, 16, bottleneck=16, dropout=0.0), self.classes)
-
-    def init(self, key: jax.Array) -> Any:
-        """Draws random variables."""
-        return draw_variables(self._model, key, *recordings.input_shapes(_SEGMENT))
-
-    def apply(self, params: Any, x: jax.Array) -> jax.Array:
-        """Maps ``[rows, frames, features] -> [rows, frames, classes]``."""
-        return jnp.asarray(self._model.apply(params, x, jnp.zeros(x.shape[:2])))
-
-
 @jax.jit(static_argnums=0)
 def loss(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
     """Returns the mean cross-entropy."""
@@ -149,9 +124,9 @@ def accuracy(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
 
 def images(name: str | None) -> tuple[Task, str]:
     """Returns a perceptron's task on shrunk gray images, bundled by default, and their name."""
-    data = image_data.open_data(name or "fashion")
+    data = vision.open_data(name or "fashion")
 
-    def read(split: image_data.Images) -> Rows:
+    def read(split: Any) -> Rows:
         pixels = [_shrink(split.read(number)) for number in range(len(split))]
         return Rows(np.array(pixels, np.float32), split.labels.astype(np.int32))
 
@@ -176,37 +151,33 @@ def digits() -> Task:
     return Task(Perceptron((64, 50, 50, 10)), *_split(rows), 10)
 
 
-def characters() -> Task:
-    """Returns the task of predicting the next character of the telephone prompts' texts."""
-    texts = sorted({row.text for row in corpus.prompt_rows()})
-    text = " ".join(np.random.default_rng(0).permutation(texts))
-    vocabulary = Vocabulary.of([text])
-    windows = np.lib.stride_tricks.sliding_window_view(vocabulary.encode(text), _CONTEXT + 1)
-    # [windows, context * vocabulary]: one-hot, without the last character, which is the class.
-    x = np.eye(len(vocabulary), dtype=np.float32)[windows[:, :-1]].reshape(len(windows), -1)
-    network = Perceptron((x.shape[1], 24, len(vocabulary)))
-    return Task(network, *_split(Rows(x, windows[:, -1].copy())), len(vocabulary))
+def characters(text: str | None) -> Task:
+    """Returns the task of predicting a text's next character; by default, of the prompts' texts."""
+    if text is None:
+        lines = sorted(set(speech.open_data("prompts").as_test().test.texts))
+    else:
+        lines = text.lower().splitlines()
+    # Shuffled lines give training, validation and test rows one distribution.
+    shuffled = " ".join(lines[i] for i in np.random.default_rng(0).permutation(len(lines)))
+    words = re.findall(r"[a-z']+", shuffled[:_MOST_CHARACTERS])
+    if len(words) < _LEAST_WORDS:
+        raise ValueError(f"the text has {len(words)} English words; give at least {_LEAST_WORDS}.")
+    alphabet, labels = np.unique(list(" ".join(words)), return_inverse=True)
+    windows = np.lib.stride_tricks.sliding_window_view(labels.astype(np.int32), _CONTEXT + 1)
+    # [windows, context * alphabet]: one-hot, without the last character, which is the class.
+    x = np.eye(len(alphabet), dtype=np.uint8)[windows[:, :-1]].reshape(len(windows), -1)
+    network = Perceptron((x.shape[1], 24, len(alphabet)))
+    return Task(network, *_split(Rows(x, windows[:, -1].copy())), len(alphabet))
 
 
-def speech(trials: Trials, *, is_recurrent: bool) -> Task:
-    """Returns the task of finding the tied state of each frame of generated speech.
-
-    An LSTM reads segments of frames, and a perceptron single frames.
-    """
-
-    def align() -> dict[str, np.ndarray]:
-        data = recordings.generate(_SPEAKERS, _DECIBELS)
-        targets = hybrids.align(data, np.arange(len(data.texts))).targets
-        return {"x": np.concatenate(data.features), "y": np.concatenate(targets)}
-
-    frames = Rows(**trials.of("frames", _SPEAKERS).arrays("aligned", align))
-    frames = frames.take(frames.y != hybrids.NO_TARGET)
-    classes = int(frames.y.max()) + 1
-    if not is_recurrent:
-        return Task(Perceptron((recordings.FEATURES, 16, classes)), *_split(frames), classes)
-    # [segments, frames]. A segment may run across the end of a recording.
-    segments = np.arange(len(frames.y) // _SEGMENT * _SEGMENT).reshape(-1, _SEGMENT)
-    return Task(Recurrent(classes), *_split(frames.take(segments)), classes)
+def frames(aligned: dblstm.AlignedSpeech) -> Task:
+    """Returns the task of finding the tied HMM state of a single frame of speech."""
+    # In this order, the validation and the test rows are almost all of unseen speakers.
+    by_speaker = np.argsort(aligned.speakers.numbers, kind="stable")
+    found = aligned.frames_of(by_speaker)
+    rows = Rows(found.features, found.targets).take(found.targets != dblstm.NO_TARGET)
+    classes = aligned.alignment.num_pdfs
+    return Task(Perceptron((rows.x.shape[1], 16, classes)), *_split(rows), classes)
 
 
 def _split(rows: Rows) -> tuple[Rows, Rows, Rows]:

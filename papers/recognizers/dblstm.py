@@ -17,7 +17,8 @@ import optax
 from ... import speech
 from . import speakers
 
-SEGMENT = 21  # frames of 20 ms
+FRAME_SECONDS = 0.02
+SEGMENT = 21  # frames
 NO_TARGET = -1  # of padding, and of a recording that does not fit its text
 
 _NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each

@@ -14,9 +14,9 @@ import numpy as np
 import optax
 
 from ... import quantize, speech
-from . import dblstm, recordings
+from . import dblstm
 from .dblstm import AlignedSpeech, Frames
-from .speakers import Split
+from .speakers import LONGEST_SECONDS, Split
 
 # The rows of table 1, with the quantizers of their weights and their activations.
 POLICIES = {
@@ -34,7 +34,7 @@ _CALIBRATION_BATCH = 256  # segments, from which the clipping thresholds start
 _HALVINGS = 5  # of the learning rate during fine-tuning; section 3.3 halves it too
 _BEAM = 8.0  # on validation data, 2% more errors than the default of 14, in under half the time
 _RECORDINGS_AT_ONCE = 16
-_LONGEST = round(recordings.LONGEST_SECONDS / recordings.FRAME_SECONDS)  # frames of a recording
+_LONGEST = round(LONGEST_SECONDS / dblstm.FRAME_SECONDS)  # frames of a recording
 _TIMED_STEPS = 15
 # The step multiplies by the learning rate itself, so that all rates share one compilation.
 _ADAMW = optax.chain(optax.clip_by_global_norm(5.0), optax.adamw(1.0, weight_decay=0.01))

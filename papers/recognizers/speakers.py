@@ -11,9 +11,10 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from ... import speech
-from . import recordings
+from . import generated_speech
 
 VALIDATION_SHARE = 5  # one speaker in five
+LONGEST_SECONDS = 7.0  # the lattice of a longer recording would take most of a step's time
 MIN_SPEAKERS = 6  # two each for validation, training and testing
 
 
@@ -85,13 +86,13 @@ class Speakers:
 def load(manifest: str | None, num_generated: int) -> Speakers:
     """Reads a manifest's short recordings, whatever their splits; or generates some speakers."""
     if manifest is None:
-        generated = recordings.generate(num_generated)
-        examples = [{"speech": x.waveform, "text": x.text} for x in generated.utterances]
-        corpus = speech.open_data({"train": examples}, source_rate=recordings.RATE)
-        return Speakers(generated.name, corpus, generated.speakers)
+        corpus = generated_speech.generate(num_generated)
+        name = f"{len(corpus.train)} generated recordings of letters and digits in noise"
+        numbers = np.repeat(np.arange(num_generated), generated_speech.PER_SPEAKER)
+        return Speakers(f"{name}. {corpus.attribution}", corpus, numbers)
 
-    corpus = speech.open_data(manifest, sample_rate=recordings.RATE, language="en").as_test()
-    is_short = corpus.test.seconds <= recordings.LONGEST_SECONDS
+    corpus = speech.open_data(manifest, sample_rate=generated_speech.RATE, language="en").as_test()
+    is_short = corpus.test.seconds <= LONGEST_SECONDS
     short = corpus.test.select(np.flatnonzero(is_short).tolist())
     # A recording without a speaker counts as a speaker of its own.
     names = [corpus.speakers.get(x.name) or x.name for x in short]
@@ -99,7 +100,7 @@ def load(manifest: str | None, num_generated: int) -> Speakers:
     if len(distinct) < MIN_SPEAKERS:
         raise ValueError(
             f"`--data` must have {MIN_SPEAKERS} speakers with recordings of at most "
-            f"{recordings.LONGEST_SECONDS:g} s, got {len(distinct)}; give more speakers, or cut "
+            f"{LONGEST_SECONDS:g} s, got {len(distinct)}; give more speakers, or cut "
             "the recordings by the columns `start` and `end`."
         )
     # Sorted names often sort by sex or corpus.
@@ -107,5 +108,5 @@ def load(manifest: str | None, num_generated: int) -> Speakers:
 
     name = f"{corpus.name}: {len(short):,} recordings of {len(distinct)} speakers"
     if num_long := int((~is_short).sum()):
-        name += f"; {num_long:,} that last over {recordings.LONGEST_SECONDS:g} s are left out"
+        name += f"; {num_long:,} that last over {LONGEST_SECONDS:g} s are left out"
     return Speakers(name, dataclasses.replace(corpus, train=short, test=short[:0]), numbers)
