@@ -18,7 +18,7 @@ from ..core.files import page, whole_file
 from ..core.guards.texts import show
 from . import origin, wording
 from .catalog import Paper
-from .claims import Claim, Row
+from .claims import Claim
 from .trials import Trials
 
 LONG_FORMS = Path(__file__).with_name("long_forms")  # the figures and verdicts that the manual has
@@ -103,7 +103,7 @@ def _write_page(
     test = paper.load()
     claims = test.judge(results)
     long_form = _read_long_form(paper)
-    header, *rows = wording.beside_paper(rows_of(paper, results), long_form["figures"])
+    header, *rows = wording.beside_paper(test.compare(results), long_form["figures"])
     form = _describe_form(long_form, is_full)
     png = page.write_figure(test.draw(results), folder / "figure")
     cards = [_card(claim, long_form["verdicts"]) for claim in claims]
@@ -136,18 +136,8 @@ def _write_page(
 def for_terminal(paper: Paper, results: dict[str, Any], *, is_full: bool) -> str:
     """Formats the main figures of a run, beside those of the paper and of the manual."""
     long_form = _read_long_form(paper)
-    table = wording.beside_paper(rows_of(paper, results), long_form["figures"])
+    table = wording.beside_paper(paper.load().compare(results), long_form["figures"])
     return wording.as_text(table, _describe_form(long_form, is_full), paper.load().judge(results))
-
-
-def rows_of(paper: Paper, results: dict[str, Any]) -> list[Row]:
-    """Returns the paper's figures beside ours; by default, those of the claims that have both."""
-    test = paper.load()
-    if hasattr(test, "compare"):
-        return test.compare(results)
-    return [
-        Row(x.text, x.published or "claimed", x.verdict) for x in test.judge(results) if x.rule
-    ][:3]
 
 
 def tables_of(paper: Paper, results: dict[str, Any]) -> dict[str, list[list[str]]]:

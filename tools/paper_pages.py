@@ -34,7 +34,7 @@ def sections(paper: catalog.Paper) -> dict[str, str]:
     test, full = paper.load(), _read(_stored_path(paper, "full"))
     results = full["results"]
     comparison = [
-        wording.markdown_table(wording.beside_paper(report.rows_of(paper, results))),
+        wording.markdown_table(wording.beside_paper(test.compare(results))),
         f"![Our results for arXiv:{paper.number}](../figures/{paper.number}.png)",
         textwrap.fill(test.CAPTION, WIDTH),
     ]
@@ -61,7 +61,7 @@ def long_form(paper: catalog.Paper, results: dict[str, Any]) -> str:
     """Returns the text of a paper's file in papers/long_forms."""
     stored = {
         "data": results["data"],
-        "figures": {row.quantity: row.ours for row in report.rows_of(paper, results)},
+        "figures": {row.quantity: row.ours for row in paper.load().compare(results)},
         "verdicts": {claim.text: claim.verdict for claim in paper.load().judge(results)},
     }
     return json.dumps(stored, indent=1) + "\n"

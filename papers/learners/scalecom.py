@@ -16,7 +16,7 @@ import numpy as np
 import optax
 
 from ... import parallelize, replicate, scalecom
-from ...core.files import table_file
+from ...core import read_text
 from ...core.gradient_compression import clt_k, error_feedback, local_top_k
 from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
@@ -39,10 +39,9 @@ class Plan:
     learners: tuple[int, int, int] = (8, 32, 64)  # the first has the usual batch
 
 
-SHORT = Plan(
-    steps=6_500, seeds=3, other_seeds=3
-)  # an element is sent a hundred times at the rate of 65
-FULL = Plan(steps=40_000, seeds=5, other_seeds=5)  # and here at the rate of 400
+# An element is sent a hundred times: at the ratio of 65 in the quick plan, at 400 in the full one.
+SHORT = Plan(steps=6_500, seeds=3, other_seeds=3)
+FULL = Plan(steps=40_000, seeds=5, other_seeds=5)
 CAPTION = (
     "Traffic: bytes sent per replica and step, for a million weights at a compression ratio of 65. "
     "Similarity: top-k overlap during training; the line marks independent noise. "
@@ -219,7 +218,7 @@ def _load_text_and_speech(data: str | None) -> tuple[dict[str, Task], str]:
     """Returns both tasks, and the names of their data."""
     text, manifest, text_name = None, None, "the telephone prompts' texts"
     if data and _has_all_tasks(data):
-        text, manifest = table_file.read_text(Path(data) / TEXT), str(Path(data) / MANIFEST)
+        text, manifest = read_text(Path(data) / TEXT), str(Path(data) / MANIFEST)
     characters, aligned = tasks.characters(text), dblstm.load(manifest)
     if text is not None:
         text_name = f"{len(characters.train.y):,} training characters of {TEXT}"

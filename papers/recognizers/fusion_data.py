@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from ... import speech
-from ...core.files import table_file
+from ...core import read_text
 
 MANIFEST, TEXT = "recordings.tsv", "text.txt"  # the files of a data folder
 _MOST_SENTENCES = 50_000  # of outside text; twice what the external model has time to read
@@ -101,7 +101,7 @@ def load(data: str | None, most_minutes: float) -> SpeechAndText:
                     "with one sentence per line."
                 )
         manifest = Path(data) / MANIFEST
-        sentences = table_file.read_text(Path(data) / TEXT).splitlines()
+        sentences = read_text(Path(data) / TEXT).splitlines()
     corpus = speech.open_data(manifest)
 
     validation = _with_speakers(corpus, _thin(corpus.dev, most_minutes / 5))

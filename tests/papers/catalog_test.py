@@ -39,17 +39,32 @@ def four_bits(s):
 
 
 def four_bit_fusion(s):
+    words = [[100] * 4] * 4
     errors = {"float": 20, "naive": 24.1, "tailored": 23.2 - 3 * s}
-    unaided = {"alone": seeds(25), "rewarded": seeds(25.1)}
-    return {x: unaided | {"fused": seeds(errors[x])} for x in errors} | {"ratio": 7.9}
+    searches = {
+        system: {
+            "alone": {"16": {"errors": by_speaker(25)}},
+            "fused": {"16": {"errors": by_speaker(errors[system])}},
+        }
+        for system in ("float", "tailored")
+    }
+    return {
+        "beams": [16],
+        "scores": {system: by_speaker(x) for system, x in errors.items()} | {"words": words},
+        "sweep": searches | {"words": words, "rewarded": by_speaker(25.1)},
+        "ratio": 7.9,
+    }
 
 
 def regularizers(*names):
     def make(s):
         errors = {"baseline": 30, "reseeded": 30.1, "length": 30.1, "both": 30.2 - 16 * s}
         errors |= dict.fromkeys(names, 30.1 - 8 * s)
-        scores = {x: {"test": seeds(y), "bias": seeds(y), "train": [2]} for x, y in errors.items()}
-        return scores | {"as_published": True}
+        runs = {
+            name: {"errors": by_speaker(x), "bias": by_speaker(x), "training_wer": [2]}
+            for name, x in errors.items()
+        }
+        return {"runs": runs, "words": [[100] * 4] * 4}
 
     return make
 
@@ -90,6 +105,7 @@ def scalecom(s, steps=40_000):
         "steps": steps,
         "bytes": {"ScaleCom": [1, 2 - s], "local top-k": [1, 9]},
         "overhead": 10,
+        "course": {"100": compressed["agreement"]},
         "noise": {"chance": 0.055, "control": seeds(0.055)},
     }
 
@@ -149,13 +165,14 @@ def test_a_run_that_sends_an_element_seldom_cannot_refute_scalecom():
 
 def test_language_models_that_gain_nothing_in_float_say_nothing_of_four_bits():
     results = four_bit_fusion(-1)
-    results["float"]["alone"] = results["float"]["fused"]
+    results["sweep"]["float"]["alone"] = results["sweep"]["float"]["fused"]
     assert catalog.find("2206.07882").load().judge(results)[-1].verdict == Verdict.TOO_SMALL
 
 
 def test_a_baseline_that_does_not_overfit_cannot_refute_a_regularizer():
     results = MADE_UP["2203.15176"](-1)
-    results["baseline"]["train"] = [40.0]
+    for baseline in "baseline", "reseeded":
+        results["runs"][baseline]["training_wer"] = [40.0]
     verdicts = {claim.verdict for claim in catalog.find("2203.15176").load().judge(results)}
     assert verdicts == {Verdict.TOO_SMALL}
 

@@ -11,24 +11,31 @@ from gossamer.papers import catalog, excitons, magnets, report
 from gossamer.papers.claims import Verdict
 from gossamer.papers.learners import asynchronous, scalecom, self_adjusting
 from gossamer.papers.learners.workers import Recipe
-from gossamer.papers.recognizers import four_bit_hybrid, four_bit_transducer, four_bits, rnnt
-from gossamer.papers.recognizers import plan as speech
+from gossamer.papers.recognizers import (
+    four_bit_fusion,
+    four_bit_hybrid,
+    four_bit_transducer,
+    four_bits,
+    regularizer_study,
+    rnnt,
+)
+from gossamer.papers.recognizers.fusion_system import Steps
 from gossamer.papers.spans import experiment, verdicts
 
 MAGNETS = "2104.07937"
-SPEECH = speech.Plan(4, 2, 1, cells=8, first_epochs=1, epochs=1, retraining_epochs=1, text_epochs=1)
 RNNT = rnnt.Setup(generated_speakers=8, replicas=1, shapes=1, first_steps=2, steps=3)
+REGULARIZERS = dataclasses.replace(regularizer_study.SHORT, setup=RNNT)
 MINIATURES = {
     "2108.12074": four_bits.Plan(
         four_bit_hybrid.Plan(four_bit_hybrid.Recipe(2, 8, 2, 2), rate=1e-3, splits=2),
         four_bit_transducer.Plan(RNNT, splits=2, steps=2, rate=1e-3),
     ),
-    "2206.07882": SPEECH,
-    "2203.15176": dataclasses.replace(SPEECH, as_published=True),
-    "2108.10803": SPEECH,
+    "2206.07882": four_bit_fusion.Plan(1, Steps(2, 2, 2, 2, 2), 2, sample_size=2, beams=(1, 2)),
+    "2203.15176": REGULARIZERS,
+    "2108.10803": REGULARIZERS,
     "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
     "2110.11199": dataclasses.replace(asynchronous.SHORT, recipe=Recipe(1, 4, epoch=256)),
-    "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
+    "2104.11125": scalecom.Plan(40, 2, other_seeds=2, learning_rates=(0.2,), learners=(2, 4)),
     "2106.04753": verdicts.Plan(experiment.Setup(32, layers=1, variants=1, subsets=3), seeds=2),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
