@@ -35,9 +35,19 @@ from .workers import EPOCHS, Arm, Recipe
 
 # The quick experiment tunes nothing. As in the paper's figure 3, its arms share one rate.
 SHORT = Plan(Recipe(1, 16, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=2, splits_by_clocks=2)
-# 2,560 segments are an epoch of half of AN4's speakers. The rates are not tuned yet: `pilot` gives
-# each arm's, and `predict_powers` the number of splits.
-FULL = Plan(Recipe(2, 24, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=6, splits_by_clocks=4)
+# The pilot's peak learning rates, in the order of `ARMS`.
+_TUNED_RATES = (
+    *(2.52, 2.52, 2.0, 2.0, 3.17),  # 16 workers, large batch
+    *(2.52, 1.59, 1.59, 1.59),  # 16 workers, small batch
+    *(2.0, 2.0, 2.0),  # 32 workers
+    *(1.59, 1.59, 1.59),  # 64 workers
+)
+FULL = Plan(
+    Recipe(2, 24, epoch=2560),  # 2,560 segments are an epoch of half of AN4's speakers
+    dict(zip(ARMS, _TUNED_RATES, strict=True)),
+    splits=6,
+    splits_by_clocks=4,
+)
 CAPTION = (
     "Our counterparts of the paper's figure 4, table III and table IV. Losses are those of the "
     "workers' averaged weights, as means over splits."
