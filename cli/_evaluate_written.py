@@ -25,7 +25,7 @@ def evaluate_run(folder: Path, command: str, options: dict[str, Any], split: str
 
     Without options, scoring those rewrites the report.
     """
-    from ..speech.jobs import fine_tuning_report
+    from ..speech.jobs.fine_tuning import fine_tuning_report
 
     chosen = None if split == "test" else split
     written, split, languages = fine_tuning_report.read_held_out(folder, split=chosen)

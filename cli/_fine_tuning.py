@@ -25,7 +25,7 @@ def train_and_score(
     """Runs a job; the first of its processes then scores it on its own list, or on `corpus`."""
     from ..core import processes
     from ..core.runs import folder_lock
-    from ..speech.jobs import fine_tuning_report
+    from ..speech.jobs.fine_tuning import fine_tuning_report
 
     with folder_lock.hold(config.folder):
         folder = job(config)

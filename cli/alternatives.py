@@ -76,8 +76,8 @@ def _decode(arguments: Arguments) -> int:
     from rich.console import Console
     from rich.progress import Progress, TextColumn
 
-    from ..speech import families
     from ..speech.jobs import alternatives
+    from ..speech.recognizers import families
 
     # All models are opened first, so that a wrong name fails before any long decoding.
     opened = {}
@@ -101,8 +101,8 @@ def _decode(arguments: Arguments) -> int:
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
     """Returns a decoder of n-best lists, and the corpus as a new run splits it."""
     from ..core.files.table_rules import CURRENT_RULES
-    from ..speech import families
     from ..speech.jobs import evaluation, transducer
+    from ..speech.recognizers import families
     from ..speech.training import training_data
 
     model = transducer.find_recognizer(name)
@@ -124,11 +124,11 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
 
 def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
     """Returns a decoder of n-best lists for Whisper or Parakeet, and the corpus as written."""
-    from ..speech import families
     from ..speech.config.fine_tuning import FineTuningData
-    from ..speech.jobs import fine_tuning_report
+    from ..speech.jobs.fine_tuning import fine_tuning_report
     from ..speech.pipeline.pipeline import Pipeline
-    from ..speech.training.fine_tuning import written_corpus
+    from ..speech.recognizers import families
+    from ..speech.training import written_corpus
 
     if arguments.weighted_paths:
         raise ValueError(f"{name} is pretrained, and takes no language models.")

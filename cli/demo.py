@@ -92,7 +92,7 @@ def _compare(bits: int) -> None:
 
     from ..speech import api
     from ..speech.hub.whisper_files import open_checkpoint
-    from ..speech.whisper import quantized_weights, tokens
+    from ..speech.recognizers.whisper import quantized_weights, tokens
 
     recognizer = api.load(_MODEL, bits=bits, language="en")
     paths = [Path(api.__file__).with_name("prompts") / f"{name}.flac" for name in _PROMPTS]

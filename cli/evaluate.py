@@ -112,7 +112,7 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
         return _evaluate_classifier(arguments)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
-    from ..speech import families
+    from ..speech.recognizers import families
     from . import _evaluate_written
 
     options = load_options(arguments, arguments.run, words)
@@ -120,7 +120,7 @@ def _evaluate(arguments: Arguments, words: list[str]) -> int:
         options["vad"] = False
     # A fine-tuned model is scored on the rows that it held out, unless another corpus is named.
     if fine_tuning_folder.find_network(arguments.run) and not (arguments.tune or arguments.sclite):
-        from ..speech.jobs import fine_tuning_report
+        from ..speech.jobs.fine_tuning import fine_tuning_report
 
         if fine_tuning_report.is_own_corpus(Path(arguments.run), arguments.data):
             command = shlex.join(["gossamer", "evaluate", *words])
@@ -340,12 +340,12 @@ def _tune(arguments: Arguments, config: "SpeechConfig", corpus: "Corpus") -> dic
 
     Returns the language model weights and the length reward that gave the fewest word errors.
     """
-    from ..speech import families
     from ..speech.audio import pauses
     from ..speech.config import packed_recognizer
     from ..speech.decoding import fusion
     from ..speech.graphs import spelling
     from ..speech.jobs import evaluation
+    from ..speech.recognizers import families
     from ..speech.training import training_data
     from ..speech.transcript import join_pieces
 

@@ -13,7 +13,7 @@ from ..speech.config.run import PolicyName
 from ._parsing import parse
 
 if TYPE_CHECKING:
-    from ..speech.decoding.recognizer import Recognizer
+    from ..speech.recognizers.transducer.recognizer import Recognizer
 
 DESCRIPTION = """Export a speech recognition model. A transducer is exported to a self-contained
 folder that needs only NumPy, ONNX Runtime and soundfile. A hybrid model is exported to a compact
@@ -80,7 +80,7 @@ def main(words: list[str]) -> int:
     hybrid = hybrid_folder.find(arguments.model)
     if hybrid is not None:
         _check_hybrid_options(arguments)
-        from ..speech.deployment import hybrid_export
+        from ..speech.recognizers.deployment import hybrid_export
 
         sizes = hybrid_export.export(
             hybrid,
@@ -98,7 +98,7 @@ def main(words: list[str]) -> int:
             f"{arguments.model} is no hybrid, and searches no words; leave out `--arpa` and "
             "`--acoustic-scale`."
         )
-    from ..speech.deployment import export  # late: only a transducer needs ONNX
+    from ..speech.recognizers.deployment import export  # late: only a transducer needs ONNX
 
     sizes = export.export(
         _find(arguments),
@@ -131,7 +131,7 @@ def _check_hybrid_options(arguments: Arguments) -> None:
 
 def _find(arguments: Arguments) -> "Recognizer":
     if arguments.quantize is None:
-        from ..speech.decoding import recognizer_folder
+        from ..speech.recognizers.transducer import recognizer_folder
 
         return recognizer_folder.find_recognizer(arguments.model)
     from ..speech.jobs import quantization_report
@@ -142,7 +142,7 @@ def _find(arguments: Arguments) -> "Recognizer":
 def _fusion(arguments: Arguments):
     """Loads the external and the source language model, if named, with their weights to export."""
     from ..speech.decoding import language_model
-    from ..speech.deployment.export import Fusion
+    from ..speech.recognizers.deployment.export import Fusion
 
     def load(path: Path | None):
         return None if path is None else language_model.load(path)

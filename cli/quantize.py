@@ -137,7 +137,7 @@ def _may_be_recognizer(model: str) -> bool:
 
 def _quantize_recognizer(arguments: _Arguments) -> None:
     from ..core.models.model_files import QUANTIZED
-    from ..speech import families
+    from ..speech.recognizers import families
 
     model, output = arguments.model, arguments.output
     is_inside = Path(model).resolve() in output.resolve().parents

@@ -93,7 +93,7 @@ def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> 
     Raises:
         ValueError: if an option belongs to another family than the model's.
     """
-    from ..speech import families
+    from ..speech.recognizers import families
 
     family, defaults = families.find(model), _list_options(ModelOptions())
     typed = {word.partition("=")[0].replace("_", "-") for word in words}

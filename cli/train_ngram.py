@@ -143,7 +143,7 @@ def _read_tokens(arguments: Arguments) -> tuple["Sentences", list[str], Iterable
     """Reads as `_read_words` does, with a recognizer's tokens for words."""
     from ..speech.corpora import sentences
     from ..speech.graphs import token_ngrams
-    from ..speech.parakeet.checkpoint import open_checkpoint
+    from ..speech.recognizers.parakeet.checkpoint import open_checkpoint
 
     if arguments.words_of is not None or arguments.min_count != 1:
         raise ValueError(

@@ -135,8 +135,8 @@ def _transcribe(arguments: Arguments, words: list[str]) -> int:
 
 def _identify_model(name: str | Path, arguments: Arguments) -> str:
     """Describes the state of the recognizer's files: weights, n-grams, hotwords and so on."""
-    from ..speech import families
     from ..speech.pipeline import journal
+    from ..speech.recognizers import families
 
     named = [name]
     for options, options_class in ((arguments, ModelOptions), (arguments.graph, GraphOptions)):
@@ -157,7 +157,7 @@ def _identify_model(name: str | Path, arguments: Arguments) -> str:
 
 def _check_nbest(arguments: Arguments) -> None:
     """Refuses more hypotheses than the beam of the model's search holds."""
-    from ..speech import families
+    from ..speech.recognizers import families
 
     if arguments.nbest > arguments.beam and "beam" in families.find(arguments.model).options:
         raise ValueError(

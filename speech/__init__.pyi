@@ -22,13 +22,13 @@ from .features import log_mel as log_mel
 from .features import normalize as normalize
 from .features import spec_augment as spec_augment
 from .graphs.hmm.frame_alignment import FrameAlignment as FrameAlignment
-from .model_files import TrainableModel as TrainableModel
-from .model_files import load_trainable as load_trainable
-from .model_files import save as save
 from .networks.acoustic_model import AcousticModel as AcousticModel
 from .networks.language_model import LanguageModel as LanguageModel
 from .networks.transducer import Transducer as Transducer
 from .pipeline.formats import Segment as Segment
+from .recognizers.model_files import TrainableModel as TrainableModel
+from .recognizers.model_files import load_trainable as load_trainable
+from .recognizers.model_files import save as save
 from .scoring.word_error import word_error_rate as word_error_rate
 from .training.banded_loss import banded_transducer_loss as banded_transducer_loss
 from .training.banded_loss import ctc_centers as ctc_centers

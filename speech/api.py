@@ -14,7 +14,6 @@ from ..core.audio import reading, tracks
 from ..core.files import whole_file
 from ..core.guards import user_warnings
 from ..core.kernels import blas
-from . import families
 from .audio import channel_choice
 from .config import default_model
 from .pipeline import formats, inputs
@@ -22,6 +21,7 @@ from .pipeline.engine import Engine, Result
 from .pipeline.formats import Recording, Segment
 from .pipeline.options import Format, Options
 from .pipeline.pipeline import Pipeline, Source
+from .recognizers import families
 from .transcript import Transcript, Word, join_pieces, join_texts
 
 if TYPE_CHECKING:
@@ -338,7 +338,7 @@ class SpeechRecognizer:
             aligned = self.engine.align(counted_blocks(), text, lexicon)
         else:
             # Without an aligner of its own, the model transcribes, and the two texts are matched.
-            from . import _aligning
+            from .recognizers import _aligning
 
             aligned = _aligning.by_transcript(self.engine, counted_blocks(), text, lexicon)
         seconds = num_samples / self.sample_rate

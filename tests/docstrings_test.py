@@ -19,7 +19,7 @@ import pytest
 import gossamer
 from gossamer.core.models import hub
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.deployment.export import export
+from gossamer.speech.recognizers.deployment.export import export
 
 from . import onnx_models
 from .physics.spins.crystals.files_test import tb2j

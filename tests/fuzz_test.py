@@ -32,14 +32,14 @@ from gossamer.physics.excitons.files import measured_file
 from gossamer.physics.spins import crystals
 from gossamer.speech import audio
 from gossamer.speech.corpora import alternatives, fisher, manifest_file, sclite
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.graphs import arpa, decoding_graph, graph_decoding, lexicon
 from gossamer.speech.jobs import language_model
 from gossamer.speech.pipeline import transducer
 from gossamer.speech.pipeline.engine import Piece
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import packed_hybrid, packed_transducer
+from gossamer.speech.runtime.transcriber.transcriber import Search
 from gossamer.speech.scoring import word_mapping
-from gossamer.speech.transcriber.transcriber import Search
 from gossamer.vision import classifier as image_classifier
 
 from .physics.spins.crystals import files_test as couplings

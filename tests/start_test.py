@@ -85,7 +85,9 @@ for name in package.__all__:
         print(name, re.search(r"pip install .*\\[(.+)\\]", str(error))[1])
 """
 TRANSCRIBE = """
-import gossamer.speech.whisper.recognizer, gossamer.speech.parakeet.recognizer, huggingface_hub
+import huggingface_hub
+import gossamer.speech.recognizers.parakeet.recognizer
+import gossamer.speech.recognizers.whisper.recognizer
 from gossamer.core.quantization import quantize_pretrained
 from gossamer.cli.main import main
 assert main(["transcribe", "--example"]) == 0

@@ -12,11 +12,11 @@ from typing import Any
 
 import numpy as np
 
-TESTS = Path(__file__).parents[1] / "tests/speech"
+TESTS = Path(__file__).parents[1] / "tests/speech/recognizers"
 
 
 def main() -> None:
-    """Writes tests/speech/parakeet/transformers.npz."""
+    """Writes tests/speech/recognizers/parakeet/transformers.npz."""
     torch, transformers = map(importlib.import_module, ("torch", "transformers"))
     miniatures = runpy.run_path(str(TESTS / "parakeet/miniatures.py"))
     extractor = transformers.ParakeetFeatureExtractor(feature_size=miniatures["FILTERS"])

@@ -2,7 +2,7 @@
 
 The weights are drawn as 4-bit integers. The other libraries get the same values in float32, and
 make their int8 networks with their own dynamic quantization. All networks have the interface that
-`speech.transcriber` searches with.
+`speech.runtime.transcriber` searches with.
 """
 
 import logging
@@ -22,14 +22,14 @@ from ...core.quantization.files.packed_file import Coded
 from ...core.quantization.files.packing import leaves_by_name
 from ...core.quantization.policy import is_quantized
 from ...core.quantization.sites import deploy_variables
-from ...speech.deployment import networks as onnx_graphs
 from ...speech.networks.calibration import draw_variables
 from ...speech.networks.language_model import LanguageModel
 from ...speech.networks.policies import with_policy
 from ...speech.networks.transducer import Transducer
+from ...speech.recognizers.deployment import networks as onnx_graphs
 from ...speech.runtime import packed_transducer
-from ...speech.runtime.array_layers import ArrayNetwork, Layers, read_layers
-from ...speech.transcriber.networks import Network, Runnable
+from ...speech.runtime.numpy_layers import ArrayNetwork, Layers, read_layers
+from ...speech.runtime.transcriber.networks import Network, Runnable
 from . import peers
 
 POLICY = "int4_paper"

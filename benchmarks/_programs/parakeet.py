@@ -9,8 +9,8 @@ import numpy as np
 
 from ...core.quantization import deployed
 from ...speech.config.run import SpeechConfig
-from ...speech.parakeet import network as parakeet
-from ...speech.training.parakeet import trained_part
+from ...speech.jobs.fine_tuning.parakeet import trained_part
+from ...speech.recognizers.parakeet import network as parakeet
 from .._harness.parakeet_shapes import DURATIONS, FILTERS, SIZE, list_shapes
 from .program import Program, step
 from .quantization import round_all

@@ -9,7 +9,7 @@ import numpy as np
 from ...core.quantization import deployed
 from ...speech.config.run import SpeechConfig
 from ...speech.hub import whisper
-from ...speech.training.whisper import token_loss, trainable_weights
+from ...speech.jobs.fine_tuning.whisper import token_loss, trainable_weights
 from .program import Program, step
 from .quantization import round_all
 

@@ -16,8 +16,8 @@ from ...speech.config import hybrid_folder
 from ...speech.corpora.corpus import Utterances
 from ...speech.graphs import pronunciations
 from ...speech.graphs.hmm import alignment, state_graph
-from ...speech.runtime import array_whisper, packed_hybrid
-from ...speech.runtime.array_layers import log_softmax
+from ...speech.runtime import numpy_whisper, packed_hybrid
+from ...speech.runtime.numpy_layers import log_softmax
 
 
 class Frames(NamedTuple):
@@ -42,10 +42,10 @@ def encode(recognizer: Path, utterances: Utterances) -> Frames:
     with Amount(len(utterances), "recordings encoded", console=runner.console()) as amount:
         for utterance in utterances:
             amount.advance(1)
-            features = array_whisper.read_features(utterance.waveform, utterance.sample_rate)
+            features = numpy_whisper.read_features(utterance.waveform, utterance.sample_rate)
             if not len(features):
                 continue
-            hidden = array_whisper.encode(model.layers, model.config.encoder, features)
+            hidden = numpy_whisper.encode(model.layers, model.config.encoder, features)
             scores = log_softmax(model.layers.dense("states", hidden)) - model.log_priors
             graph = state_graph.build(utterance.text.split(), spoken, model.tying)
             if (path := alignment.follow([scores], graph)) is not None:

@@ -47,7 +47,7 @@ from gossamer.core.quantization._tracing import convolutions
 from gossamer.core.quantization._tracing.layouts import Axes, Layout
 from gossamer.core.quantization._tracing.stored import BY_ROW, Stored
 from gossamer.core.quantization.pretrained import _rounding
-from gossamer.speech.deployment.graph import Graph
+from gossamer.speech.recognizers.deployment.graph import Graph
 
 Params = dict[str, Any]
 

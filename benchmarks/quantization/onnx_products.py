@@ -25,9 +25,9 @@ import onnxruntime
 from gossamer.benchmarks._harness.turns import timed
 from gossamer.core.kernels import library
 from gossamer.core.quantization.tensor import Quantized
-from gossamer.speech.deployment import arithmetic
-from gossamer.speech.deployment.arithmetic import Codes
-from gossamer.speech.deployment.graph import CONTRIB, Graph
+from gossamer.speech.recognizers.deployment import arithmetic
+from gossamer.speech.recognizers.deployment.arithmetic import Codes
+from gossamer.speech.recognizers.deployment.graph import CONTRIB, Graph
 
 SIZES = ((2048, 8192, 6), (640, 2560, 1))  # inputs, outputs, and how many matrices take turns
 ROWS = (1, 2, 4, 8, 16, 32)

@@ -27,7 +27,7 @@ from gossamer.core.quantization import (
     quantize,
     quantize_pretrained,
 )
-from gossamer.speech.deployment.graph import CONTRIB, Graph
+from gossamer.speech.recognizers.deployment.graph import CONTRIB, Graph
 
 SHAPES = [(576, 576)] * 2 + [(576, 192)] * 2 + [(576, 1536)] * 2 + [(1536, 576)]
 LAYERS = {1: 30, 128: 30, 1500: 3}  # by rows

@@ -22,10 +22,11 @@ import numpy as np
 
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.corpora.corpus import telephone_prompts
-from gossamer.speech.decoding import beam_search, greedy_decode, recognizer
+from gossamer.speech.decoding import beam_search, greedy_decode
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.features.front_end import recognizer_inputs
 from gossamer.speech.networks.language_model import LanguageModel
+from gossamer.speech.recognizers.transducer import recognizer
 
 SECONDS, RATE, MAX_SYMBOLS = 6.0, 8000, 4
 SHIPPED = recognizer.pretrained("prompts")

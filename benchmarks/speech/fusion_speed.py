@@ -43,8 +43,8 @@ from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.runtime import description, packed_transducer
-from gossamer.speech.runtime.array_layers import ArrayNetwork
-from gossamer.speech.transcriber.transcriber import Search, Transcriber
+from gossamer.speech.runtime.numpy_layers import ArrayNetwork
+from gossamer.speech.runtime.transcriber.transcriber import Search, Transcriber
 
 Clock = Callable[[], float]
 OURS = "gossamer int4"

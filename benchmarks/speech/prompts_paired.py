@@ -14,8 +14,8 @@ import numpy as np
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding.recognizer import Recognizer
 from gossamer.speech.jobs import evaluation, transducer
+from gossamer.speech.recognizers.transducer.recognizer import Recognizer
 
 
 def main():

@@ -32,9 +32,9 @@ from gossamer.speech.config import bundled, hybrid_folder, packed_recognizer
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import word_search
 from gossamer.speech.runtime import packed_hybrid, packed_transducer
+from gossamer.speech.runtime.transcriber.transcriber import Search, Transcriber
 from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.speech.text import normalize
-from gossamer.speech.transcriber.transcriber import Search, Transcriber
 
 WIDE_BAND = 16_000  # Hz, what all but ours want
 TITLES = {"Mr.": "mister", "Mrs.": "missus", "Dr.": "doctor"}

@@ -18,8 +18,8 @@ from recognizers import open_transducer
 
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.speech.corpora import corpus
+from gossamer.speech.runtime.transcriber.transcriber import Stream
 from gossamer.speech.scoring.word_error import word_error_rate
-from gossamer.speech.transcriber.transcriber import Stream
 
 
 class Followed(NamedTuple):

@@ -24,11 +24,11 @@ from gossamer.speech.config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
 from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.corpora.corpus import Utterances
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.jobs import fine_tuning_report
+from gossamer.speech.jobs.fine_tuning import adapters, fine_tuning_report
+from gossamer.speech.recognizers.whisper.tokens import WhisperTokens
 from gossamer.speech.scoring import word_error
 from gossamer.speech.scoring.whisper_normalizer import normalize
-from gossamer.speech.training.fine_tuning import adapters, written_corpus
-from gossamer.speech.whisper.tokens import WhisperTokens
+from gossamer.speech.training import written_corpus
 
 
 def main() -> None:

@@ -22,11 +22,11 @@ from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.config.whisper import WhisperData, WhisperRun
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.fine_tuning import written_corpus
-from gossamer.speech.training.fine_tuning.window_batches import Examples, WindowBatches
-from gossamer.speech.training.whisper import token_loss, trainable_weights
-from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import WhisperTokens
+from gossamer.speech.jobs.fine_tuning.whisper import token_loss, trainable_weights
+from gossamer.speech.jobs.fine_tuning.window_batches import Examples, WindowBatches
+from gossamer.speech.recognizers.whisper import quantized_weights
+from gossamer.speech.recognizers.whisper.tokens import WhisperTokens
+from gossamer.speech.training import written_corpus
 
 torch = peers.require("torch")
 transformers = peers.require("transformers")

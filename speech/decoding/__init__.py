@@ -1,4 +1,4 @@
-"""From a transducer's outputs to text: greedy and beam search, fusion, streaming, recognizers."""
+"""From a network's outputs to text: greedy and beam search in JAX, fusion, word search."""
 
 import lazy_loader
 

@@ -30,10 +30,10 @@ import numpy as np
 from ...core.jax_tools import varying
 from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
+from ..runtime.transcriber import durations as timing
+from ..runtime.transcriber import label_limits
+from ..runtime.transcriber.label_limits import LabelLimits
 from ..text import resolve_blank_id
-from ..transcriber import durations as timing
-from ..transcriber import label_limits
-from ..transcriber.label_limits import LabelLimits
 from . import _history
 from ._history import History
 

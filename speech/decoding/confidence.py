@@ -7,7 +7,7 @@ import numpy as np
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.graph_decoding import Decoded
 from ..graphs.lexicon import SILENCE
-from ..runtime.array_layers import log_softmax
+from ..runtime.numpy_layers import log_softmax
 
 _LEAST = 1e-10  # floor of a phone's probability
 

@@ -29,7 +29,7 @@ import jax
 import jax.numpy as jnp
 
 from ..networks.language_model import LanguageModel
-from ..transcriber.scorers import ZERO_LOG_PROB
+from ..runtime.transcriber.scorers import ZERO_LOG_PROB
 from .beam import Fusion
 
 Weight = float | jax.Array  # an array can change without recompilation

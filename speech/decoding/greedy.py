@@ -30,9 +30,9 @@ import jax.numpy as jnp
 from ...core.jax_tools import varying
 from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
+from ..runtime.transcriber import durations as timing
+from ..runtime.transcriber.label_limits import LabelLimits
 from ..text import resolve_blank_id
-from ..transcriber import durations as timing
-from ..transcriber.label_limits import LabelLimits
 from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits
 
 

@@ -13,7 +13,7 @@ from ..graphs import decoding_graph, graph_decoding, ngram, pronunciations, resp
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.hmm.frame_alignment import FrameAlignment
 from ..graphs.lexicon import Lexicon
-from ..runtime.array_layers import log_softmax
+from ..runtime.numpy_layers import log_softmax
 from .confidence import keep_spoken
 from .word_search import WordSearch
 

@@ -1,4 +1,4 @@
-"""Sizes and positional encoding of the Whisper encoder; without JAX."""
+"""Sizes and positional encoding of Whisper; without JAX."""
 
 import numpy as np
 
@@ -8,6 +8,8 @@ SIZES: dict[Encoder, tuple[int, int]] = {"whisper-tiny": (4, 384), "whisper-base
 """Layers of self-attention, and the size of hidden states."""
 HEAD = 64
 """Size of an attention head."""
+MAX_TOKENS = 448
+"""Most tokens of a text with its prefix: the size of the decoder's table of positions."""
 EPSILON = 1e-5
 """What layer normalization adds to the variance."""
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ..corpora.corpus import Utterance, Utterances
-from ..decoding import module_transducer, recognizer
 from ..pipeline import transducer
-from ..transcriber.transcriber import Search
+from ..recognizers.transducer import module_transducer, recognizer
+from ..runtime.transcriber.transcriber import Search
 from ..transcript import Transcript
 from . import evaluation
 

@@ -12,17 +12,17 @@ import rich.console
 from ...core.audio import reading
 from ...core.runs.progress import Amount
 from ..corpora.corpus import Utterance, Utterances
-from ..decoding import module_transducer
-from ..decoding.recognizer import Recognizer
 from ..features import mel
 from ..pipeline import transducer
 from ..pipeline.engine import Engine
 from ..pipeline.pipeline import Pipeline
-from ..reports.summary import PromptResult
+from ..recognizers.transducer import module_transducer
+from ..recognizers.transducer.recognizer import Recognizer
+from ..runtime.transcriber.transcriber import Search
 from ..scoring import numerals, word_error
 from ..text import normalize
-from ..transcriber.transcriber import Search
 from ..transcript import Transcript
+from .reports.summary import PromptResult
 
 PART_MINUTES = 10.0  # of speech in memory at once
 _Read = Callable[[list[Utterance]], list[Transcript]]

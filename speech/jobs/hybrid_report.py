@@ -5,15 +5,15 @@ from pathlib import Path
 import cattrs
 
 from ...core.runs import metrics, run_folder
-from .. import families
 from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import PACKED
 from ..config.stored_config import upgrade_config
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid
-from ..reports.summary import Remarks
+from ..recognizers import families
 from ..training import held_out, training_data
 from . import evaluation, hybrid_source, run_report
+from .reports.summary import Remarks
 
 _LOSS = "The loss is the cross-entropy of the HMM state of a frame, in nats."
 _MMI = (

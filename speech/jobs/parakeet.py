@@ -12,14 +12,14 @@ from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
 from ..config.stored_config import upgrade_config
-from ..parakeet import quantized_weights
-from ..parakeet.checkpoint import Checkpoint, open_checkpoint
-from ..training.fine_tuning import adapters, written_corpus
-from ..training.fine_tuning.written_corpus import Written
-from ..training.parakeet import styling, trained_part
-from ..training.parakeet.frozen_part import FrozenPart
-from ..training.parakeet.text_tokens import TextTokens
-from . import fine_tuning
+from ..recognizers.parakeet import quantized_weights
+from ..recognizers.parakeet.checkpoint import Checkpoint, open_checkpoint
+from ..recognizers.parakeet.text_tokens import TextTokens
+from ..training import written_corpus
+from ..training.written_corpus import Written
+from .fine_tuning import adapters, fine_tuning
+from .fine_tuning.parakeet import styling, trained_part
+from .fine_tuning.parakeet.frozen_part import FrozenPart
 
 
 @folder_lock.holding("config")

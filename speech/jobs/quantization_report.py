@@ -27,13 +27,13 @@ from ...core.runs import metrics, run_folder
 from ..config import stored_paths
 from ..config.run import PolicyName, SpeechConfig
 from ..config.stored_config import upgrade_config
-from ..decoding.recognizer import Recognizer
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate
-from ..reports import quantization_figures
+from ..recognizers.transducer.recognizer import Recognizer
 from ..training import loader, training_data
 from . import evaluation, transducer
 from .quantization_study import Study, study
+from .reports import quantization_figures
 
 
 def write_report(

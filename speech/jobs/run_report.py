@@ -18,10 +18,10 @@ from ..config.parakeet import ParakeetRun
 from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus, Utterance, Utterances
-from ..reports import report, summary
-from ..reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
 from .evaluation import Evaluation, is_sentence, prompt_result, showcase
+from .reports import report, summary
+from .reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 
 _SHOWN = 5  # recordings
 

@@ -17,12 +17,12 @@ from ..config.stored_config import upgrade_config
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus
 from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, open_checkpoint
-from ..training.fine_tuning import written_corpus
-from ..training.whisper import token_loss, trainable_weights
-from ..training.whisper.trainable_weights import Trainables
-from ..whisper import quantized_weights
-from ..whisper.tokens import WhisperTokens
-from . import fine_tuning, fine_tuning_report
+from ..recognizers.whisper import quantized_weights
+from ..recognizers.whisper.tokens import WhisperTokens
+from ..training import written_corpus
+from .fine_tuning import fine_tuning, fine_tuning_report
+from .fine_tuning.whisper import token_loss, trainable_weights
+from .fine_tuning.whisper.trainable_weights import Trainables
 
 _RATES = {True: 1e-3, False: 3e-5}  # by whether adapters are trained
 _DETECTED = 12  # recordings that tell the language

@@ -2,7 +2,7 @@
 
 A family of recognizers supplies an `Engine`, of which three fields are required. Reading, voice
 activity detection, cutting, batching, streaming by utterance and all output formats come from the
-pipeline. `speech.families` registers the families.
+pipeline. `speech.recognizers.families` registers the families.
 """
 
 import dataclasses

@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 from ...core.guards.interruption import closed_pipe
 from ...core.guards.texts import show
-from ..transcriber.transcriber import Search, Transcriber
+from ..runtime.transcriber.transcriber import Search, Transcriber
 from . import batch, transducer
 from .options import Format, Options
 

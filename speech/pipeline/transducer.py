@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Sequence
 
-from ..transcriber.transcriber import Search, Transcriber
+from ..runtime.transcriber.transcriber import Search, Transcriber
 from ..transcript import join_words
 from .engine import Engine, Piece, Result
 from .terminal import Follower

@@ -7,7 +7,7 @@ import numpy as np
 from ..config.run import DataConfig, SpeechConfig
 from ..features import filter_bank
 from ..text import Vocabulary
-from ..transcriber.front_end import FrontEnd
+from .transcriber.numpy_front_end import FrontEnd
 
 
 def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:

@@ -18,9 +18,9 @@ from ..graphs.hmm import alignment, state_graph
 from ..graphs.hmm.alignment import Segment
 from ..graphs.hmm.state_graph import Pronunciations
 from ..graphs.hmm.tying import Tying
-from ..transcriber.front_end import FeatureStream
-from . import array_whisper, description, shape_checks
-from .array_layers import Layers, log_softmax, read_layers
+from . import description, numpy_whisper, shape_checks
+from .numpy_layers import Layers, log_softmax, read_layers
+from .transcriber.numpy_front_end import FeatureStream
 
 FORMAT = "gossamer-hybrid-1"
 WHISPER_FORMAT = "gossamer-hybrid-2"  # with an encoder of Whisper
@@ -68,7 +68,7 @@ class PackedHybrid(NamedTuple):
         if self.config.encoder == "lstm":
             logits = self._run_lstm(waveform)
         else:
-            logits = array_whisper.read(
+            logits = numpy_whisper.read(
                 self.layers, self.config.encoder, waveform, self.data.sample_rate
             )
         return log_softmax(logits) - self.log_priors

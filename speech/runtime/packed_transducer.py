@@ -16,11 +16,11 @@ from ..config.packed_recognizer import FORMATS, REMEDY, read_header
 from ..config.transducer import TransducerConfig
 from ..graphs import spelling
 from ..text import Vocabulary
-from ..transcriber.networks import BatchEncoder
-from ..transcriber.transcriber import Transcriber
 from . import description, shape_checks, trunk
-from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax, read_layers
-from .array_products import State, Value
+from .numpy_layers import ArrayNetwork, Layers, join_pairs, log_softmax, read_layers
+from .numpy_matmul import State, Value
+from .transcriber.networks import BatchEncoder
+from .transcriber.transcriber import Transcriber
 
 # Frames times gates that are encoded at once, 64 MB. With 256 cells that is a batch of long pieces.
 _MAX_GATES = 1 << 24

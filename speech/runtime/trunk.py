@@ -23,7 +23,7 @@ from ...core.files.data_folder import cache_dir
 from ...core.kernels import blas
 from ..config import hybrid_folder
 from ..hub.whisper_constants import SIZES
-from . import array_whisper, packed_hybrid
+from . import numpy_whisper, packed_hybrid
 from .packed_hybrid import FRAME_SECONDS, PackedHybrid
 
 # Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
@@ -57,10 +57,10 @@ class Trunk(NamedTuple):
     @blas.single_threaded()
     def encode(self, waveform: np.ndarray) -> np.ndarray:
         """``[samples]`` in [-1, 1] to ``[frames, size]`` float16."""
-        features = array_whisper.read_features(waveform, self.sample_rate)
+        features = numpy_whisper.read_features(waveform, self.sample_rate)
         if not len(features):
             return np.zeros((0, self.size), np.float16)
-        frames = array_whisper.encode(self.hybrid.layers, self.hybrid.config.encoder, features)
+        frames = numpy_whisper.encode(self.hybrid.layers, self.hybrid.config.encoder, features)
         return frames.astype(np.float16)
 
     def recall(self, waveform: np.ndarray) -> np.ndarray:

@@ -28,7 +28,7 @@ from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
 from ..corpora import learned
 from ..corpora.corpus import Corpus
-from ..transcriber import folder as exported
+from ..runtime.transcriber import folder as exported
 from . import training_data
 
 FILE = "learned.json"

@@ -13,8 +13,8 @@ from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.corpora import alternatives
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.jobs import transducer
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.text import Vocabulary
 
 pytestmark = pytest.mark.usefixtures("home")

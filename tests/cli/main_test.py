@@ -13,8 +13,8 @@ import pytest
 import soundfile
 
 from gossamer.cli.main import COMMANDS, main
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.jobs import transducer
+from gossamer.speech.recognizers.transducer import recognizer
 
 pytestmark = pytest.mark.usefixtures("home")
 

@@ -10,10 +10,10 @@ import pytest
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import WhisperTokens
+from gossamer.speech.recognizers.whisper import quantized_weights
+from gossamer.speech.recognizers.whisper.tokens import WhisperTokens
 
-from ..speech.whisper import miniatures
+from ..speech.recognizers.whisper import miniatures
 
 RECORDING = str(PROMPTS / "vm-goodbye.flac")
 

@@ -15,7 +15,7 @@ from gossamer.cli.search import load_options, parse_search
 from gossamer.core.kernels import library
 from gossamer.core.quantization.files.packed_file import Coded
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.decoding import recognizer
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import trunk
 from gossamer.speech.scoring.word_error import word_error_rate
 

@@ -14,7 +14,7 @@ from gossamer.cli.main import main
 from gossamer.core.quantization import model_cache
 from gossamer.core.runs import metrics
 from gossamer.language.translation import translator
-from gossamer.speech.parakeet import quantized_weights
+from gossamer.speech.recognizers.parakeet import quantized_weights
 
 from . import write_archive
 

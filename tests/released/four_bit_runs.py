@@ -20,7 +20,7 @@ from gossamer.core.runs import metrics
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.hub import whisper_constants
 from gossamer.speech.networks import acoustic, whisper
-from gossamer.speech.runtime import array_whisper
+from gossamer.speech.runtime import numpy_whisper
 
 from . import write_archive
 
@@ -59,7 +59,7 @@ def miniature_whisper():
     with (
         mock.patch.dict(whisper_constants.SIZES, {"whisper-tiny": (2, 8)}),
         mock.patch.object(whisper, "HEAD", 8),
-        mock.patch.object(array_whisper, "HEAD", 8),
+        mock.patch.object(numpy_whisper, "HEAD", 8),
         mock.patch.object(whisper, "load_weights", draw_weights),
     ):
         yield

@@ -9,8 +9,8 @@ from gossamer.core.runs import data_digest
 from gossamer.speech.config.language_model_run import LanguageModelRun
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.corpora import sentences
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.jobs import language_model
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.training import held_out, training_data
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 
 from gossamer.cli.main import main
 from gossamer.speech.config.bundled import PACKED
-from gossamer.speech.decoding import recognizer
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.text import spell_digits
 
 from ..core.audio.media import ffmpeg, needs_ffmpeg

@@ -29,7 +29,7 @@ from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
 from gossamer.speech.training import training_data
-from gossamer.speech.training.fine_tuning import written_corpus as whisper_data
+from gossamer.speech.training import written_corpus as whisper_data
 
 WRITTEN = [('"fine"', "pos"), ("'@anna good", "nég"), ("dull", "ne\u0301g"), ("odd", "#N/A")]
 READ = {

@@ -35,18 +35,19 @@ from gossamer.language.classification import classifier
 from gossamer.language.hub import bert
 from gossamer.language.texts import data
 from gossamer.speech.config.hybrid import AcousticModelConfig
-from gossamer.speech.decoding import hybrid, recognizer
+from gossamer.speech.decoding import hybrid
 from gossamer.speech.hub import whisper, whisper_files
 from gossamer.speech.jobs import language_model
 from gossamer.speech.networks import acoustic
 from gossamer.speech.pipeline.engine import Piece, Result
 from gossamer.speech.pipeline.journal import BatchJournal
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.transcript import Word, of_words
 
 from .. import onnx_models
 from ..language.hub import checkpoints
-from ..speech.parakeet import miniatures as parakeet_miniatures
-from ..speech.whisper import miniatures
+from ..speech.recognizers.parakeet import miniatures as parakeet_miniatures
+from ..speech.recognizers.whisper import miniatures
 from . import (
     awkward_inputs,
     compression_test,

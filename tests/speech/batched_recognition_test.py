@@ -10,8 +10,8 @@ import pytest
 
 from gossamer import speech
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.runtime.array_layers import ArrayNetwork, Layers
-from gossamer.speech.transcriber.front_end import FeatureStream
+from gossamer.speech.runtime.numpy_layers import ArrayNetwork, Layers
+from gossamer.speech.runtime.transcriber.numpy_front_end import FeatureStream
 
 NAMES = "vm-goodbye", "auth-thankyou", "agent-pass", "vm-no", "vm-deleted", "vm-sorry", "minutes"
 WAVEFORMS = [speech.audio.read(PROMPTS / f"{name}.flac", 8000) for name in NAMES]

@@ -14,7 +14,7 @@ from gossamer.speech.decoding.greedy import greedy_decode
 from gossamer.speech.features.front_end import batch_inputs
 from gossamer.speech.graphs import spelling
 from gossamer.speech.runtime import trunk
-from gossamer.speech.transcriber.label_limits import LabelLimits
+from gossamer.speech.runtime.transcriber.label_limits import LabelLimits
 from gossamer.speech.transcript import Transcript, join_pieces
 
 

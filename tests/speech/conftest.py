@@ -18,8 +18,8 @@ from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
 from gossamer.speech.text import normalize
 
 from ..arrays import normal
-from .parakeet import miniatures as parakeet_miniatures
-from .whisper import miniatures
+from .recognizers.parakeet import miniatures as parakeet_miniatures
+from .recognizers.whisper import miniatures
 
 
 @pytest.fixture(scope="session")
@@ -61,7 +61,9 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory, needs_hub: Any) -> It
             hub.download(name, file)
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("whisper")
-        patch.setattr("gossamer.speech.whisper.quantized_weights.cache_dir", lambda: folder)
+        patch.setattr(
+            "gossamer.speech.recognizers.whisper.quantized_weights.cache_dir", lambda: folder
+        )
         yield name
 
 
@@ -74,7 +76,7 @@ def whisper_first_call(
     The test process that asks first runs it, and the others copy its four bits into their caches.
     """
     from gossamer.cli.main import main
-    from gossamer.speech.whisper.quantized_weights import cache_folder
+    from gossamer.speech.recognizers.whisper.quantized_weights import cache_folder
 
     own = tmp_path_factory.getbasetemp()
     shared = (own.parent if "PYTEST_XDIST_WORKER" in os.environ else own) / "whisper-first-call"
@@ -105,14 +107,16 @@ def parakeets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Pa
     """The folders of a "tdt" and an "rnnt" with random weights, and a cache of their own."""
     root = tmp_path_factory.mktemp("parakeets")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("gossamer.speech.parakeet.cached.cache_dir", lambda: root / "cache")
+        patch.setattr(
+            "gossamer.speech.recognizers.parakeet.cached.cache_dir", lambda: root / "cache"
+        )
         yield {kind: parakeet_miniatures.write(root / kind, kind) for kind in ("tdt", "rnnt")}
 
 
 @pytest.fixture(scope="session")
 def by_transformers() -> dict[str, np.ndarray]:
     """What transformers makes of these; see tools/parakeet_outputs.py."""
-    with np.load(Path(__file__).parent / "parakeet/transformers.npz") as file:
+    with np.load(Path(__file__).parent / "recognizers/parakeet/transformers.npz") as file:
         return dict(file)
 
 

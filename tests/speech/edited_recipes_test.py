@@ -13,8 +13,9 @@ from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.core.quantization import CHANNEL, MATRIX, Quantizer, lsq, max_abs, pact
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.decoding import language_model, recognizer
-from gossamer.speech.deployment import networks
+from gossamer.speech.decoding import language_model
+from gossamer.speech.recognizers.deployment import networks
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import packed_transducer
 
 from ..arrays import draw

@@ -102,8 +102,8 @@ def make_recognizer() -> Callable[..., Any]:
     from gossamer.core.quantization.sites import deploy_variables
     from gossamer.speech.config.run import DataConfig, SpeechConfig
     from gossamer.speech.config.transducer import TransducerConfig
-    from gossamer.speech.decoding.recognizer import Recognizer
     from gossamer.speech.jobs import transducer
+    from gossamer.speech.recognizers.transducer.recognizer import Recognizer
     from gossamer.speech.text import Vocabulary
 
     sizes = {

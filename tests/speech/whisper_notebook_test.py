@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.recognizers.whisper import quantized_weights
 
 from ..notebooks_test import WHISPER, assert_runs
 

@@ -8,7 +8,7 @@ import pytest
 from gossamer.speech import audio
 from gossamer.speech.config import language_model
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.transcriber.transcriber import Search
+from gossamer.speech.runtime.transcriber.transcriber import Search
 
 
 @pytest.mark.checkout

@@ -57,7 +57,8 @@ def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
         (
             "onnxruntime",
             "ORT_DISABLE_TELEMETRY",
-            "from gossamer.speech.transcriber import networks; networks.Network('model.onnx')",
+            "from gossamer.speech.runtime.transcriber import networks\n"
+            "networks.Network('model.onnx')",
         ),
         (
             "onnxruntime",

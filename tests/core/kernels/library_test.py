@@ -15,7 +15,7 @@ from scipy.linalg import hadamard
 from scipy.special import expit, ndtr, softmax
 
 from gossamer.core.kernels import library
-from gossamer.speech.runtime.array_products import Site, State, Weight
+from gossamer.speech.runtime.numpy_matmul import Site, State, Weight
 
 from .emulation import prepare_emulation
 

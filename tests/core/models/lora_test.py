@@ -9,7 +9,7 @@ from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub.whisper_files import open_checkpoint
 
 from ...language.hub import checkpoints
-from ...speech.whisper import miniatures
+from ...speech.recognizers.whisper import miniatures
 from . import adapters
 
 QUERY, OUTPUT = "bert.encoder.layer.0.attention.self.query", "bert.encoder.layer.1.output.dense"

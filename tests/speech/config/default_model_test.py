@@ -9,7 +9,7 @@ from gossamer.cli.main import main
 from gossamer.core.models import hub_names
 from gossamer.speech.config import bundled, default_model
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.parakeet import cached
+from gossamer.speech.recognizers.parakeet import cached
 
 pytestmark = pytest.mark.slow
 

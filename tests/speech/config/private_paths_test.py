@@ -10,7 +10,7 @@ from gossamer.core.runs import run_folder
 from gossamer.speech.config import hybrid_folder, private_paths
 from gossamer.speech.config.run import DataConfig, LabelNoiseConfig, SpeechConfig
 from gossamer.speech.decoding import hybrid
-from gossamer.speech.deployment import hybrid_export
+from gossamer.speech.recognizers.deployment import hybrid_export
 from gossamer.speech.runtime import packed_hybrid
 from gossamer.speech.training import training_data
 

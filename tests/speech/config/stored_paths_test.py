@@ -9,7 +9,8 @@ import pytest
 from gossamer.cli.main import main
 from gossamer.speech.config import hybrid_folder, stored_paths
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.decoding import hybrid, recognizer
+from gossamer.speech.decoding import hybrid
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import packed_transducer
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from gossamer.speech.decoding import beam_search, density_ratio, greedy_decode, shallow_fusion
-from gossamer.speech.transcriber.scorers import weigh
+from gossamer.speech.runtime.transcriber.scorers import weigh
 
 pytestmark = pytest.mark.slow
 

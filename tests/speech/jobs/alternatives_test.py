@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from gossamer.speech.corpora import alternatives
-from gossamer.speech.decoding import module_transducer
 from gossamer.speech.jobs import alternatives as nbest_lists
 from gossamer.speech.jobs import evaluation
 from gossamer.speech.pipeline import transducer
+from gossamer.speech.recognizers.transducer import module_transducer
 from gossamer.speech.transcript import Transcript
 
 

@@ -24,12 +24,12 @@ from gossamer.speech.config.run import (
     OptimizerConfig,
 )
 from gossamer.speech.decoding import hybrid, word_search
-from gossamer.speech.deployment import hybrid_export
 from gossamer.speech.graphs import arpa, decoding_graph, ngram, pronunciations
 from gossamer.speech.hub import whisper_constants
 from gossamer.speech.jobs import hybrid as hybrid_run
 from gossamer.speech.jobs import hybrid_source
 from gossamer.speech.networks import acoustic, whisper
+from gossamer.speech.recognizers.deployment import hybrid_export
 from gossamer.speech.training import training_data
 from gossamer.speech.training.hybrid import hybrid_targets
 

@@ -19,15 +19,15 @@ from gossamer.core.runs import metrics
 from gossamer.speech.config.parakeet import ParakeetRun
 from gossamer.speech.config.run import AugmentationConfig
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.parakeet import cached, mel, quantized_weights
-from gossamer.speech.parakeet import network as parakeet
-from gossamer.speech.parakeet.checkpoint import open_checkpoint
-from gossamer.speech.parakeet.programs import ParakeetPrograms
-from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
-from gossamer.speech.training.parakeet.frozen_part import FRAMES_VERSION, FrozenPart
+from gossamer.speech.jobs.fine_tuning.parakeet.frozen_part import FRAMES_VERSION, FrozenPart
+from gossamer.speech.jobs.fine_tuning.window_batches import WindowBatches
+from gossamer.speech.recognizers.parakeet import cached, mel, quantized_weights
+from gossamer.speech.recognizers.parakeet import network as parakeet
+from gossamer.speech.recognizers.parakeet.checkpoint import open_checkpoint
+from gossamer.speech.recognizers.parakeet.programs import ParakeetPrograms
 
 from ...held_results import holding
-from ..parakeet import miniatures
+from ..recognizers.parakeet import miniatures
 
 pytestmark = pytest.mark.filterwarnings("ignore:Parakeet is unsure")
 

@@ -17,9 +17,9 @@ from gossamer.core.runs import metrics
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
-from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import WhisperTokens
+from gossamer.speech.jobs.fine_tuning.window_batches import WindowBatches
+from gossamer.speech.recognizers.whisper import quantized_weights
+from gossamer.speech.recognizers.whisper.tokens import WhisperTokens
 
 TEXTS = {"auth-thankyou": "Grüße, 42 <|en|>!", "vm-goodbye": "Ade."}
 WRITTEN = {"auth-thankyou": "Grüße, 42 !", "vm-goodbye": "Ade."}  # without marks
@@ -74,7 +74,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
         prefixes.extend(of_rows)
         raise InterruptedError
 
-    monkeypatch.setattr("gossamer.speech.jobs.fine_tuning.Examples", stop_at_examples)
+    monkeypatch.setattr("gossamer.speech.jobs.fine_tuning.fine_tuning.Examples", stop_at_examples)
     train(f"--model {tuned} --rank 0 --run run")
     assert "The model names the language de" in capsys.readouterr().err
     assert set(prefixes) == {tuple(WhisperTokens(open_checkpoint(miniature)).prefix("de"))}

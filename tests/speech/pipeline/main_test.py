@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 import soundfile
 
-from gossamer.speech.deployment.export import export
 from gossamer.speech.pipeline.main import main
-from gossamer.speech.transcriber.transcriber import Transcriber
+from gossamer.speech.recognizers.deployment.export import export
+from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 
 
 @pytest.mark.slow

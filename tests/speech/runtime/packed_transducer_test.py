@@ -14,14 +14,14 @@ from gossamer.core.quantization.files.policy_description import name_policy
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import PolicyName
-from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.jobs import language_model
 from gossamer.speech.networks.calibration import draw_variables
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import packed_transducer
-from gossamer.speech.runtime.array_layers import read_layers
+from gossamer.speech.runtime.numpy_layers import read_layers
+from gossamer.speech.runtime.transcriber.transcriber import EncoderState, Search
 from gossamer.speech.text import Vocabulary
-from gossamer.speech.transcriber.transcriber import EncoderState, Search
 
 from ...arrays import draw
 from .. import batched_search

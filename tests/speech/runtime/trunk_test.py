@@ -11,14 +11,15 @@ from gossamer.speech.config import hybrid_folder
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SequenceNoiseConfig
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
-from gossamer.speech.decoding import hybrid, recognizer
+from gossamer.speech.decoding import hybrid
 from gossamer.speech.decoding.fusion import FusedModels
-from gossamer.speech.deployment import export
 from gossamer.speech.graphs import arpa, ngram, spelling
+from gossamer.speech.recognizers.deployment import export
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.runtime import packed_transducer, trunk
+from gossamer.speech.runtime.transcriber.transcriber import Search
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.training import training_data
-from gossamer.speech.transcriber.transcriber import Search
 
 from .. import batched_search
 

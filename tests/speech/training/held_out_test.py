@@ -13,7 +13,7 @@ from gossamer.cli.main import main
 from gossamer.core.quantization.files import packed_file
 from gossamer.speech.config import private_paths
 from gossamer.speech.config.run import DataConfig, SpeechConfig
-from gossamer.speech.decoding import recognizer
+from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.training import held_out, training_data
 
 pytestmark = pytest.mark.slow

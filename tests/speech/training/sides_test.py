@@ -11,14 +11,14 @@ import soundfile
 
 from gossamer.speech import audio
 from gossamer.speech.config.run import DataConfig, SpeechConfig
-from gossamer.speech.deployment.export import export
 from gossamer.speech.features import front_end
 from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.pipeline import Pipeline, Source
+from gossamer.speech.recognizers.deployment.export import export
 from gossamer.speech.runtime import description
+from gossamer.speech.runtime.transcriber.numpy_front_end import FeatureStream
+from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 from gossamer.speech.training import loader, training_data
-from gossamer.speech.transcriber.front_end import FeatureStream
-from gossamer.speech.transcriber.transcriber import Transcriber
 from gossamer.speech.transcript import Transcript
 
 from ...core.audio.media import ffmpeg, needs_ffmpeg

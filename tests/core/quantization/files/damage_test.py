@@ -11,8 +11,9 @@ from safetensors.numpy import save_file
 
 import gossamer.speech
 from gossamer.cli.main import main
-from gossamer.speech.decoding import hybrid, recognizer
+from gossamer.speech.decoding import hybrid
 from gossamer.speech.graphs import decoding_graph
+from gossamer.speech.recognizers.transducer import recognizer
 
 SPEECH = Path(gossamer.speech.__file__).parent
 PROMPTS, HYBRID = "prompts.safetensors", "hybrid/hybrid.safetensors"

@@ -1,0 +1,1 @@
+"""Fine-tuning of Whisper and Parakeet: batches, adapters, losses and reports."""

@@ -1,0 +1,219 @@
+"""Transducers: bundled, of a run, exported or a user's own; in NumPy, JAX or ONNX Runtime."""
+
+import dataclasses
+import functools
+import math
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from ...config import bundled, hybrid_folder, packed_module, packed_recognizer
+from ...decoding.options import BiasOptions, SearchOptions
+from ...pipeline import transducer
+from ...pipeline.engine import Aligned, Engine, Piece, Result
+from ...runtime.transcriber import folder
+from ...runtime.transcriber.networks import Runnable
+from ...runtime.transcriber.scorers import TextBias
+from ...runtime.transcriber.transcriber import Search, Transcriber
+from .record import Family, Model, as_options, name_options, pop_bias
+
+if TYPE_CHECKING:
+    from ...decoding.biasing import Bias
+    from ...text import Vocabulary
+
+_KEPT_BIASES = 16  # of recordings that bring their own hotwords, and are decoded by turns
+
+
+def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
+    bias, module = pop_bias(options), options.pop("module", None)
+    cache_frames = options.pop("cache_frames", False)
+    if model in bundled.shipped() and not Path(model, "config.json").exists():
+        path = bundled.shipped_file(str(model))
+        if options.get("beam") != 1:  # greedy search takes none of the bundled language models
+            options = bundled.shipped_search(str(model)) | options
+    elif not (path := Path(model)).exists():
+        if isinstance(model, Path):
+            packed_recognizer.run_file(path)  # raises, with the command that makes a run
+        raise ValueError(
+            f"{model}: there is no such folder or file, nor a bundled model of that name "
+            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); pretrained "
+            "ones are named like parakeet, whisper-base or openai/whisper-base."
+        )
+    if bias:
+        options.setdefault("beam", BiasOptions.BEAM)
+    search = as_options(SearchOptions, options, model)
+    search.check()
+    if bias and search.beam == 1:
+        raise ValueError("hotwords need a beam search; leave out `--beam 1`.")
+
+    if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
+        if module is not None:
+            raise ValueError(f"{model} is an ONNX export, which needs no `module`; leave it out.")
+        return _host_engine(_open_export(path, search), Search(beam=search.beam), bias)
+    if path.is_dir():
+        path = packed_recognizer.run_file(path)
+    in_jax = runtime == "jax"
+    transcriber = open_transcriber(path, module, in_jax=in_jax)
+    if cache_frames:
+        transcriber = _with_cached_frames(transcriber)
+    return _fuse(transcriber, search, bias, in_jax=in_jax)
+
+
+def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
+    """Returns a transducer whose frozen encoder, if it has one, encodes no recording twice."""
+    from ...runtime import trunk
+
+    if not isinstance(transcriber.front_end, trunk.Trunk):
+        return transcriber
+    cached = trunk.CachedTrunk(transcriber.front_end)
+    return Transcriber.of(transcriber.manifest, cached, transcriber.networks)
+
+
+def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) -> Transcriber:
+    """Opens the file of a transducer, without language models.
+
+    Args:
+        path: the file.
+        module: the user's module that it was saved from. It runs in JAX.
+        in_jax: whether one of our own transducers runs in JAX too, instead of NumPy.
+    """
+    if (description := packed_module.read_description(path)) is not None:
+        if module is None:
+            name = f"{description.class_name:.80}"
+            raise ValueError(
+                f"{path} holds the weights of a {name}, but no code. Load it in Python, beside "
+                f"that class: `gossamer.speech.load(path, module={name}(...))`."
+            )
+        from ..transducer import module_file
+
+        return module_file.load(path, module, description)
+    if module is None and not in_jax:
+        from ...runtime import packed_transducer
+
+        return packed_transducer.read(path)
+    from ..transducer import module_transducer, recognizer
+
+    if module is not None and not recognizer.is_ours(module):
+        raise ValueError(
+            f"{path} holds a `speech.Transducer`, which `module` is not; leave out `module`."
+        )
+    # The module's policy supplies any quantizer of the user's own.
+    return module_transducer.of_recognizer(recognizer.load(path, getattr(module, "policy", None)))
+
+
+def add_language_models(
+    transcriber: Transcriber, options: SearchOptions, *, in_jax: bool = False
+) -> Transcriber:
+    """Returns a transducer with the language models that the options name; see `make_search`."""
+    networks: dict[str, Any] = {
+        name: _read_language_model(path, transcriber.vocabulary, in_jax)
+        for name, (path, _) in options.weighted_paths.items()
+    }
+    return transcriber.replace(**networks)
+
+
+def make_search(options: SearchOptions) -> Search:
+    """Returns the search with the beam and the weights of some options, without pruning."""
+    return Search(
+        beam=options.beam,
+        external_weight=options.language_weight,
+        source_weight=options.source_weight,
+        length_reward=options.length_reward,
+        prune=math.inf,
+    )
+
+
+def _fuse(
+    transcriber: Transcriber, options: SearchOptions, bias: "Bias | None", *, in_jax: bool
+) -> Engine:
+    """Makes the engine of a transducer with its language models and hotwords."""
+    from ...graphs import spelling
+
+    search, ngram_file = make_search(options), options.language_model
+    if not (bias and ngram_file and spelling.is_arpa(ngram_file)):
+        return _host_engine(add_language_models(transcriber, options, in_jax=in_jax), search, bias)
+
+    # N-grams all but forbid the words that they lack, which no bonus makes up for. So the hotwords
+    # are mixed into the n-grams.
+    from ...decoding import hotwords
+    from ...runtime import packed_transducer
+
+    without_ngrams = dataclasses.replace(options, language_model=None)
+    transcriber = add_language_models(transcriber, without_ngrams, in_jax=in_jax)
+    mixed = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
+    external = packed_transducer.speller(spelling.Spelling(mixed, transcriber.vocabulary))
+    return _host_engine(transcriber.replace(external=external), search)
+
+
+def _read_language_model(path: Path, vocabulary: "Vocabulary", in_jax: bool) -> Runnable:
+    """Opens a language model of the transducer's labels; n-grams always run on the host."""
+    from ...graphs import spelling
+    from ...runtime import packed_transducer
+
+    if not in_jax or spelling.is_arpa(path):
+        return packed_transducer.read_language_model(path, vocabulary)
+    from ...decoding import language_model
+    from ..transducer import module_transducer
+
+    trained = language_model.load(path)
+    if trained.vocabulary != vocabulary:
+        raise ValueError(
+            f"{path}: a language model of other labels than the recognizer's; train it with "
+            "`--labels-of` that recognizer."
+        )
+    return module_transducer.make_language_model(trained.model.apply, trained.params)
+
+
+def _open_export(path: Path, options: SearchOptions) -> Transcriber:
+    """Opens an exported transducer, in ONNX Runtime."""
+    if options.language_model is not None:
+        raise ValueError(
+            "`--language-model` is for packed recognizers: language models are exported with their "
+            "recognizer, see `gossamer export --help`."
+        )
+    return Transcriber(path)
+
+
+def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
+    """Makes the engine of a transducer in any runtime, with hotwords and alignment."""
+    texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
+
+    @functools.lru_cache(_KEPT_BIASES)
+    def engine_with(words_of_recording: "Bias | None") -> Engine:
+        if bias is None and words_of_recording is None:
+            return transducer.make_engine(transcriber, search)
+        from ...decoding import biasing
+
+        joined = biasing.join(bias, words_of_recording)
+        assert joined is not None
+        beam = BiasOptions.BEAM if search.beam == 1 else search.beam  # greedy search prunes them
+        biased = transcriber.replace(bias=TextBias(joined.advance, texts))
+        return transducer.make_engine(biased, dataclasses.replace(search, beam=beam))
+
+    def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        results = {}
+        for words in dict.fromkeys(piece.context.bias for piece in pieces):
+            alike = [piece for piece in pieces if piece.context.bias == words]
+            results |= zip(alike, engine_with(words).transcribe(alike, nbest), strict=True)
+        return [results[piece] for piece in pieces]
+
+    def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
+        from .. import _aligning
+
+        return _aligning.by_transducer(transcriber, blocks, text, lexicon)
+
+    return dataclasses.replace(
+        engine_with(None), transcribe=transcribe, align=align, takes_words=True
+    )
+
+
+FAMILY = Family(
+    "a transducer",
+    lambda _model: True,
+    _open,
+    options=name_options(SearchOptions),
+    advice="leave it out, or name another model, as by `--model whisper-base`",
+    runs_in_onnx=True,
+)

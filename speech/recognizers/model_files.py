@@ -1,0 +1,260 @@
+"""From a script's model to a file that the commands open, and from such a file back to training.
+
+The files are those of `gossamer train`; see `transducer.recognizer`, `decoding.language_model` and
+`deployment.hybrid_export`. A user's own transducer has that of `transducer.module_file`.
+"""
+
+import dataclasses
+import os
+from typing import Any
+
+import jax
+import numpy as np
+
+from ...core import quantization
+from ...core.quantization.files import packing
+from ...core.quantization.files.policy_description import name_policy
+from ...core.quantization.files.policy_names import CUSTOM
+from ...core.quantization.modules import marks
+from ...core.quantization.policy import Policy
+from ...core.quantization.sites import split_clips
+from ..config import (
+    hybrid_folder,
+    packed_language_model,
+    packed_module,
+    packed_recognizer,
+    private_paths,
+)
+from ..config.run import DataConfig, SpeechConfig
+from ..corpora import learned
+from ..corpora.corpus import Corpus
+from ..decoding import hybrid, language_model
+from ..decoding.word_decoder import WordDecoder
+from ..features.mel import Normalization
+from ..networks.acoustic_model import AcousticModel
+from ..networks.language_model import LanguageModel
+from ..networks.transducer import Transducer
+from ..runtime import shape_checks, trunk
+from ..text import Vocabulary
+from ..training import held_out
+from .deployment import hybrid_export
+from .transducer import module_file, recognizer, recognizer_folder
+
+_Model = Transducer | AcousticModel | LanguageModel
+
+
+@dataclasses.dataclass(frozen=True)
+class TrainableModel:
+    """A stored speech model as a Flax module with float variables, and what its inputs are."""
+
+    model: Any  # the module; for a quantized file, as `gossamer.quantize` returns it
+    variables: Any
+    vocabulary: Vocabulary | None  # for `open_data`; a hybrid has none
+    sample_rate: int | None  # Hz, for `open_data` and the features; a language model has none
+    normalization: str | None  # for the features and `save`; a language model has none
+
+
+def save(
+    path: str | os.PathLike[str],
+    model: Any,
+    variables: Any,
+    corpus: Corpus,
+    *,
+    normalization: Normalization = "recording",
+    decoder: WordDecoder | None = None,
+    start_from: str | os.PathLike[str] | None = None,
+) -> None:
+    """Writes a trained model, for `load`, `gossamer transcribe` and `evaluate`.
+
+    The recognizer will compute its inputs as `features.extract` does by default, at the corpus's
+    sample rate. Quantized weights are packed, and our float models are stored in half precision.
+    The file appears only when it is complete, and holds no path and no code.
+
+    A transducer of your own is any Linen or NNX module, in float or from `gossamer.quantize`, with
+    these methods, which run without dropout. Open its file with ``load(path, module=...)``.
+
+    - ``encode(features, paddings)`` returns ``[batch, frames, size]`` and their paddings.
+    - ``initial_state(batch)`` returns the predictor's state, a pytree of arrays ``[batch, ...]``.
+    - ``predict_step(tokens, state)`` returns ``[batch, size]`` and the next state. The first
+      token is the blank, 0.
+    - ``join(encoded, predicted)`` returns the logits ``[batch, vocabulary]`` of two such vectors.
+
+    Args:
+        path: the file, in a folder that exists. An `AcousticModel` is saved as a folder.
+        model: a `Transducer` or your own; an `AcousticModel`; or a `LanguageModel` for the options
+            `language_model` and `source_model` of `load`. Ours may be quantized by a named policy
+            or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
+        variables: the model's variables, of one replica; see `gossamer.average`. None for an NNX
+            module, which holds them itself.
+        corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
+            language, and hashes by which `gossamer evaluate` leaves out its training rows.
+        normalization: how the features were normalized in training.
+        decoder: the states, lexicon and language model of an `AcousticModel`, which needs them.
+        start_from: the file or run folder that `load_trainable` opened for this training, if any.
+            What that model has learned is then not scored either.
+
+    Raises:
+        ValueError: if the variables or the corpus do not fit the model.
+
+    Example:
+        >>> from gossamer import speech
+        >>> trained, corpus = speech.load_trainable("prompts"), speech.open_data("prompts")
+        >>> speech.save("mine.safetensors", trained.model, trained.variables, corpus)
+        >>> speech.load("mine.safetensors").transcribe(corpus.dev[5].waveform, 8000).text
+        'you are now unmuted'
+    """
+    if normalization not in ("recording", "running"):
+        raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
+    if not isinstance(model, AcousticModel) and decoder is not None:
+        raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
+    data = _describe_data(corpus, normalization, start_from)
+    if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
+        module_file.save(path, model, variables, private_paths.hide_data(data), corpus.vocabulary)
+        return
+    if getattr(model, marks.MARK, None) is not None:
+        raise ValueError(
+            f"a {type(model).__name__} must be float, or quantized by a named policy such as "
+            '"int4_bac"; save one with any other policy by `gossamer.pack_model`.'
+        )
+    vocabulary = corpus.vocabulary
+    _check_outputs(model, vocabulary, decoder)
+    policy = model.policy
+    _check_shapes(model, variables)
+    if policy is None:
+        _check_fits_half_precision(variables)
+    else:
+        variables = quantization.pack_model(model, variables).params
+    if isinstance(model, LanguageModel):
+        trained = language_model.TrainedLanguageModel(model.config, vocabulary, variables, policy)
+        language_model.save(path, trained)
+        return
+    if isinstance(model, AcousticModel):
+        assert decoder is not None  # by `_check_outputs`
+        states = decoder.alignment.tying, decoder.alignment.log_priors
+        data = private_paths.hide_data(data)
+        trained = hybrid.Hybrid(model.config, data, *states, variables, policy)
+        hybrid_export.save(path, trained, decoder)
+        return
+    name: Any = name_policy(model)
+    config = SpeechConfig(data=data, model=model.config, quantize=None if name == CUSTOM else name)
+    shared = private_paths.hide_transducer(config)
+    recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables, policy))
+
+
+def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
+    """Refuses labels or states that are not those of the model's output layer."""
+    if isinstance(model, AcousticModel):
+        if decoder is None or decoder.alignment.num_pdfs != model.num_pdfs:
+            raise ValueError(
+                f"`decoder` must have the {model.num_pdfs} states of `model`; pass the "
+                "`WordDecoder` of the alignment that the model was trained on."
+            )
+    elif model.vocabulary_size != len(vocabulary):
+        raise ValueError(
+            f"`corpus` has {len(vocabulary)} labels, but `model` has {model.vocabulary_size}; pass "
+            "the corpus that the model was trained on."
+        )
+
+
+def _describe_data(
+    corpus: Corpus, normalization: Normalization, start_from: str | os.PathLike[str] | None
+) -> DataConfig:
+    """Returns the data options that the file of a model holds."""
+    unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
+    data = corpus.data_config or unknown
+    inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
+    record = learned.join(inherited, data.learned)
+    return dataclasses.replace(data, normalization=normalization, learned=record)
+
+
+def load_trainable(
+    model: str | os.PathLike[str], *, policy: Policy | None = None
+) -> TrainableModel:
+    """Loads a transducer, a DBLSTM or a language model, to train it further in your own loop.
+
+    A quantized file gives a quantized module with the file's outputs. Its float weights start at
+    the stored values, and keep their stored scales in training. To derive the scales and all other
+    clipping thresholds anew, call the module's ``from_float(variables, *inputs)``.
+
+    Args:
+        model: a bundled recognizer ("prompts", "english-transducer", "hybrid"), a run folder of
+            `gossamer train transducer`, `hybrid` or `language-model`, or the output of `save`.
+        policy: the policy that the model was saved with. Only a quantizer of your own needs it, for
+            activations or to derive its scales anew, since a file holds no code.
+
+    Returns:
+        The `model` and its `variables`, with the `vocabulary`, `sample_rate` and `normalization`
+        of its training. Pass a transducer's ``config.trunk`` to `batches` as `frozen_encoder`.
+
+    Raises:
+        ValueError: if there is no such model, or `policy` is not its policy.
+
+    Example:
+        >>> trained = gossamer.speech.load_trainable("prompts")
+        >>> corpus = gossamer.speech.open_data("prompts", vocabulary=trained.vocabulary)
+        >>> state = optax.adamw(1e-4).init(trained.variables)
+    """
+    stored, vocabulary, data = _read(os.fspath(model), policy)
+    module, variables = stored.model, stored.params
+    if policy is not None and policy != module.policy:
+        raise ValueError(f"{model} was saved with another policy than `policy`; leave it out.")
+    if module.policy is not None:
+        variables = jax.jit(module.from_float)(split_clips(variables))
+    if data is None:
+        return TrainableModel(module, variables, vocabulary, None, None)
+    return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
+
+
+def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
+    """Returns a packed model of any kind, with its labels and data options if it has them."""
+    if (description := packed_module.read_description(model)) is not None:
+        name = f"{description.class_name:.80}"
+        raise ValueError(
+            f"{model} holds the weights of a {name}, but no code. Open it beside that class, with "
+            f"`gossamer.load_pretrained(path, {name}(...))`."
+        )
+    if (folder := hybrid_folder.find(model)) is not None:
+        stored = hybrid.read_run(folder, policy)
+        if stored.config.encoder != "lstm":
+            raise ValueError(
+                f"{model} has Whisper's encoder, and is no DBLSTM; train it further with "
+                f"`gossamer train hybrid --model {model}`."
+            )
+        return stored, None, stored.data
+    if packing.read_format(packed_language_model.find(model)) in packed_language_model.FORMATS:
+        stored = language_model.load(model, policy)
+        return stored, stored.vocabulary, None
+    is_file = packing.read_format(model) in packed_recognizer.FORMATS
+    stored = recognizer.load(model, policy) if is_file else recognizer_folder.find_recognizer(model)
+    return stored, stored.vocabulary, stored.config.data
+
+
+def _check_shapes(model: _Model, variables: Any) -> None:
+    """Refuses variables whose file no recognizer could open."""
+    if isinstance(model, LanguageModel):
+        expected = shape_checks.of_language_model(model.config, model.vocabulary_size)
+    elif isinstance(model, AcousticModel):
+        expected = shape_checks.of_acoustic_model(model.config, model.num_pdfs)
+    else:
+        name = model.config.trunk
+        trunk_size = None if name is None else trunk.find(name).size
+        expected = shape_checks.of_transducer(model.config, model.vocabulary_size, trunk_size)
+    found = packing.leaves_by_name(variables)
+    for name, shape in expected:
+        actual = getattr(found.get(f"params/{name}"), "shape", None)
+        if actual != shape:
+            raise ValueError(
+                f"`variables` must hold params/{name} with the shape {shape}, got {actual}. Pass "
+                "all variables of one replica (see `gossamer.average`), for a model that reads "
+                "the default features of `features.extract`."
+            )
+
+
+def _check_fits_half_precision(variables: Any) -> None:
+    """Keeps the result of a diverged run from replacing a sound file."""
+    for name, array in packing.leaves_by_name(variables).items():
+        if not (np.abs(array) <= np.finfo(np.float16).max).all():
+            raise ValueError(
+                f"{name} is not finite in half precision, so training has probably diverged. Train "
+                "again with a lower learning rate."
+            )

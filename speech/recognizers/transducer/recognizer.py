@@ -1,0 +1,112 @@
+"""A trained transducer, with its configuration and vocabulary, and its packed file.
+
+A packed recognizer is one safetensors file: the parameters in half precision or as packed codes
+(see `packing`), and in the header the configuration and the vocabulary as JSON.  It is a tenth of
+a training checkpoint or less and holds no code.
+"""
+
+import json
+import os
+from typing import Any, NamedTuple
+
+import cattrs
+
+from ....core.quantization.files import packing, policy_description
+from ....core.quantization.modules import marks, methods
+from ....core.quantization.policy import Policy
+from ...config import private_paths, stored_paths
+from ...config.packed_recognizer import (
+    FORMAT,
+    FORMATS,
+    REMEDY,
+    TRUNK_FORMAT,
+    read_header,
+    shipped_file,
+)
+from ...config.packed_recognizer import shipped as shipped
+from ...config.run import SpeechConfig
+from ...networks.policies import LSTM_POLICIES, with_policy
+from ...networks.transducer import Transducer
+from ...runtime import shape_checks, trunk
+from ...text import Vocabulary
+
+
+class Recognizer(NamedTuple):
+    """A transducer with its configuration and vocabulary."""
+
+    config: SpeechConfig
+    vocabulary: Vocabulary
+    params: Any  # the transducer's variables: float32, or codes and clips if quantized
+    policy: Policy | None = None  # in place of `config.quantize`, which cannot name an edited one
+
+    @property
+    def model(self) -> Transducer:
+        """The transducer that ``params`` belong to."""
+        in_float = Transducer(self.config.model, len(self.vocabulary))
+        return with_policy(in_float, self.policy or self.config.quantize)
+
+
+def is_ours(model: Any) -> bool:
+    """Whether a model is a `Transducer` itself, in float or under a policy that its layers apply.
+
+    Only then does its configuration tell what it computes. A subclass has code of its own, and a
+    traced policy has other weights.
+    """
+    return methods.float_class(model) is Transducer and getattr(model, marks.MARK, None) is None
+
+
+def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
+    """Packs a recognizer into one file, atomically; the folder must exist."""
+    config = cattrs.unstructure(recognizer.config)
+    config["quantize"] = policy_description.name_policy(recognizer.model)
+    header = {
+        "format": FORMAT,
+        "config": json.dumps(config),
+        "vocabulary": json.dumps(recognizer.vocabulary.characters, ensure_ascii=False),
+        **policy_description.make_header(recognizer.model, recognizer.params),
+    }
+    if (name := recognizer.config.model.trunk) is not None:
+        header |= {"format": TRUNK_FORMAT, "trunk": trunk.find(name).digest}
+    packing.write(path, recognizer.params, header)
+
+
+def load(path: str | os.PathLike, policy: Policy | None = None) -> Recognizer:
+    """Unpacks a recognizer; `policy` supplies a user's quantizers, see `read_policy`.
+
+    Raises:
+        ValueError: if the file is not a packed recognizer of this version, or lacks its `trunk`.
+    """
+
+    def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
+        config, vocabulary = read_header(header)
+        found = policy_description.read_policy(
+            header, config.quantize, params, LSTM_POLICIES, policy
+        )
+        edited = found if isinstance(found, Policy) else None
+        return Recognizer(config, vocabulary, params, edited), header
+
+    recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
+    config = private_paths.restore_transducer(recognizer.config, path)
+    recognizer = recognizer._replace(config=stored_paths.find_trunk(config, path))
+    name = recognizer.config.model.trunk
+    trunk.check(path, name, header.get("trunk"))
+    with packing.refuse_damage(path, "recognizer"):
+        size = None if name is None else trunk.find(name).size
+        expected = shape_checks.of_transducer(
+            recognizer.config.model, len(recognizer.vocabulary), size
+        )
+        shape_checks.check(packing.leaves_by_name(recognizer.params), expected)
+    return recognizer
+
+
+def pretrained(name: str = "prompts") -> Recognizer:
+    """Loads a bundled recognizer.
+
+    Args:
+        name: ``prompts``, trained on synthetic speech and then on the bundled telephone prompts,
+            or ``english-transducer``, trained on hundreds of speakers.
+
+    Raises:
+        ValueError: if there is no recognizer of that name.
+    """
+    return load(shipped_file(name))

@@ -1,0 +1,320 @@
+"""The layers of `speech.networks` in NumPy.
+
+They start at once, since nothing is compiled.
+"""
+
+import json
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from ...core.quantization.files import packed_file
+from ...core.quantization.files.packed_file import Coded
+from ...core.quantization.files.policy_names import QUANTIZERS
+from . import older_policies, step_order
+from .numpy_matmul import Codes, Site, State, Value, Weight
+
+# The kinds of activation quantizers whose scales do not depend on the activations.
+_STATIC_KINDS = "fixed", "clipped", "asymmetric", "lsq"
+LEAST_SCALE = 2.0**-60  # see `core.quantization.quantizer.positive`
+
+
+class ArrayNetwork(NamedTuple):
+    """A network of functions of arrays, see `transcriber.networks.Runnable`."""
+
+    inputs: Mapping[str, Sequence[int | str]]  # shape of each; dynamic dimensions are named
+    outputs: Mapping[str, Sequence[int | str]]
+    run: Callable[..., Sequence[np.ndarray]]
+
+    def __call__(self, **inputs: np.ndarray) -> Sequence[np.ndarray]:
+        """Runs the network."""
+        return self.run(**inputs)
+
+
+def read_layers(
+    path: str | os.PathLike,
+    kind: str,
+    header: Mapping[str, str],
+    policy_name: str | None,
+    variables: Mapping[str, np.ndarray | Coded],
+) -> "Layers":
+    """Returns the layers of a packed model, with the quantizers that its header describes.
+
+    Args:
+        path: the file, for error messages.
+        kind: what it holds, for error messages.
+        header: its header.
+        policy_name: the name of its policy, which is all that older files have.
+        variables: its variables, see `packed_file.decode`.
+
+    Raises:
+        ValueError: if an activation has a quantizer that runs only in JAX.
+    """
+    with packed_file.refuse_damage(path, kind):
+        if QUANTIZERS in header:
+            description = json.loads(header[QUANTIZERS])
+        else:
+            description = older_policies.describe(policy_name, variables)
+        activations = description["activations"]
+        in_jax = [site for site, fields in activations.items() if not _is_static(site, fields)]
+        layers = Layers(variables, activations, shares_codes=description["shares_codes"])
+    if in_jax:
+        fields = activations[in_jax[0]]
+        raise ValueError(
+            f"{os.fspath(path)}: the activation {in_jax[0]!r:.80} has the quantizer "
+            f"{fields.get('class', fields['kind'])!r:.80}, which the NumPy runtime cannot run: it "
+            "needs one stored scale for each activation. Python can run this model: pass the "
+            "quantized module to `gossamer.speech.load` or `gossamer.load_pretrained`."
+        )
+    return layers
+
+
+def _is_static(site: str, fields: Mapping[str, Any]) -> bool:
+    """Tells whether a quantizer has one stored scale, or one for each direction of an LSTM."""
+    blocks = ("tensor", "matrix") if site.endswith("/hidden") else ("tensor",)
+    return fields["kind"] in _STATIC_KINDS and fields["blocks"]["kind"] in blocks
+
+
+class Layers:
+    """Layers by their names.
+
+    Args:
+        variables: of a network, see `core.quantization.files.packed_file.decode`.
+        activations: the quantizer of each site that has one, as in a `policy_description`.
+        shares_codes: whether an LSTM passes its quantized hidden states on to the next.
+    """
+
+    def __init__(
+        self,
+        variables: Mapping[str, np.ndarray | Coded],
+        activations: Mapping[str, Mapping[str, Any]],
+        *,
+        shares_codes: bool,
+    ):
+        """Keeps the stored variables; weights and quantizers are built and cached on first use."""
+        self._variables = variables
+        self._activations = activations
+        self._hands_on_codes = shares_codes
+        # By name and index within a stack of matrices, such as an LSTM's directions.
+        self._weights: dict[tuple[str, int | None], Weight] = {}
+        self._sites: dict[str, Site | None] = {}
+
+    def parameter(self, name: str) -> np.ndarray:
+        """A parameter, float32."""
+        stored = self._variables[f"params/{name}"]
+        return stored.numbers if isinstance(stored, Coded) else stored
+
+    def weight(self, name: str, index: int | None = None) -> Weight:
+        """The weight matrix `name`; `index` selects one of a stack, such as an LSTM's direction."""
+        if (name, index) not in self._weights:
+            stored = self._variables[f"params/{name}"]
+            if index is not None:
+                stored = stored.matrix(index) if isinstance(stored, Coded) else stored[index]
+            self._weights[name, index] = Weight(stored)
+        return self._weights[name, index]
+
+    def site(self, name: str) -> Site | None:
+        """The activation quantizer of that name; None if there is none."""
+        if name not in self._sites:
+            site = self._read_site(name)
+            # With a single scale, scalars spare each call the broadcasting.
+            self._sites[name] = site.of_row(0) if site and site.scale.size == 1 else site
+        return self._sites[name]
+
+    def _read_site(self, name: str) -> Site | None:
+        """Builds the activation quantizer `name` as `core.quantization.quantizers` defines it."""
+        if (fields := self._activations.get(name)) is None:
+            return None
+
+        def stored(clip: str) -> np.ndarray:
+            return np.asarray(self._variables[f"clips/{name}/{clip}"])[..., None]
+
+        if fields["kind"] == "asymmetric":
+            num_steps = 2 ** fields["bits"] - 1
+            # The range includes 0 and starts at a whole code, so that 0 is represented exactly.
+            low, high = np.minimum(stored("clip_low"), 0), np.maximum(stored("clip_high"), 0)
+            scale = np.maximum((high - low) * (1 / num_steps), LEAST_SCALE)
+            lowest_code = np.rint(low * (1 / scale))
+            return Site(scale, lowest_code, lowest_code + num_steps)
+        highest_code = 2 ** (fields["bits"] - 1) - 1
+        if fields["kind"] == "lsq":
+            scale = np.maximum(stored("step_size"), LEAST_SCALE)
+            return Site(scale, -highest_code - 1, highest_code)
+        is_fixed = fields["kind"] == "fixed"
+        clip = np.full(1, fields["clip"], np.float32) if is_fixed else stored("clip")
+        return Site(np.maximum(clip * (1 / highest_code), LEAST_SCALE), -highest_code, highest_code)
+
+    def dense(self, name: str, x: Value) -> np.ndarray:
+        """``x W + b``, ``[rows, in] -> [rows, out]``."""
+        rounded = self._round(f"{name}/input", x)
+        return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
+
+    def project(self, name: str, x: np.ndarray) -> np.ndarray:
+        """``x W + b`` for wide layers: without a site, packed weights take 8-bit inputs."""
+        if self.site(f"{name}/input") is not None:
+            return self.dense(name, x)
+        return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
+
+    def lstm(
+        self,
+        name: str,
+        x: Value,
+        state: State | None = None,
+        *,
+        rounds: bool = False,
+        lengths: Sequence[int] | None = None,
+    ) -> tuple[Value, State]:
+        """A layer over a sequence, in the directions that it has.
+
+        Args:
+            name: of the layer.
+            x: ``[time, in]``.
+            state: before the first frame; zeros by default.
+            rounds: return hidden states as codes, if they are quantized.
+            lengths: if `x` holds several sequences, one after the other. Each starts from `state`.
+
+        Returns:
+            ``[time, directions size]``, and the last state of the longest sequence.
+        """
+        bias = self.parameter(f"{name}/bias")
+        directions, size = len(bias), bias.shape[1] // 4
+        if state is None:
+            state = State(*np.zeros((2, directions, size), np.float32))
+        x, hidden_site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
+        sites = [] if hidden_site is None else list(map(hidden_site.of_row, range(directions)))
+        num_frames = len(x.whole if isinstance(x, Codes) else x)
+        order = step_order.find(lengths or [num_frames])
+        outputs, states = np.empty((num_frames, directions, size), np.float32), []
+        for direction, frames in enumerate(order.directions[:directions]):
+            z = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
+            z += bias[direction]
+            recurrent = self.weight(f"{name}/recurrent", direction)
+            site = sites[direction] if sites else None
+            before = State(*(part[direction : direction + 1] for part in state))
+            hidden_by_step, after = _recur(recurrent, z, site, before, order.stretches)
+            outputs[frames, direction] = hidden_by_step
+            states.append(after)
+        last = State(*map(np.concatenate, zip(*states, strict=True)))
+        shape = num_frames, directions * size
+        if not (rounds and sites and self._hands_on_codes):
+            return outputs.reshape(shape), last
+        assert hidden_site is not None
+        scales = np.array([quantizer.scale for quantizer in sites])
+        return Codes(hidden_site.codes(outputs).reshape(shape), scales), last
+
+    def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
+        """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
+        kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
+        stored = self._variables["params/embedding/embedding"]
+        table: Value = self.parameter("embedding/embedding")
+        # Codes of one scale enter the layer as they are.
+        if not (isinstance(stored, Coded) and stored.scale.size == 1):
+            table = self._round(f"{name}/input", table)
+        every = kernel.multiply(table) + bias[0]
+        return lambda tokens, state: self._step(name, every[tokens], state)
+
+    def step(self, name: str, x: Value, state: State) -> State:
+        """One step of a unidirectional layer on ``[rows, in]``."""
+        x = self._round(f"{name}/input", x)
+        z = self.weight(f"{name}/kernel", 0).multiply(x) + self.parameter(f"{name}/bias")
+        return self._step(name, z, state)
+
+    def seen(self, name: str, hidden: np.ndarray) -> Value:
+        """Hidden states for the next layer: their codes, unless that layer has its own clip."""
+        return self._round(f"{name}/hidden", hidden) if self._hands_on_codes else hidden
+
+    def _step(self, name: str, z: np.ndarray, state: State) -> State:
+        """One step of the unidirectional LSTM layer `name`; returns its next state.
+
+        `z` ``[rows, 4 size]`` is the input's part of the gates, ``x W + b``.
+        """
+        site = self.site(f"{name}/hidden")
+        recurrent = self.weight(f"{name}/recurrent", 0)
+        return recurrent.recur(z[None], site, state)[1]  # a sequence of one frame
+
+    def _round(self, name: str, x: Value) -> Value:
+        """Quantizes float values at a site, if there is one."""
+        if isinstance(x, Codes) or (site := self.site(name)) is None:
+            return x
+        return Codes(site.codes(x), site.scale.ravel())
+
+    def look_ahead(
+        self, name: str, x: np.ndarray, past: np.ndarray, padding: int
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Adds weighted future frames to each frame, as `speech.networks.layers.LookAhead` does.
+
+        Args:
+            name: of the layer.
+            x: ``[time, size]``.
+            past: ``[waiting, size]``, buffered frames.
+            padding: zero frames to append.
+
+        Returns:
+            The output frames, and the new buffer.
+        """
+        weights = self.parameter(f"{name}/weights")
+        x = np.concatenate([past, x])
+        waiting = x[len(x) - len(weights) + 1 :]
+        x = np.pad(x, ((0, padding), (0, 0)))
+        ready = len(x) - len(weights) + 1
+        mixed = x[:ready].copy()
+        for offset, weight in enumerate(weights):
+            mixed += weight * x[offset : offset + ready]
+        return mixed, waiting
+
+
+def _take(x: Value, frames: np.ndarray | slice) -> Value:
+    """Returns some frames, contiguous as BLAS needs them."""
+    if isinstance(x, Codes):
+        return Codes(x.whole[frames], x.scale)
+    return np.ascontiguousarray(x[frames])
+
+
+def _recur(
+    recurrent: Weight,
+    z: np.ndarray,
+    site: Site | None,
+    first: State,
+    stretches: list[step_order.Stretch],
+) -> tuple[np.ndarray, State]:
+    """Runs one direction of an LSTM on the projected inputs ``[frames, 4 size]``, step by step.
+
+    Returns:
+        Hidden states ``[frames, size]`` in the same order, and the longest sequence's last state.
+    """
+    state = State(*(np.repeat(part, stretches[0].num_sequences, axis=0) for part in first))
+    outputs = []
+    for frames, num_sequences in stretches:
+        state = State(*(part[:num_sequences] for part in state))
+        hidden, state = recurrent.recur(
+            z[frames].reshape(-1, num_sequences, z.shape[1]), site, state
+        )
+        outputs.append(hidden.reshape(-1, hidden.shape[2]))
+    return outputs[0] if len(outputs) == 1 else np.concatenate(outputs), State(
+        *(part[:1] for part in state)
+    )
+
+
+def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
+    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them.
+
+    With `lengths`, the frames are those of several sequences, which are joined one by one.
+    """
+    if isinstance(frames, Codes):
+        return Codes(_join_pairs(frames.whole, lengths), np.tile(frames.scale, 2))
+    return _join_pairs(frames, lengths)
+
+
+def _join_pairs(frames: np.ndarray, lengths: Sequence[int] | None) -> np.ndarray:
+    sizes = np.array(lengths or [len(frames)])
+    frames = np.insert(frames, sizes.cumsum()[sizes % 2 == 1], 0, axis=0)
+    return frames.reshape(len(frames) // 2, -1)
+
+
+def log_softmax(x: np.ndarray) -> np.ndarray:
+    """Log-softmax along the last axis."""
+    # The methods `max` and `sum` pass through Python, which a step of a search notices.
+    x = x - np.maximum.reduce(x, axis=-1, keepdims=True)
+    return x - np.log(np.add.reduce(np.exp(x), axis=-1, keepdims=True))
