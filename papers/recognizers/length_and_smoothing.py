@@ -10,11 +10,12 @@ from ... import speech
 from .. import figures
 from ..claims import Claim, Row
 from ..trials import Trials
-from . import regularizer_claims, regularizer_study, split_figures
+from . import regularizer_claims, regularizer_study, rnnt, split_figures
 from .regularized_training import NBEST, add_noise
 from .regularizer_claims import Published, claim_fewer_errors, wer
 
-SHORT, FULL = regularizer_study.SHORT, regularizer_study.FULL
+SHORT = regularizer_study.SHORT
+FULL = regularizer_study.Plan(rnnt.FULL, splits=16, recipes=regularizer_study.TUNED)
 CAPTION = "The paper's tables 1 to 3 without language models, from our runs. A gray dot is a split."
 
 PUBLISHED = {
@@ -99,7 +100,7 @@ def describe_design(pilot_results: dict[str, Any]) -> list[str]:
     effects = {_LABELS[name]: published.gain for name, published in PUBLISHED.items()}
     return [
         regularizer_claims.describe_tuning(pilot_results, _LABELS),
-        regularizer_claims.describe_power(pilot_results, effects),
+        regularizer_claims.describe_power(pilot_results, effects, FULL.splits),
     ]
 
 

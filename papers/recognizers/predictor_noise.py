@@ -11,11 +11,12 @@ from ... import speech
 from .. import claims, figures
 from ..claims import Claim, Control, Row
 from ..trials import Trials
-from . import regularizer_claims, regularizer_study, split_figures
+from . import regularizer_claims, regularizer_study, rnnt, split_figures
 from .regularized_training import TOP_K
 from .regularizer_claims import Published, claim_fewer_errors, reduction
 
-SHORT, FULL = regularizer_study.SHORT, regularizer_study.FULL
+SHORT = regularizer_study.SHORT
+FULL = regularizer_study.Plan(rnnt.FULL, splits=8, recipes=regularizer_study.TUNED)
 CAPTION = "The paper's tables 1 and 2 from our runs, and the exposure bias. A gray dot is a split."
 
 PUBLISHED = {
@@ -106,10 +107,10 @@ def describe(results: dict[str, Any]) -> list[str]:
 def describe_design(pilot_results: dict[str, Any]) -> list[str]:
     """Says what the pilot chose, and the power of the full experiment."""
     effects = {_LABELS[name]: published.gain for name, published in PUBLISHED.items()}
-    bias_power = regularizer_claims.power(pilot_results, LEAST_BIAS_REDUCTION, "bias")
+    bias_power = regularizer_claims.power(pilot_results, LEAST_BIAS_REDUCTION, FULL.splits, "bias")
     return [
         regularizer_claims.describe_tuning(pilot_results, _LABELS),
-        regularizer_claims.describe_power(pilot_results, effects)
+        regularizer_claims.describe_power(pilot_results, effects, FULL.splits)
         + f" For an exposure bias reduction of twice the threshold, it is {bias_power:.0%}.",
     ]
 

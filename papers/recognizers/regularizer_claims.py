@@ -12,7 +12,7 @@ import numpy as np
 
 from .. import claims
 from ..claims import Claim, Control, Estimate
-from .regularizer_study import BASELINES, FULL
+from .regularizer_study import BASELINES
 from .speaker_intervals import over_splits, predict_power
 from .split_figures import plot_splits
 
@@ -34,7 +34,7 @@ class Published(NamedTuple):
         return round(100 * (1 - self.after / self.before), 1)
 
 
-def power(pilot_results: Results, effect: float, quantity: str = "errors") -> float:
+def power(pilot_results: Results, effect: float, splits: int, quantity: str = "errors") -> float:
     """Predicts the full experiment's chance to find a relative gain, in percent, of a method.
 
     A few runs estimate the scatter poorly, so it is pooled over all of the pilot's candidates.
@@ -42,7 +42,7 @@ def power(pilot_results: Results, effect: float, quantity: str = "errors") -> fl
     baseline = values(pilot_results, "baseline", quantity)
     names = [name for name in pilot_results["runs"] if name not in BASELINES]
     gains = [baseline - values(pilot_results, name, quantity) for name in names]
-    sizes = {"num_splits": FULL.splits, "num_speakers": pilot_results["test_speakers"]}
+    sizes = {"num_splits": splits, "num_speakers": pilot_results["test_speakers"]}
     return predict_power(gains, baseline, effect=effect, **sizes)
 
 
@@ -96,9 +96,7 @@ def claim_fewer_errors(
 
 def describe(results: Results) -> str:
     """Returns a sentence on the splits and the baseline."""
-    splits = str(len(results["words"]))
-    if results["steps"] == FULL.setup.steps and len(results["words"]) < FULL.splits:
-        splits += f" of the {FULL.splits} planned"
+    splits = len(results["words"])
     return (
         f"Over {splits} splits, the baseline's WER is {wer(results, 'baseline'):.1f}% on unseen "
         f"speakers, and {_training_wer(results):.1f}% on training speakers."
@@ -120,10 +118,13 @@ def describe_tuning(pilot_results: Results, labels: Mapping[str, str]) -> str:
     return f"The best validation WER over {splits} splits chose each strength: {'; '.join(parts)}."
 
 
-def describe_power(pilot_results: Results, effects: Mapping[str, float]) -> str:
+def describe_power(pilot_results: Results, effects: Mapping[str, float], splits: int) -> str:
     """Returns a sentence on the chance to find each of the paper's relative gains."""
-    powers = [f"{power(pilot_results, x):.0%} for {label}" for label, x in effects.items()]
-    return f"With {FULL.splits} splits, the power to find the paper's gains is {', '.join(powers)}."
+    powers = [
+        f"{power(pilot_results, effect, splits):.0%} for {label}"
+        for label, effect in effects.items()
+    ]
+    return f"With {splits} splits, the power to find the paper's gains is {', '.join(powers)}."
 
 
 def plot_gains(panel: Any, results: Results, labels: Mapping[str, str], quantity: str) -> None:

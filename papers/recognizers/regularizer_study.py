@@ -42,7 +42,13 @@ class Plan:
 
 
 SHORT = Plan(rnnt.SHORT, 2, {name: recipes[0] for name, recipes in CANDIDATES.items()})
-FULL = Plan(rnnt.FULL, 2, SHORT.recipes)
+# The pilot's choices. Both strengths of n-best smoothing did equally well, so the paper's stays.
+TUNED = {
+    "length": Recipe(length=0.3, drop_run=3),
+    "nbest": Recipe(nbest=0.1),
+    "switchout": Recipe(switchout=2.0),
+    "sampling": Recipe(sampling=0.1),
+}
 
 
 def measure(
@@ -55,7 +61,7 @@ def measure(
 
 def pilot(data: str | None, trials: Trials, methods: Sequence[str]) -> dict[str, Any]:
     """Scores each candidate strength of some methods on the validation speakers."""
-    study = Study(FULL.setup, data, trials, is_pilot=True)
+    study = Study(rnnt.FULL, data, trials, is_pilot=True)
     recipes = {f"{x} {n}": recipe for x in methods for n, recipe in enumerate(CANDIDATES[x])}
     results = _compare(study, BASELINES | recipes, PILOT_SPLITS)
     return results | {"test_speakers": study.speakers.num_tested}

@@ -55,7 +55,7 @@ def test_the_full_experiment_calls_the_published_method(method, module, function
     regularized_training._sample.clear_cache()
     monkeypatch.setattr(module, function, stop)
     with pytest.raises(InterruptedError):
-        add_noise(regularizer_study.FULL.recipes[method])
+        add_noise(regularizer_study.TUNED[method])
 
 
 @pytest.mark.parametrize(
