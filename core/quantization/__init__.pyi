@@ -9,6 +9,8 @@ from .granularity import MATRIX as MATRIX
 from .granularity import TENSOR as TENSOR
 from .granularity import gates as gates
 from .granularity import groups as groups
+from .learned_clipping import pact as pact
+from .learned_clipping import pact_plus as pact_plus
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Policy as Policy
@@ -37,8 +39,6 @@ from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
 from .quantizers import lsq as lsq
 from .quantizers import max_abs as max_abs
-from .quantizers import pact as pact
-from .quantizers import pact_plus as pact_plus
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
 from .scaled_weights import ScaledWeight as ScaledWeight

@@ -283,3 +283,12 @@ class Quantizer:
 
     def _axes(self, blocked: jax.Array):
         return self.blocks.axes(blocked.ndim)
+
+
+@dataclass(frozen=True)
+class RangeFromData(Quantizer):
+    """A quantizer whose range is a parameter; it overrides `measure` and `widen_empty`."""
+
+    def init(self, x: jax.Array) -> Params:
+        """See `Quantizer.init`. The range is never empty."""
+        return self.widen_empty(self.measure(x), WEIGHT_LIMIT)

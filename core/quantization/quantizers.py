@@ -1,4 +1,4 @@
-"""Trainable quantizers: SAWB, PACT, LSQ and others.
+"""Trainable quantizers: SAWB, LSQ and others. PACT is in `learned_clipping`.
 
 Every quantizer is uniform, has zero among its levels, and is defined by one canonical form,
 
@@ -31,12 +31,12 @@ import math
 from dataclasses import dataclass
 from typing import Literal
 
-import jax
 import jax.numpy as jnp
 
 from . import calibration
 from .granularity import TENSOR, Granularity
-from .quantizer import WEIGHT_LIMIT, Params, Quantizer, positive, round_through, scale_gradient
+from .learned_clipping import Clipped
+from .quantizer import Params, Quantizer, RangeFromData, positive, scale_gradient
 
 # Zero-aligned SAWB, bits -> (c1, c2). 2 and 4 bits are published; 3, 5 and 6 are fitted here to
 # the optimal clips of normal, Laplace, uniform, logistic and triangular densities.
@@ -112,112 +112,7 @@ class Fixed(Quantizer):
 
 
 @dataclass(frozen=True)
-class _RangeFromData(Quantizer):
-    """A quantizer whose range is a parameter; it overrides `measure` and `widen_empty`."""
-
-    def init(self, x: jax.Array) -> Params:
-        """See `Quantizer.init`. The range is never empty."""
-        return self.widen_empty(self.measure(x), WEIGHT_LIMIT)
-
-
-@dataclass(frozen=True)
-class Clipped(_RangeFromData):
-    """The clip is a parameter: learned (PACT, PACT+), or set once from data."""
-
-    clip: float | None = None
-    """The initial clip; None calibrates it from data by `method`."""
-    method: Literal["max", "percentile", "mse"] = "percentile"
-    """How `init` takes the clip from data, see `calibration`."""
-    gradient: Literal["outside", "residual", "none"] = "residual"
-    """The clip's gradient: from saturated values (PACT), rounding errors too (PACT+), or none."""
-
-    kind = "clipped"
-
-    def __post_init__(self):
-        super().__post_init__()
-        if self.clip is not None and not self.clip > 0:
-            raise ValueError(f"`clip` must be positive or None, got {self.clip}.")
-        if self.method not in ("max", "percentile", "mse"):
-            raise ValueError(f"`method` must be max, percentile or mse, got {self.method!r}.")
-        if self.gradient not in ("outside", "residual", "none"):
-            raise ValueError(
-                f"`gradient` must be 'outside', 'residual' or 'none', got {self.gradient!r}."
-            )
-
-    def measure(self, x):
-        """See `Quantizer.measure`."""
-        blocked = self._split(x)
-        axes = self._axes(blocked)
-        if self.clip is not None:
-            shape = jnp.max(blocked, axis=axes, keepdims=True).shape
-            clip = jnp.full(shape, self.clip, blocked.dtype)
-        elif self.method == "mse":
-            clip = calibration.mse_clip(blocked, axes, bits=self.bits)
-        elif self.method == "percentile":
-            clip = calibration.percentile_clip(blocked, axes)
-        else:
-            clip = calibration.max_clip(blocked, axes)
-        return {"clip": self.blocks.squeeze(clip)}
-
-    def widen_empty(self, params: Params, limit: float) -> Params:
-        """See `Quantizer.widen_empty`."""
-        return {"clip": jnp.where(params["clip"] == 0, limit, params["clip"])}
-
-    def _residual(self):
-        return self.gradient == "residual"
-
-    def threshold(self, params, x, axes):
-        """See `Quantizer.threshold`."""
-        clip = self.blocks.unsqueeze(params["clip"], x.ndim)
-        return clip if self.gradient != "none" else jax.lax.stop_gradient(clip)
-
-
-@dataclass(frozen=True)
-class AsymmetricClipped(_RangeFromData):
-    """Two learned clips, low <= 0 <= high, with zero among the levels.
-
-    s = (high - low) / (2^bits - 1); codes run from round(low / s) upward.
-    """
-
-    residual: bool = True
-    """Rounding errors move the clips too (PACT+); otherwise saturated values only (PACT)."""
-
-    kind = "asymmetric"
-
-    @property
-    def max_abs_code(self):
-        """See `Quantizer.max_abs_code`: all levels may lie on one side of zero."""
-        return 2**self.bits - 1
-
-    def measure(self, x):
-        """See `Quantizer.measure`: percentiles at both ends."""
-        blocked = self._split(x)
-        low, high = calibration.percentile_range(blocked, self._axes(blocked))
-        return {"clip_low": self.blocks.squeeze(low), "clip_high": self.blocks.squeeze(high)}
-
-    def widen_empty(self, params: Params, limit: float) -> Params:
-        """See `Quantizer.widen_empty`. One end at zero is a valid range, as after a ReLU."""
-        low, high = params["clip_low"], params["clip_high"]
-        is_empty = low == high
-        return {
-            "clip_low": jnp.where(is_empty, -limit, low),
-            "clip_high": jnp.where(is_empty, limit, high),
-        }
-
-    def _residual(self):
-        return self.residual
-
-    def _range(self, params, blocked):
-        number = 2**self.bits - 1
-        low = jnp.minimum(self.blocks.unsqueeze(params["clip_low"], blocked.ndim), 0)
-        high = jnp.maximum(self.blocks.unsqueeze(params["clip_high"], blocked.ndim), 0)
-        scale = positive((high - low) * (1 / number))
-        lowest = round_through(low * (1 / scale))
-        return scale, lowest, lowest + number
-
-
-@dataclass(frozen=True)
-class LearnedStepSize(_RangeFromData):
+class LearnedStepSize(RangeFromData):
     """The scale is the parameter; its gradient is divided by sqrt(values * highest code)."""
 
     kind = "lsq"
@@ -317,53 +212,6 @@ def calibrated(
         3.0
     """
     return Clipped(bits, blocks, method=method, gradient="none")
-
-
-def pact(bits: int = 4, blocks: Granularity = TENSOR, *, clip: float | None = None) -> Clipped:
-    """Parameterized clipping (PACT): a quantizer of [-clip, clip] whose clip is learned.
-
-    The clip's gradient comes from saturated values alone. It starts at `clip`, or else from data.
-
-    Example:
-        >>> from gossamer.core.quantization import pact
-        >>> quantizer, activations = pact(4, clip=7.0), jnp.array([1.2, 20.0])
-        >>> clips = quantizer.init(activations)  # train them like any other parameters
-        >>> quantizer.codes(clips, activations).codes.tolist()
-        [1.0, 7.0]
-    """
-    return Clipped(bits, blocks, clip, gradient="outside")
-
-
-def pact_plus(
-    bits: int = 4,
-    blocks: Granularity = TENSOR,
-    *,
-    symmetric: bool = False,
-    clip: float | None = None,
-) -> Clipped | AsymmetricClipped:
-    """A quantizer of activations with a learned lower and upper clip, and zero among its levels.
-
-    Unlike those of `pact`, the clips get gradients from rounding errors too.
-
-    Args:
-        bits: width of the codes.
-        blocks: the parts of a tensor that have clips of their own.
-        symmetric: one clip a for [-a, a] instead of two.
-        clip: the initial symmetric clip; from data by default.
-
-    Example:
-        >>> from gossamer import Policy
-        >>> from gossamer.core.quantization import pact_plus
-        >>> policy = Policy(activations=((".*", pact_plus(4)),))
-    """
-    if symmetric:
-        return Clipped(bits, blocks, clip)
-    if clip is not None:
-        raise ValueError(
-            "`clip` is for symmetric=True only; asymmetric clipping thresholds are initialized "
-            "from data. Omit `clip`, or pass `symmetric=True`."
-        )
-    return AsymmetricClipped(bits, blocks)
 
 
 def lsq(bits: int = 4, blocks: Granularity = TENSOR) -> LearnedStepSize:

@@ -11,9 +11,9 @@ import jax
 import jax.numpy as jnp
 
 from ..jax_tools.trees import named_leaves
+from .learned_clipping import AsymmetricClipped
 from .policy import Policy, is_quantized
 from .quantizer import Params, Quantizer, round_clip
-from .quantizers import AsymmetricClipped
 from .tensor import Quantized, dequantize
 
 SCALE = "stored_scale"

@@ -1,23 +1,22 @@
 """Length perturbation: random deletion and insertion of frames.
 
-Of T frames, first ``round(drop_fraction * T)`` start a run of ``drop_run`` frames that is deleted;
-runs may overlap, and then merge.  Of the T' frames that are left, ``round(insert_fraction * T')``
-are each followed by ``insert_run`` frames of zeros, which after normalization are the mean frame.
-With starts drawn without replacement, a frame that n possible starts would delete is kept with
+`drop_and_insert` is algorithm 1 of arXiv:2203.15176. For a recording of T frames:
 
-    P(kept) = C(T - n, m) / C(T, m),    m = round(drop_fraction T),    n = drop_run,
+    with probability p_s:  r_s T random frames each start a deletion of 1 to T_s frames
+    with probability p_p:  r_p T' of the T' remaining frames are each followed by 1 to T_p zeros
 
-close to ``(1 - drop_fraction)^n`` and not to ``1 - n drop_fraction``.  With ``drawn_runs`` each
-run has a length of its own, uniform from 1 to the given one; `lost_share` covers both cases.
+Deletions that overlap merge. After normalization, a frame of zeros is the mean frame.
 
-Each frame is repeated ``r_t`` times, 0 if dropped, 1 if kept, ``1 + insert_run`` if frames follow;
-the cumulative sum of ``r`` gives every place of the output its source, in static shapes.
+Shapes stay static: frame t is repeated ``r_t`` times, 0 if dropped, 1 if kept, and more if zeros
+follow. The cumulative sum of ``r`` gives every position of the output its source.
+
+`length_perturb` is a variant with one decision for both steps and runs of a fixed length n. It
+keeps a frame with probability C(T - n, m) / C(T, m), for m = r_s T starts; see `lost_share`.
 
 References:
     Cui, Saon, Nagano, Suzuki, Fukuda, Kingsbury, Kurata, Improving generalization of deep neural
     network acoustic models with length perturbation and n-best based label smoothing, 2022,
-    arXiv:2203.15176.  `drop_and_insert` is its algorithm 1; `length_perturb` follows claim 1 of
-    US 12,482,483 (see NOTICE).
+    arXiv:2203.15176. `length_perturb` follows claim 1 of US 12,482,483 (see NOTICE).
 """
 
 from functools import partial
@@ -29,6 +28,67 @@ import numpy as np
 from ...core.jax_tools import trees
 from .._sharding import on_automatic_axes, per_example
 from .random_subsets import draw_subset, draw_uniform
+
+
+@partial(jax.jit, static_argnames=("drop_fraction", "drop_run", "insert_fraction", "insert_run"))
+@on_automatic_axes
+def drop_and_insert(
+    key: jax.Array,
+    features: jax.Array,
+    paddings: jax.Array,
+    *,
+    drop_probability: float | jax.Array = 0.7,
+    drop_fraction: float = 0.1,
+    drop_run: int = 7,
+    insert_probability: float | jax.Array = 0.7,
+    insert_fraction: float = 0.1,
+    insert_run: int = 3,
+    min_frames: jax.Array | None = None,
+) -> tuple[jax.Array, jax.Array]:
+    """Drops frames and inserts zeros: length perturbation as in arXiv:2203.15176, algorithm 1.
+
+    Each of the two steps has its own probability, and each run a length of its own, uniform from
+    1 to the longest. The defaults are the best of table 1. With them the first step deletes 34% of
+    a recording, and the second lengthens it by 20%. The paper applies SpecAugment afterwards.
+
+    Args:
+        key: random key.
+        features: ``[batch, frames, size]``, of zero mean over a recording.
+        paddings: ``[batch, frames]``, 1 at padded frames, on the right.
+        drop_probability: that a recording gets deletions; the paper's p_s.
+        drop_fraction: share of its frames that start a deletion; r_s.
+        drop_run: frames of the longest deletion; T_s.
+        insert_probability: that a recording gets insertions; p_p.
+        insert_fraction: share of the remaining frames that an insertion follows; r_p.
+        insert_run: frames of the longest insertion; T_p.
+        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
+            gets no deletions.
+
+    Returns:
+        ``[batch, longer, size]`` and paddings ``[batch, longer]``, with
+        ``longer = frames + round(insert_fraction * frames) * insert_run``.
+
+    Example:
+        >>> from gossamer.speech.features import drop_and_insert
+        >>> features, paddings = jnp.ones((2, 100, 40)), jnp.zeros((2, 100))
+        >>> drop_and_insert(jax.random.key(0), features, paddings)[0].shape
+        (2, 130, 40)
+    """
+    _check(drop_fraction, drop_run, "drop")
+    _check(insert_fraction, insert_run, "insert")
+    drop_key, insert_key = jax.random.split(key)
+    batch, num_frames, _ = features.shape
+
+    # Step 1: some frames each start a deletion.
+    choice_key, frame_key, _ = jax.random.split(drop_key, 3)
+    is_chosen = jax.random.bernoulli(choice_key, drop_probability, (batch,))
+    kept = _keep(frame_key, paddings == 0, is_chosen, drop_fraction, drop_run, min_frames)
+    features, paddings = _gather(features, kept.astype(jnp.int32), num_frames)
+
+    # Step 2: some of the remaining frames are each followed by zeros.
+    choice_key, _, frame_key = jax.random.split(insert_key, 3)
+    is_chosen = jax.random.bernoulli(choice_key, insert_probability, (batch,))
+    return _insert(frame_key, features, paddings == 0, is_chosen, insert_fraction, insert_run)
 
 
 @partial(
@@ -85,89 +145,11 @@ def length_perturb(
     """
     _check(drop_fraction, drop_run, "drop")
     _check(insert_fraction, insert_run, "insert")
-    batch, num_frames, _ = features.shape
-    apply_key, drop_key, insert_key = jax.random.split(key, 3)
-    apply = jax.random.bernoulli(apply_key, probability, (batch,))
-    least = jnp.ones(batch, jnp.int32) if min_frames is None else jnp.maximum(min_frames, 1)
-
-    kept = valid = paddings == 0
-    if drop_run:  # XLA would not see that empty runs delete nothing, and would sort for them.
-        drops = _draw(drop_key, valid, apply, drop_fraction, with_replacement)
-        dropped = _cover(drops, _run_lengths(drop_key, drop_run, valid.shape, drawn_runs))
-        kept = valid & ~dropped
-        kept = jnp.where((jnp.sum(kept, axis=1) >= least)[:, None], kept, valid)
-
-    inserts = _draw(insert_key, kept, apply, insert_fraction, with_replacement)
-    inserted = inserts * _run_lengths(insert_key, insert_run, valid.shape, drawn_runs)
-    repeats = jnp.where(kept, 1 + inserted, 0)
-    size = num_frames + int(_counts(insert_fraction, num_frames)[-1]) * insert_run
-    return _gather(features, repeats, size)
-
-
-@partial(jax.jit, static_argnames=("drop_fraction", "drop_run", "insert_fraction", "insert_run"))
-def drop_and_insert(
-    key: jax.Array,
-    features: jax.Array,
-    paddings: jax.Array,
-    *,
-    drop_probability: float | jax.Array = 0.7,
-    drop_fraction: float = 0.1,
-    drop_run: int = 7,
-    insert_probability: float | jax.Array = 0.7,
-    insert_fraction: float = 0.1,
-    insert_run: int = 3,
-    min_frames: jax.Array | None = None,
-) -> tuple[jax.Array, jax.Array]:
-    """Drops frames and inserts zeros: length perturbation as in arXiv:2203.15176, algorithm 1.
-
-    Each of the two steps has its own probability, and each run a length of its own, uniform from
-    1 to the longest. The defaults are the best of table 1. With them the first step deletes 34% of
-    a recording, and the second lengthens it by 20%. The paper applies SpecAugment afterwards.
-
-    Args:
-        key: random key.
-        features: ``[batch, frames, size]``, of zero mean over a recording.
-        paddings: ``[batch, frames]``, 1 at padded frames, on the right.
-        drop_probability: that a recording gets deletions; the paper's p_s.
-        drop_fraction: share of its frames that start a deletion; r_s.
-        drop_run: frames of the longest deletion; T_s.
-        insert_probability: that a recording gets insertions; p_p.
-        insert_fraction: share of the remaining frames that an insertion follows; r_p.
-        insert_run: frames of the longest insertion; T_p.
-        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
-            gets no deletions.
-
-    Returns:
-        ``[batch, longer, size]`` and paddings ``[batch, longer]``, with
-        ``longer = frames + round(insert_fraction * frames) * insert_run``.
-
-    Example:
-        >>> from gossamer.speech.features import drop_and_insert
-        >>> features, paddings = jnp.ones((2, 100, 40)), jnp.zeros((2, 100))
-        >>> drop_and_insert(jax.random.key(0), features, paddings)[0].shape
-        (2, 130, 40)
-    """
-    drop_key, insert_key = jax.random.split(key)
-    shorter = length_perturb(
-        drop_key,
-        features,
-        paddings,
-        probability=drop_probability,
-        drop_fraction=drop_fraction,
-        drop_run=drop_run,
-        insert_run=0,
-        min_frames=min_frames,
-        drawn_runs=True,
-    )
-    return length_perturb(
-        insert_key,
-        *shorter,
-        probability=insert_probability,
-        insert_fraction=insert_fraction,
-        insert_run=insert_run,
-        drop_run=0,
-        drawn_runs=True,
-    )
+    choice_key, drop_key, insert_key = jax.random.split(key, 3)
+    is_chosen = jax.random.bernoulli(choice_key, probability, (len(features),))
+    draws = {"with_replacement": with_replacement, "drawn_runs": drawn_runs}
+    kept = _keep(drop_key, paddings == 0, is_chosen, drop_fraction, drop_run, min_frames, **draws)
+    return _insert(insert_key, features, kept, is_chosen, insert_fraction, insert_run, **draws)
 
 
 def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False) -> float:
@@ -184,6 +166,44 @@ def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False)
     return float(1 - np.prod(1 - drop_fraction * reaches))
 
 
+def _keep(
+    key: jax.Array,
+    valid: jax.Array,
+    is_chosen: jax.Array,
+    fraction: float,
+    run: int,
+    min_frames: jax.Array | None,
+    with_replacement: bool = False,
+    drawn_runs: bool = True,
+) -> jax.Array:
+    """Marks the `valid` frames ``[batch, frames]`` that survive deletions in the chosen rows."""
+    if not run:  # XLA would not see that empty runs delete nothing, and would sort for them.
+        return valid
+    starts = _draw(key, valid, is_chosen, fraction, with_replacement)
+    kept = valid & ~_cover(starts, _run_lengths(key, run, valid.shape, drawn_runs))
+    least = 1 if min_frames is None else jnp.maximum(min_frames, 1)
+    is_long_enough = jnp.sum(kept, axis=1) >= least
+    return jnp.where(is_long_enough[:, None], kept, valid)
+
+
+def _insert(
+    key: jax.Array,
+    features: jax.Array,
+    kept: jax.Array,
+    is_chosen: jax.Array,
+    fraction: float,
+    run: int,
+    with_replacement: bool = False,
+    drawn_runs: bool = True,
+) -> tuple[jax.Array, jax.Array]:
+    """Returns the `kept` frames and their paddings, with runs of zeros in the chosen rows."""
+    num_runs = _draw(key, kept, is_chosen, fraction, with_replacement)  # after each frame
+    num_zeros = num_runs * _run_lengths(key, run, kept.shape, drawn_runs)
+    num_frames = kept.shape[1]
+    longest = num_frames + int(_counts(fraction, num_frames)[-1]) * run
+    return _gather(features, jnp.where(kept, 1 + num_zeros, 0), longest)
+
+
 def _run_lengths(key: jax.Array, run: int, shape: tuple[int, ...], is_drawn: bool) -> jax.Array:
     """The length of the run that each frame would start, ``[batch, frames]``."""
     if not is_drawn or not run:
@@ -193,16 +213,20 @@ def _run_lengths(key: jax.Array, run: int, shape: tuple[int, ...], is_drawn: boo
 
 
 def _draw(
-    key: jax.Array, candidates: jax.Array, apply: jax.Array, fraction: float, with_replacement: bool
+    key: jax.Array,
+    candidates: jax.Array,
+    is_chosen: jax.Array,
+    fraction: float,
+    with_replacement: bool,
 ) -> jax.Array:
     """Draws random frames of each row; returns how often each was drawn, ``[batch, frames]``.
 
     A row gets `fraction` times as many draws as it has frames marked in `candidates`
-    ``[batch, frames]``, and none where `apply` ``[batch]`` is false.
+    ``[batch, frames]``, and none where `is_chosen` ``[batch]`` is false.
     """
     draws_by_length = _counts(fraction, candidates.shape[1])
     lengths = jnp.sum(candidates, axis=1)
-    counts = jnp.where(apply, jnp.asarray(draws_by_length)[lengths], 0)
+    counts = jnp.where(is_chosen, jnp.asarray(draws_by_length)[lengths], 0)
     if not with_replacement:
         return draw_subset(key, candidates, counts).astype(jnp.int32)
     # Shapes must be static: every row makes the most draws possible, and uses its first `counts`. A

@@ -3,16 +3,12 @@
 Training shows the predictor only true prefixes, while decoding shows it its own errors.  Two kinds
 of noise on the predictor's inputs, with the targets clean, narrow that gap (exposure bias):
 
-    bernoulli_switchout  each of U labels is replaced with probability n / U,
+    bernoulli_switchout  SwitchOut: each of U labels is replaced with probability n / U,
                          P(n) ~ exp(-n / temperature)
-    top_k_sampling       y'_u is, with probability `rate`, one of the k likeliest labels of
-                         p_LM(. | y'_1 .. y'_{u-1}), and else the true y_u
+    top_k_sampling       scheduled sampling: y'_u is, with probability `rate`, one of the k
+                         likeliest labels of p_LM(. | y'_1 .. y'_{u-1}), and else the true y_u
 
-These are the forms of arXiv:2108.10803. Each has a variant of ours:
-
-    switchout            exactly n labels are replaced
-    scheduled_sampling   draws from all of p_LM(. | y_1 .. y_{u-1}), after the true prefix, so that
-                         one pass of the language model serves all positions
+These are the forms of arXiv:2108.10803; `label_noise_variants` has two others.
 
 A third kind changes the targets, and smooths them by sequences that are easily confused:
 
@@ -44,63 +40,8 @@ import jax.numpy as jnp
 from ...core.jax_tools import varying
 from .. import _sharding
 from .._sharding import on_automatic_axes, shard_like, take
-from ..config.run import Ramp
-from ..features.random_subsets import draw_subset, draw_uniform
+from ..features.random_subsets import draw_uniform
 from ..text import BLANK_ID, resolve_blank_id
-
-STEEPNESS = 5.0  # of the curved ramps: they come within exp(-5) of their ends
-
-
-@partial(jax.jit, static_argnames=("vocabulary_size", "temperature", "exact", "blank_id"))
-@on_automatic_axes
-def switchout(
-    key: jax.Array,
-    labels: jax.Array,
-    label_paddings: jax.Array,
-    *,
-    vocabulary_size: int,
-    temperature: float,
-    exact: bool = False,
-    blank_id: int = BLANK_ID,
-) -> jax.Array:
-    """Replaces a random number of labels by others.
-
-    The number of replacements n of a sequence of U labels has the law
-
-        P(n) ~ exp(-n / temperature),    n = 0 .. U;
-
-    positions are uniform without replacement, and each new label is uniform over all others, so
-    that n is the Hamming distance. This approximates SwitchOut's exact distribution, in which a
-    whole sequence has a probability proportional to exp(-distance / temperature), so that
-    ``P(n) ~ C(U, n) (V - 1)^n exp(-n / temperature)`` for V labels.
-
-    Args:
-        key: random key.
-        labels: ``[batch, U]``, any symbols but the blank where not padded.
-        label_paddings: ``[batch, U]``, 1 at padded labels.
-        vocabulary_size: number of labels, the blank included, which is never drawn.
-        temperature: over 0; the larger, the more is replaced.  (Some implementations multiply by
-            what they call temperature.)
-        exact: whether to use the exact distribution.
-        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
-
-    Returns:
-        ``[batch, U]`` input labels of the predictor.
-
-    Example:
-        >>> from gossamer.speech.training.label_noise import switchout
-        >>> labels = jnp.ones((2, 10), jnp.int32)
-        >>> noisy = switchout(
-        ...     jax.random.key(0), labels, jnp.zeros((2, 10)), vocabulary_size=29, temperature=0.5)
-        >>> noisy.shape
-        (2, 10)
-    """
-    _check_switchout(vocabulary_size, temperature)
-    number_key, position_key, label_key = jax.random.split(key, 3)
-    valid = label_paddings == 0
-    numbers = _draw_numbers(number_key, valid, vocabulary_size - 1, temperature, exact)
-    chosen = draw_subset(position_key, valid, numbers)
-    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size, blank_id), labels)
 
 
 @partial(jax.jit, static_argnames=("vocabulary_size", "temperature", "blank_id"))
@@ -138,72 +79,18 @@ def bernoulli_switchout(
         ...     jax.random.key(0), labels, paddings, vocabulary_size=46, temperature=10.0).shape
         (2, 60)
     """
-    _check_switchout(vocabulary_size, temperature)
+    check_switchout(vocabulary_size, temperature)
     number_key, position_key, label_key = jax.random.split(key, 3)
     valid = label_paddings == 0
-    numbers = _draw_numbers(number_key, valid, vocabulary_size - 1, temperature, exact=False)
+    numbers = draw_num_replacements(
+        number_key, valid, vocabulary_size - 1, temperature, exact=False
+    )
     rates = numbers / jnp.maximum(jnp.sum(valid, axis=1), 1)
     batch, length = labels.shape
     chosen = valid & (draw_uniform(position_key, (batch, length)) < rates[:, None])
-    return jnp.where(chosen, _draw_others(label_key, labels, vocabulary_size, blank_id), labels)
-
-
-def _check_switchout(vocabulary_size: int, temperature: float) -> None:
-    if not temperature > 0:
-        raise ValueError(
-            f"`temperature` must be positive, got {temperature}; without SwitchOut leave it out."
-        )
-    if vocabulary_size < 3:
-        raise ValueError(
-            f"`vocabulary_size` must be at least 3, two labels and the blank, got {vocabulary_size}"
-        )
-
-
-def _draw_numbers(
-    key: jax.Array, valid: jax.Array, num_labels: int, temperature: float, exact: bool
-) -> jax.Array:
-    """Draws SwitchOut's n ``[batch]`` for sequences whose labels `valid` ``[batch, U]`` marks."""
-    log_odds = _log_odds(jnp.sum(valid, axis=1), valid.shape[1], num_labels, temperature, exact)
-    # Inverse-CDF sampling, so that padding does not change the draw.
-    levels = jnp.cumsum(jax.nn.softmax(log_odds, axis=1), axis=1)
-    return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= levels, axis=1)
-
-
-def _draw_others(
-    key: jax.Array, labels: jax.Array, vocabulary_size: int, blank_id: int
-) -> jax.Array:
-    """Draws for each label another one, uniformly from the vocabulary without the blank."""
-    blank_id = resolve_blank_id(blank_id, vocabulary_size)
-    num_labels = vocabulary_size - 1
-    ranks = labels - (labels > blank_id).astype(labels.dtype)
-    # A step of 1 to V - 1 around the circle of V labels never comes back to its start.
-    steps = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
-    return _skip_blank((ranks + steps) % num_labels, blank_id)
-
-
-def _skip_blank(ranks: jax.Array, blank_id: int) -> jax.Array:
-    """Converts indices into the vocabulary without its blank to labels."""
-    return jnp.where(ranks < blank_id, ranks, ranks + 1)
-
-
-def _log_odds(
-    lengths: jax.Array, longest: int, num_labels: int, temperature: float, exact: bool
-) -> jax.Array:
-    """Log probability of each number of replacements up to a constant, ``[batch, longest + 1]``.
-
-    SwitchOut replaces n of a sequence's U labels (`lengths`), with P(n) proportional to
-    exp(-n / temperature). Numbers above U get -inf.
-    """
-    number = jnp.arange(longest + 1.0)[None]
-    length = lengths[:, None].astype(number.dtype)
-    log_odds = jnp.broadcast_to(-number / temperature, (len(lengths), longest + 1))
-    # Weigh n by the number of sequences at that distance, C(U, n) (num_labels - 1)^n.
-    if exact:
-        gammaln = jax.scipy.special.gammaln
-        rest = jnp.maximum(length - number, 0)
-        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(rest + 1)
-        log_odds = log_odds + log_binomial + number * math.log(num_labels - 1)
-    return jnp.where(number <= length, log_odds, -jnp.inf)
+    return jnp.where(
+        chosen, draw_other_labels(label_key, labels, vocabulary_size, blank_id), labels
+    )
 
 
 def top_k_sampling(
@@ -277,89 +164,6 @@ def top_k_sampling(
     return perturbed.T
 
 
-@partial(jax.jit, static_argnames="blank_id")
-@on_automatic_axes
-def scheduled_sampling(
-    key: jax.Array,
-    labels: jax.Array,
-    label_paddings: jax.Array,
-    logits: jax.Array,
-    *,
-    rate: float | jax.Array,
-    blank_id: int = BLANK_ID,
-) -> jax.Array:
-    """Replaces labels by samples of a language model conditioned on the true prefix.
-
-    Args:
-        key: random key.
-        labels: ``[batch, U]``.
-        label_paddings: ``[batch, U]``, 1 at padded labels.
-        logits: ``[batch, U + 1, vocabulary]`` of the next label after each prefix of ``labels``,
-            see `language_model.LanguageModel`; the blank is never drawn, nor is the last entry
-            used, and no gradient goes through.
-        rate: probability of drawing a label, in [0, 1]; see `sampling_rate` for its schedule.
-        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
-
-    Returns:
-        ``[batch, U]`` input labels of the predictor.
-
-    Example:
-        >>> from gossamer.speech.training.label_noise import scheduled_sampling
-        >>> labels, logits = jnp.ones((2, 10), jnp.int32), jnp.zeros((2, 11, 29))
-        >>> scheduled_sampling(
-        ...     jax.random.key(0), labels, jnp.zeros((2, 10)), logits, rate=0.2).shape
-        (2, 10)
-    """
-    batch, length = labels.shape
-    if logits.ndim != 3 or logits.shape[:2] != (batch, length + 1):
-        raise ValueError(
-            f"`logits` must be [{batch}, {length + 1}, vocabulary], one entry more than labels, "
-            f"got {list(logits.shape)}."
-        )
-    choice_key, label_key = jax.random.split(key)
-    blank_id = resolve_blank_id(blank_id, logits.shape[2])
-    logits = logits[:, :-1].at[:, :, blank_id].set(-jnp.inf)
-    # The axis that padding lengthens goes first, see `random_subsets.draw_uniform`.
-    drawn = _draw_categories(label_key, logits.swapaxes(0, 1)).T.astype(labels.dtype)
-    chosen = jax.random.bernoulli(choice_key, rate, (length, batch)).T
-    return jnp.where(chosen & (label_paddings == 0), drawn, labels)
-
-
-def sampling_rate(progress: jax.Array | float, *, final: float, ramp: Ramp) -> jax.Array:
-    """The rate of scheduled sampling over a run, from 0 to ``final``.
-
-        constant           final
-        linear             final * s
-        exponential        final * (1 - e^(-5 s)) / (1 - e^(-5))
-        inverse_sigmoid    final * (sigmoid(10 s - 5), from 0 to 1)
-
-    Args:
-        progress: completed fraction s of the run, clipped to [0, 1].
-        final: rate at the end.
-        ramp: the schedule's shape.
-
-    Example:
-        >>> from gossamer.speech.training.label_noise import sampling_rate
-        >>> float(sampling_rate(0.5, final=0.2, ramp="inverse_sigmoid"))
-        0.10...
-    """
-    s = jnp.clip(progress, 0.0, 1.0)
-    if ramp == "constant":
-        part = jnp.ones_like(s)
-    elif ramp == "linear":
-        part = s
-    elif ramp == "exponential":
-        part = jnp.expm1(-STEEPNESS * s) / math.expm1(-STEEPNESS)
-    elif ramp == "inverse_sigmoid":
-        lowest = 1 / (1 + math.exp(STEEPNESS))
-        part = (jax.nn.sigmoid(STEEPNESS * (2 * s - 1)) - lowest) / (1 - 2 * lowest)
-    else:
-        raise ValueError(
-            f"`ramp` must be constant, linear, exponential or inverse_sigmoid, got {ramp!r}."
-        )
-    return final * part
-
-
 @jax.jit
 @on_automatic_axes
 def nbest_smooth(
@@ -408,7 +212,7 @@ def nbest_smooth(
     choice_key, number_key = jax.random.split(key)
     present = alternative_paddings[:, :, 0] == 0
     chosen = jax.random.bernoulli(choice_key, probability, (len(labels),)) & present.any(axis=1)
-    numbers = _draw_categories(number_key, jnp.where(present, 0.0, -jnp.inf))
+    numbers = draw_categories(number_key, jnp.where(present, 0.0, -jnp.inf))
     drawn, drawn_paddings = (
         jnp.take_along_axis(x, numbers[:, None, None], axis=1)[:, 0]
         for x in (alternatives, alternative_paddings)
@@ -428,6 +232,65 @@ def nbest_smooth(
     )
 
 
-def _draw_categories(key: jax.Array, logits: jax.Array) -> jax.Array:
+def check_switchout(vocabulary_size: int, temperature: float) -> None:
+    """Raises unless the temperature is positive, and each label has another to replace it."""
+    if not temperature > 0:
+        raise ValueError(
+            f"`temperature` must be positive, got {temperature}; without SwitchOut leave it out."
+        )
+    if vocabulary_size < 3:
+        raise ValueError(
+            f"`vocabulary_size` must be at least 3, two labels and the blank, got {vocabulary_size}"
+        )
+
+
+def draw_num_replacements(
+    key: jax.Array, valid: jax.Array, num_labels: int, temperature: float, exact: bool
+) -> jax.Array:
+    """Draws SwitchOut's n ``[batch]`` for sequences whose labels `valid` ``[batch, U]`` marks."""
+    log_odds = _log_odds(jnp.sum(valid, axis=1), valid.shape[1], num_labels, temperature, exact)
+    # Inverse-CDF sampling, so that padding does not change the draw.
+    levels = jnp.cumsum(jax.nn.softmax(log_odds, axis=1), axis=1)
+    return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= levels, axis=1)
+
+
+def draw_other_labels(
+    key: jax.Array, labels: jax.Array, vocabulary_size: int, blank_id: int
+) -> jax.Array:
+    """Draws for each label another one, uniformly from the vocabulary without the blank."""
+    blank_id = resolve_blank_id(blank_id, vocabulary_size)
+    num_labels = vocabulary_size - 1
+    ranks = labels - (labels > blank_id).astype(labels.dtype)
+    # A step of 1 to V - 1 around the circle of V labels never comes back to its start.
+    steps = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
+    return _skip_blank((ranks + steps) % num_labels, blank_id)
+
+
+def _skip_blank(ranks: jax.Array, blank_id: int) -> jax.Array:
+    """Converts indices into the vocabulary without its blank to labels."""
+    return jnp.where(ranks < blank_id, ranks, ranks + 1)
+
+
+def _log_odds(
+    lengths: jax.Array, longest: int, num_labels: int, temperature: float, exact: bool
+) -> jax.Array:
+    """Log probability of each number of replacements up to a constant, ``[batch, longest + 1]``.
+
+    SwitchOut replaces n of a sequence's U labels (`lengths`), with P(n) proportional to
+    exp(-n / temperature). Numbers above U get -inf.
+    """
+    number = jnp.arange(longest + 1.0)[None]
+    length = lengths[:, None].astype(number.dtype)
+    log_odds = jnp.broadcast_to(-number / temperature, (len(lengths), longest + 1))
+    # Weigh n by the number of sequences at that distance, C(U, n) (num_labels - 1)^n.
+    if exact:
+        gammaln = jax.scipy.special.gammaln
+        rest = jnp.maximum(length - number, 0)
+        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(rest + 1)
+        log_odds = log_odds + log_binomial + number * math.log(num_labels - 1)
+    return jnp.where(number <= length, log_odds, -jnp.inf)
+
+
+def draw_categories(key: jax.Array, logits: jax.Array) -> jax.Array:
     """`jax.random.categorical`, also for a key that the devices of `jax.shard_map` share."""
     return jax.random.categorical(*varying.alike(key, logits))

@@ -19,13 +19,8 @@ from ..features.filter_bank import STACK
 from ..features.front_end import KALDI, FrontEnd, batch_inputs, for_batch
 from ..features.length_perturbation import drop_and_insert, length_perturb, lost_share
 from .ctc import count_frames_needed
-from .label_noise import (
-    bernoulli_switchout,
-    nbest_smooth,
-    sampling_rate,
-    scheduled_sampling,
-    switchout,
-)
+from .label_noise import bernoulli_switchout, nbest_smooth
+from .label_noise_variants import sampling_rate, scheduled_sampling, switchout
 from .token_model import TokenModel
 
 Batch = dict[str, jax.Array]

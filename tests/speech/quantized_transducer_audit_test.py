@@ -7,8 +7,9 @@ import pytest
 from gossamer.core.quantization.audit import audit, float_share, table
 from gossamer.core.quantization.files.model_size import compression_report
 from gossamer.core.quantization.granularity import MATRIX, gates
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy, deploy, fake_quantize
-from gossamer.core.quantization.quantizers import fixed, max_abs, pact_plus, sawb_plus
+from gossamer.core.quantization.quantizers import fixed, max_abs, sawb_plus
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.networks.transducer import Transducer
 

@@ -8,7 +8,7 @@ import pytest
 
 from gossamer.core.kernels import calls, library
 from gossamer.core.layers import native_recurrence
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy, fake_quantize
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.networks.lstm import LSTM
@@ -18,9 +18,9 @@ from ...arrays import draw
 HIDDEN = {
     "float": None,
     "fixed": quantizers.fixed(4),
-    "shared": quantizers.pact_plus(4, symmetric=True, clip=0.4),
-    "per direction": quantizers.pact_plus(8, granularity.MATRIX, symmetric=True, clip=0.3),
-    "asymmetric": quantizers.pact_plus(4),
+    "shared": learned_clipping.pact_plus(4, symmetric=True, clip=0.4),
+    "per direction": learned_clipping.pact_plus(8, granularity.MATRIX, symmetric=True, clip=0.3),
+    "asymmetric": learned_clipping.pact_plus(4),
 }
 pytestmark = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
 

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.layers.recurrence import flip_second, lstm_scan, quantize_frames
-from gossamer.core.quantization import granularity, policy, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, policy, quantizers
 from gossamer.core.quantization.tensor import Quantized, dequantize, matmul
 
 from ...arrays import normal
@@ -13,10 +13,10 @@ from ...cli._devices.stand_ins import as_on_a_gpu
 
 HIDDEN = {
     "fixed": quantizers.fixed(4),
-    "shared": quantizers.pact_plus(4, symmetric=True, clip=0.4),
-    "per direction": quantizers.pact_plus(4, granularity.MATRIX, symmetric=True, clip=0.3),
-    "outside only": quantizers.pact(4, clip=0.4),
-    "asymmetric": quantizers.pact_plus(4),
+    "shared": learned_clipping.pact_plus(4, symmetric=True, clip=0.4),
+    "per direction": learned_clipping.pact_plus(4, granularity.MATRIX, symmetric=True, clip=0.3),
+    "outside only": learned_clipping.pact(4, clip=0.4),
+    "asymmetric": learned_clipping.pact_plus(4),
     "lsq": quantizers.lsq(4, granularity.MATRIX),
 }
 

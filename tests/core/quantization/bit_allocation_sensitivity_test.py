@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization import bit_allocation as ba
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy, fake_quantize
 
 from .bit_allocation_cases import WIDTHS
@@ -96,7 +96,7 @@ def test_both_modes_agree_on_one_tensor():
     [
         quantizers.sawb_plus(4, granularity.CHANNEL),
         quantizers.calibrated(4, granularity.gates(3), method="mse"),
-        quantizers.pact_plus(4),
+        learned_clipping.pact_plus(4),
         quantizers.lsq(4, granularity.groups(2)),
         quantizers.fixed(4, 2.0),
     ],

@@ -6,7 +6,8 @@ import pytest
 
 from gossamer.core.quantization import gptq
 from gossamer.core.quantization.granularity import CHANNEL
-from gossamer.core.quantization.quantizers import max_abs, pact_plus
+from gossamer.core.quantization.learned_clipping import pact_plus
+from gossamer.core.quantization.quantizers import max_abs
 from gossamer.core.quantization.tensor import dequantize
 
 QUANTIZER = max_abs(4, CHANNEL)

@@ -3,7 +3,7 @@
 import jax
 import numpy as np
 
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy
 
 A, B = quantizers.sawb_plus(4, granularity.gates(4)), quantizers.max_abs(8)
@@ -12,9 +12,9 @@ A, B = quantizers.sawb_plus(4, granularity.gates(4)), quantizers.max_abs(8)
 POLICY = Policy(
     weights=(
         ("output/.*", None),
-        (".*/recurrent", quantizers.pact(4, granularity.CHANNEL)),
+        (".*/recurrent", learned_clipping.pact(4, granularity.CHANNEL)),
         (".*/kernel", A),
-        ("layers/0", quantizers.pact_plus(4)),
+        ("layers/0", learned_clipping.pact_plus(4)),
         ("layers/.*", quantizers.lsq(3, granularity.groups(3))),
     )
 )

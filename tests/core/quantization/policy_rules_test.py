@@ -10,7 +10,7 @@ import jax
 import jax.numpy as jnp
 import pytest
 
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import (
     Policy,
     as_json,
@@ -27,10 +27,10 @@ FACTORIES = {
     "max_abs": quantizers.max_abs,
     "fixed": functools.partial(quantizers.Fixed, clip=1.3),
     "calibrated": functools.partial(quantizers.calibrated, method="mse"),
-    "pact": functools.partial(quantizers.pact, clip=2.5),
-    "pact_plus_symmetric": functools.partial(quantizers.pact_plus, symmetric=True),
-    "pact_plus": quantizers.pact_plus,
-    "pact_asymmetric": functools.partial(quantizers.AsymmetricClipped, residual=False),
+    "pact": functools.partial(learned_clipping.pact, clip=2.5),
+    "pact_plus_symmetric": functools.partial(learned_clipping.pact_plus, symmetric=True),
+    "pact_plus": learned_clipping.pact_plus,
+    "pact_asymmetric": functools.partial(learned_clipping.AsymmetricClipped, residual=False),
     "lsq": quantizers.lsq,
 }
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.quantization import quantizers
+from gossamer.core.quantization import learned_clipping
 from gossamer.core.quantization.policy import (
     Policy,
     deploy,
@@ -124,7 +124,7 @@ def test_quantizing_changes_nothing_but_the_result():
     kept = jax.tree.map(np.array, (params, second))
     plain = model(params, x), model(second, x)
 
-    transform = fake_quantize(Policy(weights=((".*", quantizers.pact_plus(2)),)))
+    transform = fake_quantize(Policy(weights=((".*", learned_clipping.pact_plus(2)),)))
     clips = transform.init(params)
     kept_clips = jax.tree.map(np.array, clips)
     quantized = [model(f(params, clips), x) for f in (transform.apply, transform.codes)]
@@ -213,7 +213,7 @@ def test_all_of_int8_is_deployed():
 @pytest.mark.parametrize("bits", [7, 8])
 def test_codes_beyond_int8_are_refused(bits):
     """Asymmetric codes of 7 bits reach 127, those of 8 bits 255."""
-    transform = fake_quantize(Policy(weights=(("kernel", quantizers.pact_plus(bits)),)))
+    transform = fake_quantize(Policy(weights=(("kernel", learned_clipping.pact_plus(bits)),)))
     params = {"kernel": jnp.ones((2, 3))}
     codes = jax.eval_shape(lambda: transform.codes(params, transform.init(params)))
     if bits == 7:

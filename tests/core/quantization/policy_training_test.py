@@ -9,7 +9,7 @@ import pytest
 
 from gossamer.core import learners
 from gossamer.core.gossip import gossip, topology
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy, clip_labels, fake_quantize
 from gossamer.core.quantization.tensor import matmul
 from gossamer.core.training import loop
@@ -19,7 +19,7 @@ from .policy_cases import A
 
 @pytest.mark.slow
 def test_gradients_reach_weights_and_clips():
-    transform = fake_quantize(Policy(weights=(("a", quantizers.pact(4)), ("b", A))))
+    transform = fake_quantize(Policy(weights=(("a", learned_clipping.pact(4)), ("b", A))))
     generator = np.random.default_rng(0)
     params = {name: generator.standard_normal((6, 8)).astype(np.float32) for name in "abc"}
     clips = {"a": {"clip": jnp.asarray(0.9)}}
@@ -39,7 +39,7 @@ def test_gradients_reach_weights_and_clips():
 
 @pytest.mark.release
 def test_training_moves_clips_at_a_rate_of_their_own():
-    transform = fake_quantize(Policy(weights=(("kernel", quantizers.pact_plus(3)),)))
+    transform = fake_quantize(Policy(weights=(("kernel", learned_clipping.pact_plus(3)),)))
     generator = np.random.default_rng(0)
     x, target, kernel = (
         generator.standard_normal(shape).astype(np.float32) for shape in ((32, 6), (6, 4), (6, 4))
@@ -95,7 +95,7 @@ def test_clip_labels():
 def test_training_under_gossip_is_the_same_on_devices_as_simulated(engine):
     """Weights, clips and codes of four learners on a ring."""
     policy = Policy(weights=((".*kernel", quantizers.lsq(4, granularity.gates(4))),))
-    site = quantizers.pact_plus(4, symmetric=True)
+    site = learned_clipping.pact_plus(4, symmetric=True)
     params = {"lstm": {"kernel": jax.random.normal(jax.random.key(0), (6, 8))}}
     clips = {"weights": fake_quantize(policy).init(params), "input": site.init(jnp.ones(1))}
 

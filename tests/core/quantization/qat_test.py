@@ -25,8 +25,9 @@ from gossamer.core.quantization import (
     quantize_pretrained,
 )
 from gossamer.core.quantization.audit import audit, float_share
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import weight_paths
-from gossamer.core.quantization.quantizers import max_abs, pact_plus, sawb_plus
+from gossamer.core.quantization.quantizers import max_abs, sawb_plus
 from gossamer.core.quantization.tensor import matmul
 
 from ...arrays import draw_on_device as draw

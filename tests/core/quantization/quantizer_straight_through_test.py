@@ -3,8 +3,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.quantizer import positive, round_clip, round_through, scale_gradient
-from gossamer.core.quantization.quantizers import pact_plus
 
 # With s = 0.5 and codes from -2 to 3: beyond, inside, halfway (to the even code) and at the ends.
 X = np.array([-3.0, -1.0, -0.6, 0.25, 0.8, 1.5, 9.0], np.float32)

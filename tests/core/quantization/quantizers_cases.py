@@ -4,7 +4,7 @@ from functools import partial
 
 import numpy as np
 
-from gossamer.core.quantization import granularity, quantizers
+from gossamer.core.quantization import granularity, learned_clipping, quantizers
 
 SHAPE = (2, 12, 16)  # [matrices, in, out]
 KINDS = {  # blocks, shape of one value for each, and of scales
@@ -22,9 +22,9 @@ FACTORIES = {
     "max_abs": quantizers.max_abs,
     "fixed": partial(quantizers.Fixed, clip=1.3),
     "calibrated": quantizers.calibrated,
-    "pact": quantizers.pact,
-    "pact_plus_symmetric": partial(quantizers.pact_plus, symmetric=True),
-    "pact_plus": quantizers.pact_plus,
+    "pact": learned_clipping.pact,
+    "pact_plus_symmetric": partial(learned_clipping.pact_plus, symmetric=True),
+    "pact_plus": learned_clipping.pact_plus,
     "lsq": quantizers.lsq,
 }
 

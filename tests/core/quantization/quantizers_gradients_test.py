@@ -7,7 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization import quantizers
+from gossamer.core.quantization import learned_clipping, quantizers
 
 from .quantizers_cases import (
     BLOCKS,
@@ -37,7 +37,7 @@ BEYOND = np.where(POINTS >= CLIP, 1.0, np.where(POINTS <= -CLIP, -1.0, 0.0))
 
 @pytest.mark.slow
 def test_gradients_of_pact():
-    by_params, by_x = partials(quantizers.pact(4), {"clip": CLIP}, POINTS)
+    by_params, by_x = partials(learned_clipping.pact(4), {"clip": CLIP}, POINTS)
     np.testing.assert_allclose(by_x, INSIDE.astype(float), rtol=1e-6)
     np.testing.assert_allclose(by_params["clip"], BEYOND, rtol=1e-6)
     assert np.all(by_params["clip"][POINTS <= -CLIP] == -1.0)  # a sign that others have wrong
@@ -62,7 +62,7 @@ def test_gradients_of_pact_plus_symmetric():
 @pytest.mark.parametrize("zero_point", [-5.0, -5.3, 0.0])
 def test_gradients_of_asymmetric_clips(zero_point, residual):
     n = 15
-    quantizer = quantizers.AsymmetricClipped(4, residual=residual)
+    quantizer = learned_clipping.AsymmetricClipped(4, residual=residual)
     params = {"clip_low": zero_point * STEP, "clip_high": (zero_point + n) * STEP}
     x = np.float32([-3.0, -0.71, -0.625, -0.6, -0.33, -0.01, 0.02, 0.3, 1.15, 1.25, 1.9, 7.0])
     by_params, by_x = partials(quantizer, jax.tree.map(jnp.float32, params), x)

@@ -8,7 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization import calibration, quantizers
+from gossamer.core.quantization import calibration, learned_clipping, quantizers
 from gossamer.core.quantization.tensor import dequantize
 
 from .quantizers_cases import (
@@ -102,12 +102,12 @@ def test_forward_is_that_of_a_loop_over_blocks(name, kind):
 
 least_error_clip = partial(calibration.mse_clip, bits=4)
 FIRST_PARAMETERS = (
-    (partial(quantizers.pact, clip=1.5), "clip", lambda v: 1.5),
-    (quantizers.pact, "clip", lambda v: np.percentile(np.abs(v), 99.9)),
+    (partial(learned_clipping.pact, clip=1.5), "clip", lambda v: 1.5),
+    (learned_clipping.pact, "clip", lambda v: np.percentile(np.abs(v), 99.9)),
     (partial(quantizers.calibrated, method="max"), "clip", lambda v: np.abs(v).max()),
     (partial(quantizers.calibrated, method="mse"), "clip", least_error_clip),
-    (quantizers.pact_plus, "clip_low", lambda v: min(np.percentile(v, 0.1), 0.0)),
-    (quantizers.pact_plus, "clip_high", lambda v: max(np.percentile(v, 99.9), 0.0)),
+    (learned_clipping.pact_plus, "clip_low", lambda v: min(np.percentile(v, 0.1), 0.0)),
+    (learned_clipping.pact_plus, "clip_high", lambda v: max(np.percentile(v, 99.9), 0.0)),
     (quantizers.lsq, "step_size", lambda v: 2 * np.abs(v).mean() / np.sqrt(7)),
 )
 
@@ -293,10 +293,10 @@ def test_calculates_in_float32(name):
 def test_largest_code_is_reached(bits):
     one_sided = jnp.asarray([[-1.0, -0.5, 0.0]])
     for quantizer, largest in (
-        (quantizers.pact(bits), 2 ** (bits - 1) - 1),
+        (learned_clipping.pact(bits), 2 ** (bits - 1) - 1),
         (quantizers.max_abs(bits), 2 ** (bits - 1) - 1),
         (quantizers.lsq(bits), 2 ** (bits - 1)),
-        (quantizers.pact_plus(bits), 2**bits - 1),
+        (learned_clipping.pact_plus(bits), 2**bits - 1),
     ):
         params = quantizer.init(one_sided / 4 if quantizer.kind == "lsq" else one_sided)
         codes = quantizer.codes(params, 100 * one_sided).codes
@@ -321,6 +321,6 @@ def test_refuses_clips(clip):
 
 def test_refuses_what_a_quantizer_does_not_have():
     with pytest.raises(ValueError, match="`clip` is for symmetric=True"):
-        quantizers.pact_plus(4, clip=1.0)
+        learned_clipping.pact_plus(4, clip=1.0)
     with pytest.raises(ValueError, match="`method` must be max, percentile or mse, got 'entropy'"):
         quantizers.calibrated(4, method="entropy")

@@ -4,14 +4,22 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.quantization import CHANNEL, Policy, gates, groups, quantizers, stored_scales
+from gossamer.core.quantization import (
+    CHANNEL,
+    Policy,
+    gates,
+    groups,
+    learned_clipping,
+    quantizers,
+    stored_scales,
+)
 from gossamer.core.quantization.tensor import dequantize
 
 from ...arrays import draw
 
 QUANTIZERS = [
     quantizers.sawb(3, gates(4)),
-    quantizers.pact_plus(4, CHANNEL),
+    learned_clipping.pact_plus(4, CHANNEL),
     quantizers.sawb_plus(2),
     quantizers.max_abs(4, groups(8)),
     quantizers.lsq(4),

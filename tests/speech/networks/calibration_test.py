@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.granularity import MATRIX
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.modules.linen_layers import placeholder_clips
 from gossamer.core.quantization.policy import Policy
-from gossamer.core.quantization.quantizers import pact_plus
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import DataConfig
 from gossamer.speech.config.transducer import TransducerConfig

@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.granularity import CHANNEL, MATRIX
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy
-from gossamer.core.quantization.quantizers import fixed, max_abs, pact_plus, sawb_plus
+from gossamer.core.quantization.quantizers import fixed, max_abs, sawb_plus
 from gossamer.core.quantization.tensor import Quantized, dequantize
 from gossamer.speech.networks.layers import Dense, Embedding, dropout, zero_padding
 

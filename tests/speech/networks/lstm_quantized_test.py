@@ -7,8 +7,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.granularity import MATRIX, TENSOR, gates
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy
-from gossamer.core.quantization.quantizers import pact_plus, sawb_plus
+from gossamer.core.quantization.quantizers import sawb_plus
 from gossamer.core.quantization.tensor import Quantized, dequantize
 from gossamer.speech.networks.lstm import LSTM
 

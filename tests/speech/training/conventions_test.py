@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from gossamer import speech
-from gossamer.speech.training import label_noise
+from gossamer.speech.training import label_noise_variants
 from gossamer.speech.training.banded_loss import banded_transducer_loss, ctc_centers
 from gossamer.speech.training.sparse_loss import sparse_transducer_loss
 from gossamer.speech.training.transducer_loss import joint_arc_log_probs, transducer_loss
@@ -231,8 +231,8 @@ def test_label_noise_draws_every_symbol_but_the_blank(blank_id, key):
         )
         return (
             speech.bernoulli_switchout(*arguments, **options),
-            label_noise.switchout(*arguments, **options),
-            label_noise.scheduled_sampling(
+            label_noise_variants.switchout(*arguments, **options),
+            label_noise_variants.scheduled_sampling(
                 *arguments, jnp.zeros((8, 41, 5)), rate=1.0, blank_id=blank_id
             ),
             sample(top_k=4),

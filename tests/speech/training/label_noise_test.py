@@ -7,8 +7,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.speech.training.label_noise import (
-    nbest_smooth,
+from gossamer.speech.training.label_noise import nbest_smooth
+from gossamer.speech.training.label_noise_variants import (
     sampling_rate,
     scheduled_sampling,
     switchout,

@@ -16,7 +16,7 @@ import scipy.stats
 
 from gossamer.speech import bernoulli_switchout, nbest_smooth, top_k_sampling
 from gossamer.speech.features import drop_and_insert, length_perturb
-from gossamer.speech.training.label_noise import switchout
+from gossamer.speech.training.label_noise_variants import switchout
 
 COPIES = 10_000
 ALPHABET = (1, 2, 3)

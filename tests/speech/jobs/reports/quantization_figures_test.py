@@ -9,8 +9,9 @@ import pytest
 
 from gossamer.core.quantization.bit_allocation import Sensitivity
 from gossamer.core.quantization.granularity import gates
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy, fake_quantize
-from gossamer.core.quantization.quantizers import pact_plus, sawb_plus
+from gossamer.core.quantization.quantizers import sawb_plus
 from gossamer.speech.jobs.reports.quantization_figures import (
     draw_clips,
     draw_sensitivities,
