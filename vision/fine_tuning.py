@@ -19,8 +19,8 @@ import jax.numpy as jnp
 import numpy as np
 from rich.progress import track
 
+from ..core.quantization.in_layers.sites import CLIPS, WEIGHTS, deploy_variables
 from ..core.quantization.policy import fake_quantize
-from ..core.quantization.sites import CLIPS, WEIGHTS, deploy_variables
 from ..core.training import runner
 from ..core.training.numbered_batches import NumberedBatches
 from . import augmentation, calibration, classifier, framing, linear_probe, recipe

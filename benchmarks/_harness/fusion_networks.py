@@ -20,8 +20,8 @@ from ...core.jax_tools import trees
 from ...core.quantization.files import policy_description
 from ...core.quantization.files.packed_file import Coded
 from ...core.quantization.files.packing import leaves_by_name
+from ...core.quantization.in_layers.sites import deploy_variables
 from ...core.quantization.policy import is_quantized
-from ...core.quantization.sites import deploy_variables
 from ...speech.networks.calibration import draw_variables
 from ...speech.networks.language_model import LanguageModel
 from ...speech.networks.policies import with_policy

@@ -36,10 +36,10 @@ from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.guards.resources import count_cores
 from gossamer.core.quantization.audit import audit, table
 from gossamer.core.quantization.granularity import MATRIX, gates
+from gossamer.core.quantization.in_layers.sites import CALIBRATION, CLIPS
 from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy, fake_quantize
 from gossamer.core.quantization.quantizers import calibrated, max_abs, sawb_plus
-from gossamer.core.quantization.sites import CALIBRATION, CLIPS
 from gossamer.core.training import host_memory
 from gossamer.speech.networks.lstm import LSTM
 

@@ -19,8 +19,8 @@ import numpy as np
 
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._harness.paired_errors import print_differences
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.core.quantization.policy import dequantize_tree, is_quantized
-from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config import hybrid_folder
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import hybrid, word_search

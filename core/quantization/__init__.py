@@ -5,6 +5,10 @@ calibration batches. `quantize` prepares any model for quantization-aware traini
 which assigns quantizers to weights and activations. A quantizer maps a float tensor to integer
 values (called "codes" in this API) and a scale. Matmuls of these integers are exact, so the
 deployed model computes the same function as the trained model.
+
+There are two implementations. `in_layers` serves the papers' models, whose layers call the
+quantizers themselves. `_tracing` serves any other model, by interpreting its jaxpr. Both use the
+quantizers of `quantizers` and `learned_clipping`.
 """
 
 import lazy_loader

@@ -9,6 +9,7 @@ from .granularity import MATRIX as MATRIX
 from .granularity import TENSOR as TENSOR
 from .granularity import gates as gates
 from .granularity import groups as groups
+from .in_layers.sites import deploy_variables as deploy_variables
 from .learned_clipping import pact as pact
 from .learned_clipping import pact_plus as pact_plus
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
@@ -42,7 +43,6 @@ from .quantizers import max_abs as max_abs
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
 from .scaled_weights import ScaledWeight as ScaledWeight
-from .sites import deploy_variables as deploy_variables
 from .standalone.model import StandaloneModel as StandaloneModel
 from .standalone.model import load_pretrained as load_pretrained
 from .tensor import matmul as matmul

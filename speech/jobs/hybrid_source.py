@@ -10,9 +10,9 @@ import jax
 import jax.numpy as jnp
 
 from ...core.files import whole_file
-from ...core.quantization import stored_scales
+from ...core.quantization.in_layers import stored_scales
+from ...core.quantization.in_layers.sites import CLIPS, WEIGHTS
 from ...core.quantization.policy import dequantize_tree, fake_quantize, is_quantized
-from ...core.quantization.sites import CLIPS, WEIGHTS
 from ...core.quantization.tensor import Quantized, Tensor, dequantize
 from ...core.runs import run_folder
 from ..config import stored_paths

@@ -22,7 +22,7 @@ from ...core.guards.texts import show
 from ...core.quantization import audit
 from ...core.quantization.files import model_size
 from ...core.quantization.files.policy_description import name_policy
-from ...core.quantization.sites import WEIGHTS, deploy_variables
+from ...core.quantization.in_layers.sites import WEIGHTS, deploy_variables
 from ...core.runs import metrics, run_folder
 from ..config import stored_paths
 from ..config.run import PolicyName, SpeechConfig

@@ -15,8 +15,8 @@ import jax.numpy as jnp
 from ...core.quantization.audit import Audit, audit
 from ...core.quantization.bit_allocation import OnStep, Sensitivity, sensitivity
 from ...core.quantization.files.model_size import Compression, compression_report
+from ...core.quantization.in_layers.sites import deploy_variables
 from ...core.quantization.policy import Policy, weight_paths
-from ...core.quantization.sites import deploy_variables
 from ..config.run import DataConfig
 from ..features.front_end import batch_inputs
 from ..networks.transducer import Transducer

@@ -1,7 +1,7 @@
 """Quantizable dense and embedding layers.
 
 Weights are used as given, in float or as codes (see ``core.quantization``), and multiplied with
-`tensor.matmul`. A layer only quantizes its activations, see ``core.quantization.sites``.
+`tensor.matmul`. A layer only quantizes its activations, see ``core.quantization.in_layers.sites``.
 """
 
 import math
@@ -10,9 +10,9 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core.quantization.in_layers.sites import check_weight, quantize_site, site_name
 from ...core.quantization.modules.named_policies import needs_tracing
 from ...core.quantization.policy import Policy
-from ...core.quantization.sites import check_weight, quantize_site, site_name
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, matmul, take
 
 

@@ -21,15 +21,15 @@ import jax.numpy as jnp
 from ...core.jax_tools import varying
 from ...core.layers import native_recurrence
 from ...core.layers.recurrence import LSTMState, flip_second, lstm_scan, quantize_frames
-from ...core.quantization.native.packed_codes import PackedCodes
-from ...core.quantization.policy import Policy
-from ...core.quantization.sites import (
+from ...core.quantization.in_layers.sites import (
     calibrate_site,
     check_weight,
     quantize_site,
     site_name,
     site_quantizer,
 )
+from ...core.quantization.native.packed_codes import PackedCodes
+from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
 from .bound_aware import shares_codes
 from .layers import dropout, zero_padding

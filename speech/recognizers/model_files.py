@@ -15,9 +15,9 @@ from ...core import quantization
 from ...core.quantization.files import packing
 from ...core.quantization.files.policy_description import name_policy
 from ...core.quantization.files.policy_names import CUSTOM
+from ...core.quantization.in_layers.sites import split_clips
 from ...core.quantization.modules import marks
 from ...core.quantization.policy import Policy
-from ...core.quantization.sites import split_clips
 from ..config import (
     hybrid_folder,
     packed_language_model,

@@ -9,7 +9,7 @@ import pytest
 
 from gossamer.cli import evaluate
 from gossamer.cli.main import main
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.corpora import alternatives

@@ -99,7 +99,7 @@ def fake_espeak(tmp_path, monkeypatch) -> None:
 @pytest.fixture(scope="session")
 def make_recognizer() -> Callable[..., Any]:
     """``(quantize, normalization, **sizes) -> Recognizer``: random, tiny, emits some labels."""
-    from gossamer.core.quantization.sites import deploy_variables
+    from gossamer.core.quantization.in_layers.sites import deploy_variables
     from gossamer.speech.config.run import DataConfig, SpeechConfig
     from gossamer.speech.config.transducer import TransducerConfig
     from gossamer.speech.jobs import transducer

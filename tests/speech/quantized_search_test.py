@@ -7,7 +7,7 @@ import jax.numpy as jnp
 import pytest
 
 from gossamer.core.quantization.audit import audit
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.core.quantization.tensor import FLOAT
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import DataConfig

@@ -10,8 +10,8 @@ import gossamer
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.quantization import max_abs
 from gossamer.core.quantization.audit import audit, float_share
+from gossamer.core.quantization.in_layers.sites import deploy_variables, sites_of, split_clips
 from gossamer.core.quantization.policy import fake_quantize, is_quantized
-from gossamer.core.quantization.sites import deploy_variables, sites_of, split_clips
 from gossamer.vision import data, experiment, models, recipe
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
 from gossamer.vision.policies import POLICIES

@@ -22,7 +22,7 @@ from typing import Any
 import jax
 
 from ...jax_tools.trees import named_leaves
-from ..layer_policy import SITES, LayerPolicy
+from ..in_layers.layer_policy import SITES, LayerPolicy
 from ..policy import (
     QUANTIZER_KINDS,
     Policy,

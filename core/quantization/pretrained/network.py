@@ -22,10 +22,10 @@ from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..files import network_file
 from ..fusion.inference import Inference
 from ..fusion.program import fuse
+from ..in_layers.sites import is_deployed_by_layers
 from ..modules import equinox_modules, linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
 from ..qat import QuantizedNetwork, find_function, quantize
-from ..sites import is_deployed_by_layers
 from . import _module_file
 
 _serialization.register()  # here, since whatever deploys quantized parameters imports this module

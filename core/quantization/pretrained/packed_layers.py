@@ -19,8 +19,15 @@ from ...replicas.copies import average_copies
 from ..files import model_size, packing, policy_description
 from ..files.policy_names import CUSTOM
 from ..fusion.inference import Inference
+from ..in_layers.sites import (
+    CLIPS,
+    deploy_variables,
+    find_float_weights,
+    has_codes,
+    sites_of,
+    split_clips,
+)
 from ..modules import frameworks, named_policies
-from ..sites import CLIPS, deploy_variables, find_float_weights, has_codes, sites_of, split_clips
 from .network import PretrainedNetwork, Report
 
 FORMAT = "gossamer-quantized-layers-1"

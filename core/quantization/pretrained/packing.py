@@ -15,12 +15,12 @@ from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
 from ..dequantization import as_floats, warn_of_split_groups
+from ..in_layers.sites import CLIPS
 from ..modules import equinox_modules, frameworks, marks, named_policies
 from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import dequantize_tree, is_quantized
 from ..qat import QuantizedNetwork, find_function
 from ..scaled_weights import as_scaled, share_global_scales
-from ..sites import CLIPS
 from . import batch_statistics, packed_layers
 from .network import PretrainedNetwork, describe
 

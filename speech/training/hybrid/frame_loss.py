@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ....core.quantization.sites import quantize_variables
+from ....core.quantization.in_layers.sites import quantize_variables
 from ....core.training import runner
 from ....core.training.readers import count_readers
 from ...config.hybrid import HybridRun

@@ -6,7 +6,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.decoding.beam import beam_search
 from gossamer.speech.decoding.fusion import FusedModels, density_ratio, shallow_fusion, tune

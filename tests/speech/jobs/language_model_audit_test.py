@@ -5,7 +5,7 @@ import jax.numpy as jnp
 import pytest
 
 from gossamer.cli.main import main
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.jobs import language_model
 from gossamer.speech.jobs.language_model import TrainedLanguageModel

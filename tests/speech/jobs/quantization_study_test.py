@@ -8,7 +8,7 @@ import pytest
 
 from gossamer.core.quantization.audit import float_share
 from gossamer.core.quantization.files.model_size import compression_report
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.run import DataConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.features import mel

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.audit import audit, float_share
-from gossamer.core.quantization.sites import deploy_variables, quantize_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables, quantize_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.corpora.sentences import pad
 from gossamer.speech.jobs import language_model

@@ -9,8 +9,12 @@ import pytest
 from gossamer.core import learners
 from gossamer.core.jax_tools.trees import join, named_leaves
 from gossamer.core.quantization.audit import audit
+from gossamer.core.quantization.in_layers.sites import (
+    deploy_variables,
+    quantize_variables,
+    split_clips,
+)
 from gossamer.core.quantization.policy import is_quantized
-from gossamer.core.quantization.sites import deploy_variables, quantize_variables, split_clips
 from gossamer.core.training import loop
 from gossamer.speech.config.run import (
     AugmentationConfig,

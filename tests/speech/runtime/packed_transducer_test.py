@@ -11,7 +11,7 @@ from safetensors.numpy import save_file
 
 from gossamer.core.quantization.files import packed_file, packing, policy_description
 from gossamer.core.quantization.files.policy_description import name_policy
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.config.run import PolicyName
 from gossamer.speech.decoding.fusion import FusedModels

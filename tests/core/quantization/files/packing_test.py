@@ -15,7 +15,7 @@ from gossamer.core.quantization.files.packing import (
     unpack_tree,
     write,
 )
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.config.language_model import PRESETS as LM_PRESETS
 from gossamer.speech.config.transducer import PRESETS

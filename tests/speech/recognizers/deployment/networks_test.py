@@ -9,7 +9,7 @@ import onnx
 import onnxruntime
 import pytest
 
-from gossamer.core.quantization.sites import deploy_variables
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.networks.policies import named_policy

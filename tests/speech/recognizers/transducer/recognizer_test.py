@@ -11,8 +11,8 @@ import pytest
 from safetensors.numpy import load_file, save_file
 
 from gossamer.core.jax_tools.trees import named_leaves
+from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.core.quantization.modules.linen_layers import placeholder_clips
-from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.networks.policies import named_policy

@@ -4,18 +4,11 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.quantization import (
-    CHANNEL,
-    Policy,
-    gates,
-    groups,
-    learned_clipping,
-    quantizers,
-    stored_scales,
-)
+from gossamer.core.quantization import CHANNEL, Policy, gates, groups, learned_clipping, quantizers
+from gossamer.core.quantization.in_layers import stored_scales
 from gossamer.core.quantization.tensor import dequantize
 
-from ...arrays import draw
+from ....arrays import draw
 
 QUANTIZERS = [
     quantizers.sawb(3, gates(4)),

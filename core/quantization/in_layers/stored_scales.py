@@ -10,11 +10,11 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..jax_tools.trees import named_leaves
-from .learned_clipping import AsymmetricClipped
-from .policy import Policy, is_quantized
-from .quantizer import Params, Quantizer, round_clip
-from .tensor import Quantized, dequantize
+from ...jax_tools.trees import named_leaves
+from ..learned_clipping import AsymmetricClipped
+from ..policy import Policy, is_quantized
+from ..quantizer import Params, Quantizer, round_clip
+from ..tensor import Quantized, dequantize
 
 SCALE = "stored_scale"
 _LOWEST = "stored_lowest_code"  # of each block, where the range is asymmetric

@@ -7,9 +7,9 @@ multiply weights that are floats or codes. A `LayerPolicy` says so by its type, 
 
 import dataclasses
 
-from .policy import Policy, Required, Rule, matches_path
-from .quantizer import Quantizer
-from .tensor import FLOAT
+from ..policy import Policy, Required, Rule, matches_path
+from ..quantizer import Quantizer
+from ..tensor import FLOAT
 
 SITES = {"kernel": "input", "recurrent": "hidden"}  # the activation that each weight multiplies
 _WEIGHTS = (*SITES, "embedding")  # the parameters that layers accept as codes

@@ -6,10 +6,10 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.quantization.in_layers.sites import CALIBRATION, CLIPS, quantize_site, site_name
 from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy
 from gossamer.core.quantization.quantizers import fixed
-from gossamer.core.quantization.sites import CALIBRATION, CLIPS, quantize_site, site_name
 from gossamer.core.quantization.tensor import Quantized
 
 X = jnp.linspace(-1.0, 3.0, 12).reshape(3, 4)

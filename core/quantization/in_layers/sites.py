@@ -14,11 +14,11 @@ from typing import Any, Protocol
 
 import jax
 
-from ..jax_tools.trees import join, named_leaves
+from ...jax_tools.trees import join, named_leaves
+from ..policy import Policy, deploy, fake_quantize, is_quantized, weight_paths
+from ..quantizer import Params, Quantizer, widen_float16
+from ..tensor import Quantized, Tensor
 from . import stored_scales
-from .policy import Policy, deploy, fake_quantize, is_quantized, weight_paths
-from .quantizer import Params, Quantizer, widen_float16
-from .tensor import Quantized, Tensor
 
 CLIPS = "clips"
 CALIBRATION = "calibration"
