@@ -1,6 +1,8 @@
 # `make demo` and `make test` set up all they need in .venv; repeating them re-installs nothing.
 # Plain enough for GNU make 3.81, which macOS ships.
-PYTHON ?= python3
+# That of .python-version if it is there: some packages of the extras have no wheels for a newer one.
+PREFERRED := python$(shell cat .python-version)
+PYTHON ?= $(shell $(PREFERRED) -c '' 2>/dev/null && echo $(PREFERRED) || echo python3)
 RUN ?= runs/quickstart
 ARGS ?=
 BIN := .venv/bin
@@ -26,7 +28,7 @@ help:
 	@echo "make wheel   build the source archive and the wheel into dist/"
 	@echo "make data    rebuild the bundled corpus from its two Debian packages"
 	@echo "make clean   remove .venv, what was built and the compilers' caches; run folders stay"
-	@echo "To use another Python: make demo PYTHON=python3.12"
+	@echo "To use another Python: make demo PYTHON=python3.13"
 
 demo: .venv/.demo
 	$(BIN)/gossamer quickstart --run $(RUN)
@@ -78,11 +80,11 @@ clean:
 
 .venv/.python:
 	@command -v $(PYTHON) >/dev/null || { \
-	  echo "gossamer needs Python 3.11 or newer, and there is no $(PYTHON);" \
-	    "if it has another name: make $(MAKECMDGOALS) PYTHON=python3.11" >&2; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	  echo "gossamer needs Python 3.11 or newer, and $(PYTHON) is older;" \
-	    "if there is a newer one: make $(MAKECMDGOALS) PYTHON=python3.11" >&2; exit 1; }
+	  echo "gossamer needs Python 3.13 or newer, and there is no $(PYTHON);" \
+	    "if it has another name: make $(MAKECMDGOALS) PYTHON=$(PREFERRED)" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 13))' || { \
+	  echo "gossamer needs Python 3.13 or newer, and $(PYTHON) is older;" \
+	    "if there is a newer one: make $(MAKECMDGOALS) PYTHON=$(PREFERRED)" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 	  echo "$(PYTHON) cannot make virtual environments;" \
 	    "on Debian or Ubuntu: sudo apt-get install python3-venv" >&2; exit 1; }

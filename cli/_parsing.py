@@ -9,7 +9,7 @@ import re
 import shutil
 import textwrap
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import tyro
 
@@ -17,14 +17,12 @@ from ..core.guards.texts import show
 from ._messages import HELP_FLAGS
 from ._options import Option, list_options
 
-Config = TypeVar("Config")
-
 _FOLDER_FLAGS = {"--run", "--output"}  # an option that has both shows both
 _NARROWEST, _WIDEST = 60, 100  # columns of a help; longer lines are hard to read
 _TEXT_COLUMN = 28  # where the texts of options begin; most flags fit before it
 
 
-def parse(
+def parse[Config](
     config_class: type[Config],
     words: Sequence[str],
     command: str,

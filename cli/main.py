@@ -84,7 +84,7 @@ slurm, ompi, mpi4py, k8s, auto, or HOST:PORT,NUMBER,INDEX (the address of the fi
 number of processes, and the index of this process).
 `gossamer COMMAND --help` lists a command's common options, and `--help-all` lists all its options.
 Set GOSSAMER_DEBUG=1 to show tracebacks for errors."""
-_YOUNG_OBJECTS = 50_000  # between two collections; Python 3.11 has 700
+_YOUNG_OBJECTS = 50_000  # between two collections; Python has 2,000
 
 
 @closed_pipe()

@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import tyro
 
@@ -12,10 +12,8 @@ from ..speech.decoding.options import BiasOptions, ParakeetOptions, WhisperOptio
 from ..speech.decoding.options import GraphOptions as GraphOptions
 from ..speech.decoding.options import SearchOptions as SearchOptions
 
-Parsed = TypeVar("Parsed", bound=SearchOptions)
 
-
-def parse_search(
+def parse_search[Parsed: SearchOptions](
     parse: Callable[[list[str]], Parsed], words: list[str], model: Callable[[Parsed], str]
 ) -> Parsed:
     """Parses a command line; a bundled model's decoding options become the defaults.

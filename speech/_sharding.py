@@ -7,13 +7,10 @@ one device the casts here do nothing. For the axes of `jax.shard_map`, see `core
 
 import functools
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 import jax
 import jax.numpy as jnp
-
-Tree = TypeVar("Tree")
-Arguments = ParamSpec("Arguments")
 
 
 def is_partitioned(x: jax.Array) -> bool:
@@ -22,7 +19,7 @@ def is_partitioned(x: jax.Array) -> bool:
     return any(mesh.shape[axis] > 1 for axis in (*mesh.auto_axes, *mesh.explicit_axes))
 
 
-def shard_like(tree: Tree, *batches: jax.Array) -> Tree:
+def shard_like[Tree](tree: Tree, *batches: jax.Array) -> Tree:
     """Shards each leaf's first axis like the first of `batches` that is explicitly sharded."""
     shardings = (jax.typeof(batch).sharding for batch in batches)
     sharding = next((sharding for sharding in shardings if sharding.spec[0]), None)
@@ -39,7 +36,9 @@ def shard_like(tree: Tree, *batches: jax.Array) -> Tree:
     return jax.tree.map(shard, tree)
 
 
-def on_automatic_axes(function: Callable[Arguments, Tree]) -> Callable[Arguments, Tree]:
+def on_automatic_axes[Tree, **Arguments](
+    function: Callable[Arguments, Tree],
+) -> Callable[Arguments, Tree]:
     """Lets the compiler partition `function`, whose indexing explicit mesh axes would reject.
 
     The first axis of each result, and of each sharded argument, must be the batch. The function
@@ -70,7 +69,7 @@ def on_automatic_axes(function: Callable[Arguments, Tree]) -> Callable[Arguments
     return wrapper
 
 
-def per_example(function: Callable[..., Tree], *batches: jax.Array) -> Tree:
+def per_example[Tree](function: Callable[..., Tree], *batches: jax.Array) -> Tree:
     """Maps `function` over the first axis of `batches`, which may be sharded or not."""
     return jax.vmap(function)(*shard_like(batches, *batches))
 

@@ -143,7 +143,7 @@ def test_windows_builds_without_kernels(backend, tmp_path, monkeypatch):
 def test_the_build_takes_the_oldest_headers(backend):
     needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     (oldest,) = re.findall(r"\bjax>=([\d.]+)", " ".join(needed))
-    assert backend.HEADERS[0].startswith(f"jaxlib=={oldest};")
+    assert [f"jaxlib=={oldest}"] == backend.HEADERS
 
 
 @pytest.mark.slow

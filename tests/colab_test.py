@@ -71,7 +71,8 @@ def build_wheel(source, folder):
 def install_colabs_versions(environment):
     """Of CUDA's libraries, gigabytes that only a GPU could use, pip gets the versions alone."""
     pins = [line for line in VERSIONS.read_text().splitlines() if not line.startswith("#")]
-    libraries = [pin for pin in pins if pin.startswith("nvidia-") and "nvcc" not in pin]
+    compilers = ("nvidia-cuda-nvcc=", "nvidia-nvvm=")
+    libraries = [x for x in pins if x.startswith("nvidia-") and not x.startswith(compilers)]
     packages = [pin for pin in pins if pin not in libraries]
     succeed(environment / "bin/python", ROOT / "tools/install.py", *packages)
     for pin in libraries:
@@ -129,18 +130,11 @@ def test_the_plugin_fits(python, tmp_path):
 
 
 def test_colabs_numba_still_accepts_numpy(python, tmp_path):
-    code = "import numba; assert numba.__version__ == '0.61.2' and numba.njit(lambda: 1)() == 1"
+    code = "import numba; assert numba.__version__ == '0.64.0' and numba.njit(lambda: 1)() == 1"
     succeed(python, "-c", code, cwd=tmp_path)
 
 
-def replaces_protobuf(path):
-    return any(f"[{extra}]" in read_first_cell(path) for extra in ("datasets", "pretrained"))
-
-
-# These come last, since the other notebooks must work with Colab's protobuf.
-@pytest.mark.parametrize(
-    "path", sorted(NOTEBOOKS, key=replaces_protobuf), ids=lambda path: path.stem
-)
+@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_notebook_runs(path, python, tmp_path, request):
     if has_extra(path):
         install_again(path, python)

@@ -9,6 +9,7 @@ objects, which Python need not search for garbage as often as it does.
 import contextlib
 import fcntl
 import gc
+import importlib
 import logging
 import os
 import signal
@@ -54,8 +55,6 @@ os.environ.update(outside.SWITCHES)  # tests import ONNX Runtime and others as o
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # which SciPy reads when it is loaded
 # Splitting a program for several threads costs a third more, and the other core is busy.
 FLAGS = [os.environ.get("XLA_FLAGS", ""), "--xla_cpu_parallel_codegen_split_count=1"]
-if jax.__version_info__ < (0, 11):  # whose old emitter of fused loops takes half the time
-    FLAGS.append("--xla_cpu_use_fusion_emitters=false")
 os.environ["XLA_FLAGS"] = " ".join(FLAGS)
 
 DEVICE = os.environ.get("GOSSAMER_TEST_DEVICE", "")  # "cuda" or "tpu", see docs/devices.md
@@ -90,7 +89,7 @@ def interruptible() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def set_jax_cache() -> Iterator[Callable[[bool], None]]:
-    """Turns JAX's cache on or off for one test. What `collective_order` does is undone as well."""
+    """Turns JAX's cache on or off for one test. What `jax_cache.turn_off` does is undone too."""
 
     def set_enabled(is_enabled: bool) -> None:
         if jax.config.values["jax_enable_compilation_cache"] != is_enabled:
@@ -281,8 +280,8 @@ def odd_folder(tmp_path) -> Path:
 
 @pytest.fixture
 def nnx() -> Any:
-    """``flax.nnx``, which flax 0.12.12 cannot import beside jax 0.12.2."""
-    return pytest.importorskip("flax.nnx", exc_type=ImportError)
+    """``flax.nnx``, which is slow to import."""
+    return importlib.import_module("flax.nnx")
 
 
 @pytest.fixture

@@ -29,8 +29,8 @@ from setuptools.build_meta import (
 Settings = dict[str, Any] | None
 
 # Those of XLA's foreign functions, of the oldest jaxlib that pyproject.toml allows: a newer one
-# takes older handlers, but not the other way round.  Later Pythons have no wheel of it.
-HEADERS = ["jaxlib==0.10.2; python_version < '3.15'", "jaxlib>=0.10.2"]
+# takes older handlers, but not the other way round.
+HEADERS = ["jaxlib==0.12.2"]
 KERNEL_CHOICES = ("native", "all", "none")
 
 

@@ -1,6 +1,6 @@
 """Prints the path of a Python of the first given version that this machine has; else fails.
 
-    python tools/find_python.py 3.13 3.12
+    python tools/find_python.py 3.14 3.13
 
 It looks on the path and among the installations of pyenv, and downloads nothing.
 """

@@ -14,10 +14,9 @@ import install
 
 PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
 SYSTEMS = [  # uv's name of a platform, and a version of Python
-    ("aarch64-apple-darwin", "3.13"),
-    ("aarch64-manylinux_2_28", "3.13"),
-    ("x86_64-pc-windows-msvc", "3.13"),
-    ("x86_64-manylinux_2_28", "3.14"),
+    ("aarch64-apple-darwin", "3.14"),
+    ("aarch64-manylinux_2_28", "3.14"),
+    ("x86_64-pc-windows-msvc", "3.14"),
     ("x86_64-manylinux_2_28", "3.15"),
 ]
 # The two exceptions are pure Python, and published as sources only.

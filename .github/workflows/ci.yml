@@ -16,12 +16,13 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          # The first gets the newest jax, the second the oldest that gossamer admits.
+          # For the wheel with the lowest versions, the wheel without extras, and all else.
           python-version: |
             3.13
-            3.11
+            3.15
+            3.14
       - name: Install the programs that tests use
         run: |
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends ffmpeg espeak-ng flite libsimde-dev
-      - run: PYTHON=python3.11 .ci/run
+      - run: .ci/run

@@ -149,7 +149,7 @@ OpenRecording = soundfile.SoundFile | Joined | Window
 
 def read_blocks(
     file: OpenRecording, first: int, last: int | None, size: int = BLOCK
-) -> Generator[np.ndarray, None, None]:
+) -> Generator[np.ndarray]:
     """Reads a range of frames in blocks, without trusting the header's length.
 
     Args:

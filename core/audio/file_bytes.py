@@ -7,11 +7,9 @@ import itertools
 import mmap
 import pathlib
 from collections.abc import Callable, Sequence
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from .blocks import AudioError
-
-Found = TypeVar("Found")
 
 # Bytes of no known meaning that pass without a warning, such as a small tag of a rare kind. In MP3
 # at 128 kbit/s they would be an eighth of a second.
@@ -73,7 +71,7 @@ class Spliced(io.BytesIO):
         return len(content)
 
 
-def search(path: pathlib.Path, find: Callable[..., Found], *arguments: object) -> Found:
+def search[Found](path: pathlib.Path, find: Callable[..., Found], *arguments: object) -> Found:
     """Calls ``find(content, *arguments)`` with the bytes of a file that is not empty.
 
     The results for the last large files are remembered, since a list of recordings may name

@@ -9,15 +9,12 @@ import itertools
 import os
 import pathlib
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import numpy as np
 
 from ..guards import limits, user_warnings
 from . import containers, mp3, ogg_chains, reading, streams
 from .blocks import AudioError
-
-Track = TypeVar("Track")
 
 # The first bytes of formats with only one track, which FFmpeg need not open.
 _SINGLE_TRACK_MARKS = (b"fLaC", b"FORM", b".snd", b"NIST", b"caff")
@@ -39,7 +36,7 @@ def stream_all(
     return open_each(path, open_track) if audio_stream is None else [open_track(audio_stream)]
 
 
-def open_each(
+def open_each[Track](
     path: pathlib.Path, open_track: Callable[[int | None], Track], *, is_upload: bool = False
 ) -> list[Track]:
     """Opens each track of a file but its dubs and commentaries, which are logged.

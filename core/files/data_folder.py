@@ -6,15 +6,13 @@ import os
 import pathlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from absl import logging
 
 from ..guards import extras
 from . import cache_entries, cache_kinds, locks, whole_file
 from .caching import cache_dir
-
-Builder = TypeVar("Builder", bound=Any)  # a `tfds.core.DatasetBuilder`
 
 
 def default_data_dir() -> pathlib.Path:
@@ -77,7 +75,7 @@ def import_tfds() -> Any:
     return tfds
 
 
-def prepare(make: Callable[[], Builder]) -> Builder:
+def prepare[Builder: Any](make: Callable[[], Builder]) -> Builder:
     """Makes the builder of a tensorflow-datasets data set, and prepares it unless that is done."""
     with quiet():
         builder = make()
@@ -88,7 +86,7 @@ def prepare(make: Callable[[], Builder]) -> Builder:
             return _prepare_unless_done(make)
 
 
-def _prepare_unless_done(make: Callable[[], Builder]) -> Builder:
+def _prepare_unless_done[Builder: Any](make: Callable[[], Builder]) -> Builder:
     builder = make()  # anew, since a builder reads what is prepared only when it is made
     try:
         if not builder.is_prepared():

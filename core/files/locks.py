@@ -15,7 +15,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ..guards.texts import show
 from . import permissions
@@ -27,8 +27,6 @@ _RETRY_SECONDS = 0.5
 
 # The thread of this process that holds each writer's lock, so that its calls may be nested.
 _holders: dict[Path, int] = {}
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class InUseError(ValueError):
@@ -105,7 +103,7 @@ def sole_writer_of_file(path: str | os.PathLike[str]) -> Iterator[None]:
         yield
 
 
-def holding(
+def holding[Function: Callable[..., Any]](
     argument: str, hold: Callable[[Any], contextlib.AbstractContextManager[None]] = sole_writer
 ) -> Callable[[Function], Function]:
     """Returns a decorator that makes each call of a function the sole writer of a folder.

@@ -26,7 +26,6 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..jax_tools import trees
-from ..programs import collective_order
 from ..replicas import collectives, savings, surroundings
 from ..replicas.buckets import map_once, map_packed, map_small_packed
 from ..replicas.collectives import share_step
@@ -112,8 +111,6 @@ def choose(
     branches = [build(mixing) for mixing in distinct]
     if len(branches) == 1:
         return branches[0]
-    # On CPUs, some JAX releases reorder the collectives of a cached executable, which can hang.
-    collective_order.disable_unsafe_cache(jax.sharding.get_abstract_mesh())
     order = np.array([distinct.index(mixing) for mixing in topology.mixings], np.int32)
     # Under `jax.vmap`, `share_step` makes the index unbatched, so that only one branch runs.
     index = jnp.asarray(order)[share_step(step, axis_name) % topology.period]

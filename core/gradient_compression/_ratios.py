@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -12,7 +12,6 @@ from jax.core import Tracer
 # Numbers or booleans in a pytree prefix of the parameters, or a function that returns them.
 Rate = optax.Params | Callable[[optax.Params], optax.Params]
 Mask = Rate | None
-Item = TypeVar("Item")
 
 SMALL = 1000  # Arrays with fewer elements are sent uncompressed by default.
 
@@ -48,18 +47,18 @@ def resolve_rates(tree: optax.Params, rate: Rate, dense: Mask = None) -> list[fl
     return [1.0 if is_dense else r for r, is_dense in zip(rates, dense, strict=True)]
 
 
-def compressed(items: list[Item], rates: list[float]) -> tuple[list[Item], list[float]]:
+def compressed[Item](items: list[Item], rates: list[float]) -> tuple[list[Item], list[float]]:
     """Returns the items whose compression ratio is above 1, and their ratios."""
     kept = [(x, r) for x, r in zip(items, rates, strict=True) if r > 1]
     return [x for x, _ in kept], [r for _, r in kept]
 
 
-def uncompressed(items: list[Item], rates: list[float]) -> list[Item]:
+def uncompressed[Item](items: list[Item], rates: list[float]) -> list[Item]:
     """Returns the items whose compression ratio is 1."""
     return [x for x, r in zip(items, rates, strict=True) if r == 1]
 
 
-def interleave(
+def interleave[Item](
     compressed_items: Iterable[Item], uncompressed_items: Iterable[Item], rates: list[float]
 ) -> list[Item]:
     """Restores the original order of items that `compressed` and `uncompressed` have separated."""

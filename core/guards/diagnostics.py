@@ -3,14 +3,12 @@
 import functools
 import logging
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
-
-Function = TypeVar("Function", bound=Callable[..., Any])
+from typing import Any, cast
 
 LOGGER = logging.getLogger("gossamer.diagnostics")  # The test suite fails on any of its messages.
 
 
-def optional(fallback: object) -> Callable[[Function], Function]:
+def optional[Function: Callable[..., Any]](fallback: object) -> Callable[[Function], Function]:
     """Makes a function log and return `fallback` if the internals that it reads have changed."""
 
     def decorate(read: Function) -> Function:

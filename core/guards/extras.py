@@ -20,7 +20,6 @@ _ROOT = Path(__file__).resolve().parents[2]  # the folder of the package gossame
 # The modules that markers in pyproject.toml leave out, and the systems that have no wheel of them.
 _WITHOUT_WHEEL = {
     "array_record": "Windows or Python 3.15",
-    "google_crc32c": "Python 3.15",
     "grain": "Python 3.15",
     "kaldialign": "Python 3.15",
     "onnxruntime": "Python 3.15",

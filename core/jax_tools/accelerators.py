@@ -2,20 +2,16 @@
 
 import functools
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 import jax
 import jax.numpy as jnp
 
-_Inputs = ParamSpec("_Inputs")
-_Result = TypeVar("_Result")
 
-
-def precise(function: Callable[_Inputs, _Result]) -> Callable[_Inputs, _Result]:
+def precise[**Inputs, Result](function: Callable[Inputs, Result]) -> Callable[Inputs, Result]:
     """Makes a function multiply matrices in full precision; accelerators keep 8 or 11 bits."""
 
     @functools.wraps(function)
-    def call(*arguments: _Inputs.args, **options: _Inputs.kwargs) -> _Result:
+    def call(*arguments: Inputs.args, **options: Inputs.kwargs) -> Result:
         with jax.default_matmul_precision("highest"):
             return function(*arguments, **options)
 

@@ -128,10 +128,7 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
     """Parts the operands of a scan into its constants, its carry and its scanned inputs."""
-    if "ft_in" in options:  # jax from 0.11 on
-        return [*map(list, options["ft_in"].update(operands).unpack())]
-    first, last = options["num_consts"], options["num_consts"] + options["num_carry"]
-    return [operands[:first], operands[first:last], operands[last:]]
+    return [*map(list, options["ft_in"].update(operands).unpack())]
 
 
 def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:

@@ -5,13 +5,11 @@ A leaf is named by its key path, joined by slashes.
 
 import math
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 import jax.numpy as jnp
 from jax.core import Tracer
-
-Node = TypeVar("Node")
 
 PARTS = 8  # in which `normal_like` draws its noise; few, since on a GPU they come one after another
 
@@ -83,7 +81,7 @@ def nest(named: Mapping[str, Any]) -> dict[str, Any]:
     return tree
 
 
-def find(tree: Any, kind: type[Node]) -> list[Node]:
+def find[Node](tree: Any, kind: type[Node]) -> list[Node]:
     """The nodes of a type in a tree, such as the states of one transform in an optax chain."""
     nodes = jax.tree.leaves(tree, is_leaf=lambda node: isinstance(node, kind))
     return [node for node in nodes if isinstance(node, kind)]

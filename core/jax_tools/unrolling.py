@@ -6,19 +6,17 @@ step reads the whole array at its own index, which XLA fuses into the step's ker
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 import jax.numpy as jnp
-
-Carry = TypeVar("Carry")
 
 # Steps in a trip, the best first. With fewer, the three launches that a trip adds are more than a
 # quarter of an LSTM's; with more, little is saved, and the time to compile keeps growing.
 _BLOCKS = range(12, 6, -1)
 
 
-def unrolled_scan(
+def unrolled_scan[Carry](
     step: Callable[[Carry, Any], tuple[Carry, Any]],
     carry: Carry,
     inputs: Any,

@@ -15,11 +15,10 @@ nothing is converted, and nothing is traced twice.
 """
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 
-Tree = TypeVar("Tree")
 Axes = frozenset[Any]
 
 
@@ -43,7 +42,7 @@ def make_type(shape: Sequence[int], dtype: Any, axes: Axes) -> jax.ShapeDtypeStr
     return jax.ShapeDtypeStruct(shape, dtype, sharding=on_mesh, manual_axis_type=variation)
 
 
-def over(tree: Tree, axes: Collection[Any]) -> Tree:
+def over[Tree](tree: Tree, axes: Collection[Any]) -> Tree:
     """Converts all arrays of a pytree to vary over at least `axes`."""
 
     def convert(leaf: Any) -> Any:
@@ -58,7 +57,7 @@ def alike(*trees: Any) -> tuple[Any, ...]:
     return over(trees, axes_of(trees)) if _manual_axes() else trees
 
 
-def like_result(function: Callable[..., Any], point: Tree, *others: Any) -> Tree:
+def like_result[Tree](function: Callable[..., Any], point: Tree, *others: Any) -> Tree:
     """Converts `point` so that a gradient of ``function(point, *others)`` is each device's own.
 
     Only tracing can tell over which axes the result varies: `function` may close over data that
@@ -70,7 +69,7 @@ def like_result(function: Callable[..., Any], point: Tree, *others: Any) -> Tree
     return over(point, frozenset().union(*of_results))
 
 
-def scan(
+def scan[Tree](
     body: Callable[[Tree, Any], tuple[Tree, Any]],
     carry: Tree,
     inputs: Any = None,
@@ -93,7 +92,9 @@ def scan(
     return jax.lax.scan(typed_body, _settle(next_carries, carry), inputs, length, **options)
 
 
-def while_loop(condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], carry: Tree) -> Tree:
+def while_loop[Tree](
+    condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], carry: Tree
+) -> Tree:
     """`jax.lax.while_loop` for a carry that may start out equal on all devices, and then differ."""
     if not _is_checked():
         return jax.lax.while_loop(condition, body, carry)
@@ -108,7 +109,7 @@ def while_loop(condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], c
     return jax.lax.while_loop(condition, typed_body, _settle(next_carry, carry))
 
 
-def _settle(advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
+def _settle[Tree](advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
     """Converts a loop's first carry to vary over all axes over which a later one will."""
     while _can_vary_further(carry):  # It ends, since each round adds an axis to a leaf.
         leaves, structure = jax.tree.flatten(carry)
@@ -119,7 +120,7 @@ def _settle(advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
     return carry
 
 
-def _leaf_by_leaf_like(tree: Tree, model: Tree) -> Tree:
+def _leaf_by_leaf_like[Tree](tree: Tree, model: Tree) -> Tree:
     return jax.tree.map(lambda leaf, like: over(leaf, axes_of(like)), tree, model)
 
 

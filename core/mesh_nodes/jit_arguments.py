@@ -97,30 +97,19 @@ def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
     passed: list[tuple[Any, Any]] = []  # to the latest `jax.jit`, until their tracers are found
     for frame in reversed(list(chain_order.callers())):
         module = _module_of(frame)
-        variables = _copy_locals(frame) if module in (_JIT, _TRACING) else {}
+        variables = frame.f_locals if module in (_JIT, _TRACING) else {}
         if module == _JIT and "args_ft" in variables:
             values = list(variables["args_ft"])
             in_shardings = variables.get("in_shardings_flat", [None] * len(values))
             passed = list(zip(values, in_shardings, strict=True))
         elif with_shard_maps and frame.f_code.co_name == _SHARD_MAP:
-            passed = [(value, None) for value in _copy_locals(frame)["args"]]
+            passed = [(value, None) for value in frame.f_locals["args"]]
         elif module == _TRACING and "in_tracers" in variables:
             tracers = list(variables["in_tracers"])
             if len(tracers) == len(passed):
                 arguments += [_Argument(x, *pair) for x, pair in zip(tracers, passed, strict=True)]
             passed = []
     return arguments
-
-
-def _copy_locals(frame: FrameType) -> dict[str, Any]:
-    """Returns the variables of a function's frame, without keeping them alive."""
-    variables = frame.f_locals
-    copy = dict(variables)
-    # Before Python 3.13 this is a snapshot that the frame keeps, and refills when it is read again.
-    # It would outlive JAX's `del` of the tracers, which `jax.checking_leaks` reports as a leak.
-    if isinstance(variables, dict) and variables is not frame.f_globals:
-        variables.clear()
-    return copy
 
 
 def _module_of(frame: FrameType) -> str | None:

@@ -23,7 +23,6 @@ import numpy as np
 
 from ... import __version__
 from ..files import caching, locks, whole_file
-from . import collective_order
 
 Function = Callable[..., Any]
 
@@ -172,16 +171,13 @@ def load_lowered(
 ) -> jax.stages.Compiled:
     """Compiles this process's part of a program for devices of several processes, or loads that.
 
-    A program whose collectives would lose their order is not stored, see `collective_order`.
-
     Args:
         root: the cache of programs, with a folder for each user.
         lowered: the traced program.
         devices: all that it runs on, in the order of its mesh.
     """
     text = lowered.as_text()
-    # Files that were stored under another rule of what is safe must not be found.
-    folder = caching.open_program_folder(root, _digest_code(("core/programs/collective_order.py",)))
+    folder = caching.open_program_folder(root, _digest_code(()))
     if folder is None or "callback" in text:  # a function of Python is known to one process only
         return lowered.compile()
     types = jax.tree.leaves(lowered.in_avals)
@@ -192,8 +188,7 @@ def load_lowered(
     if program := _read(path, key.digest(), lowered.in_tree, lowered.out_tree, devices):
         return program
     program = lowered.compile()
-    if collective_order.survives_loading(program):
-        _write(path, key.digest(), program, outlines=False)
+    _write(path, key.digest(), program, outlines=False)
     return program
 
 

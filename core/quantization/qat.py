@@ -19,7 +19,7 @@ A policy that learns clipping thresholds ("clips") needs explicit state instead:
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar, Protocol, TypeVar, overload
+from typing import Any, ClassVar, Protocol, overload
 
 import jax
 
@@ -92,11 +92,8 @@ class _NnxModule(Protocol):
     def set_attributes(self, *filters: Any, **attributes: Any) -> Any: ...
 
 
-Module = TypeVar("Module", bound=_DataclassModule | _NnxModule)
-
-
 @overload
-def quantize(
+def quantize[Module: _DataclassModule | _NnxModule](
     function: Module,
     policy: Policy | str | None = None,
     *,

@@ -52,7 +52,7 @@ def _average_leaf(leaf: Any) -> Any:
 
 
 def _name_position(index: Any) -> tuple[int, ...]:
-    """Returns where a shard starts; Python 3.11 cannot hash its slices."""
+    """Returns where a shard starts."""
     return tuple(part.start or 0 for part in index)
 
 

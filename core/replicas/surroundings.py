@@ -13,7 +13,6 @@ import jax
 import optax
 
 from ..guards import user_warnings
-from ..programs import collective_order
 from . import accumulation, idle_axes
 from .chain_order import callers, is_in, log_once
 from .chain_order import check_average as check_average
@@ -146,8 +145,6 @@ def check(axis_name: str) -> None:
             "training step. If you already use these wrappers, the axis name passed to the "
             "optimizer must match their `axis_name`."
         ) from None
-    mesh = jax.sharding.get_abstract_mesh()
-    collective_order.disable_unsafe_cache(mesh)
     if not are_nodes():
         idle_axes.log_idle_axes(axis_name)
     if num_replicas > 1:
@@ -159,7 +156,7 @@ def check(axis_name: str) -> None:
         "`optax.chain(all_reduce(), optax.apply_if_finite(optax.sgd(0.1), 5))`. The "
         "communicating transforms already ignore gradients that contain NaN or infinity."
     )
-    if axis_name in mesh.manual_axes:
+    if axis_name in jax.sharding.get_abstract_mesh().manual_axes:
         raise ValueError(
             "`optax.apply_if_finite` must not wrap a transform that communicates between replicas: "
             f"if one replica skipped the update, the others would hang waiting for it. {remedy}"

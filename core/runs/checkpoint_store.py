@@ -16,7 +16,7 @@ import os
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from .. import processes
 from ..files import locks
@@ -25,7 +25,6 @@ from . import buckets, checksums, divergence, folder_lock, manifest, orbax_error
 from .checkpoint_folder import CheckpointFolder, Layout, Location, Owner, housekeeping
 from .orbax_access import for_orbax, open_collective_orbax, open_orbax
 
-Result = TypeVar("Result")
 Exchange = Callable[[Any], list[Any]]  # this process's JSON value -> those of all processes
 
 _UNKNOWN = manifest.Manifest({}, {})  # of a checkpoint without one
@@ -82,7 +81,7 @@ class Store:
             f"({next(filter(None, reasons))}); check its permissions, or choose another folder."
         )
 
-    def restore(
+    def restore[Result](
         self,
         read: Callable[[Location], Result],
         initial: Mapping[str, Any],
@@ -312,13 +311,15 @@ class Store:
                 self._folder.discard_drafts(draft)
             raise
 
-    def _read(self, read: Callable[[Location], Result], step: int, path: Location) -> Result:
+    def _read[Result](
+        self, read: Callable[[Location], Result], step: int, path: Location
+    ) -> Result:
         manifest.verify(path, is_collective=self._is_collective)
         result = read(path)
         self._continued_step = step
         return result
 
-    def _restore_chosen(
+    def _restore_chosen[Result](
         self, read: Callable[[Location], Result], step: int, paths: Mapping[int, Location]
     ) -> tuple[int, Result]:
         if step not in paths:

@@ -5,15 +5,12 @@ changes. `_ray_train` adapts it; this file needs no Ray until it is called.
 """
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from ..asynchrony import _ray_cluster
 from ..guards import extras
 
-Result = TypeVar("Result")
 
-
-def run_elastic(
+def run_elastic[Result](
     train: Callable[[], Result],
     num_workers: int | tuple[int, int],
     *,

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import jax
 import jax.numpy as jnp
@@ -34,7 +34,6 @@ from .step import init_state as init_state
 from .step import staged as staged
 from .step import train_step as train_step
 
-State = TypeVar("State")  # `TrainState`, or whatever a step carries
 # What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
 _WORKER_ERRORS = RuntimeError, ChildProcessError
 _VALIDATIONS = itertools.count()  # gives each validation the same new number in all processes
@@ -45,7 +44,7 @@ def _as_it_is(batch: Any) -> Any:
 
 
 @folder_lock.holding("run_folder")
-def fit(
+def fit[State](
     step: Callable[[State, Any], tuple[State, dict[str, Any]]],
     state: State,
     batches: Iterator[Any],
@@ -372,7 +371,7 @@ def _check_shared(folder: Path) -> None:
         user_warnings.warn(f"{problem}; {remedy}.")
 
 
-def _resume(
+def _resume[State](
     folder: Path, state: State, batches: Any, num_steps: int, fingerprint: run_start.Start | None
 ) -> tuple[State, _Memory]:
     """The state and the loop's memory from the newest checkpoint, else fresh ones.

@@ -8,10 +8,7 @@ host, long computations seem to wait too; so callers leave them out of the funct
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
-
-Row = TypeVar("Row")
-Result = TypeVar("Result")
+from typing import Any
 
 NUM_THREADS = 32  # twice grain's default, since each batch waits for its slowest row
 _SLOW_SECONDS = 1e-3  # of waiting for a row; a local SSD answers in a tenth of it
@@ -38,7 +35,9 @@ class RowReader:
     def __reduce__(self) -> Any:
         return RowReader, (self._may_use_threads,)
 
-    def __call__(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
+    def __call__[Row, Result](
+        self, read: Callable[[Row], Result], rows: Sequence[Row]
+    ) -> list[Result]:
         """Returns ``[read(row) for row in rows]``; `read` must not depend on the order of calls."""
         if not self._may_use_threads:
             return [read(row) for row in rows]
@@ -48,7 +47,9 @@ class RowReader:
             results += self._pool.map(read, rows[len(results) :])
         return results
 
-    def _read_while_fast(self, read: Callable[[Row], Result], rows: Sequence[Row]) -> list[Result]:
+    def _read_while_fast[Row, Result](
+        self, read: Callable[[Row], Result], rows: Sequence[Row]
+    ) -> list[Result]:
         """Reads rows in this thread, and stops early if the storage proves slow."""
         results = []
         clock, cpu_clock = time.perf_counter(), time.thread_time()

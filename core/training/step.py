@@ -24,7 +24,6 @@ from .. import learners, processes
 from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..jax_tools import trees, varying
-from ..programs import collective_order
 from ..programs.split_step import SplitStep
 from ..replicas import collectives, surroundings
 from .diagnostics import Diagnostics, measure_if
@@ -233,9 +232,6 @@ def train_step(
     skips = axis_name is None or global_messages
 
     def differentiate(state, batch):
-        if varying_shapes and axis_name is not None:
-            # The optimizer does this too, but is traced only after the gradient has been compiled.
-            collective_order.disable_unsafe_cache(jax.sharding.get_abstract_mesh())
         key = jax.random.fold_in(state.key, state.step)
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)

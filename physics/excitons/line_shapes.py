@@ -68,8 +68,8 @@ def abrupt_junction(
     if np.isinf(spot):
         return Profile(fields, light / light.sum())
     outside = np.sqrt(np.pi / 8) * spot - light.sum()  # half of the whole spot, less what is inside
-    total = np.append(light, max(outside, 0.0))
-    return Profile(np.append(fields, 0.0), total / total.sum())
+    total = np.append(light, [max(outside, 0.0)])
+    return Profile(np.append(fields, [0.0]), total / total.sum())
 
 
 class Spot(NamedTuple):

@@ -12,8 +12,7 @@ References:
         complex scaling", Physics Reports 302, 212, 1998.
 """
 
-import inspect
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -63,11 +62,8 @@ def _decompose(matrix: jax.Array) -> list[jax.Array]:
 
 def _decompose_on_host(matrix: jax.Array) -> list[jax.Array]:
     """Leaves the decomposition of a complex matrix to the host: TPUs have no such operation."""
-    options: dict[str, Any] = {"compute_type": "device_host"}
-    # Newer releases of jax must be told where the results go; 0.11.0 has no such argument yet.
-    if "out_memory_spaces" in inspect.signature(compute_on).parameters:
-        options["out_memory_spaces"] = jax.memory.Space.Device
-    return compute_on(**options)(jax.jit(_decompose))(matrix)
+    on_host = compute_on(compute_type="device_host", out_memory_spaces=jax.memory.Space.Device)
+    return on_host(jax.jit(_decompose))(matrix)
 
 
 @eigensystem.defjvp

@@ -3,12 +3,10 @@
 import dataclasses
 import os
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ...core.models import hub_names
 from .run import SpeechConfig
-
-Data = TypeVar("Data")
 
 # Corpora, lexicons and models that are no paths, even if a folder beside the run has their name.
 _NAMES = {"prompts", "italian", "italian-long", "cmu", "graphemic", "english"}
@@ -25,7 +23,7 @@ def find(name: str, run: str | os.PathLike[str], *, is_model: bool = False) -> s
     return data_paths.find(name, folder, is_model=is_model)
 
 
-def find_corpus(data: Data, run: str | os.PathLike[str]) -> Data:
+def find_corpus[Data](data: Data, run: str | os.PathLike[str]) -> Data:
     """Returns the data options of a run, with a `corpus` that is valid in the working folder."""
     options: Any = data
     return dataclasses.replace(options, corpus=find(options.corpus, run))

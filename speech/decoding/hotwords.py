@@ -89,7 +89,7 @@ def _splice(graph: DecodingGraph, added: DecodingGraph, bonuses: np.ndarray) -> 
         second.targets + second_start,
         np.where(second.inputs, second.inputs + 2 * len(graph.states), NOTHING),
         np.array([NOTHING, *(word_ids[word] for word in added.words)])[second.outputs],
-        second.costs - np.append(0, bonuses)[second.outputs],
+        second.costs - np.append([0], bonuses)[second.outputs],
     )
     # From each final state an empty arc leads to the start of the other graph, at the final cost.
     finals = np.concatenate([first.finals, second.finals])

@@ -177,8 +177,8 @@ def add_loops(automaton: Automaton, *, stay: float) -> Automaton:
     Input ``h`` of HMM state ``h - 1`` becomes ``2 h - 1``, which enters it; its loops have ``2 h``.
     States are split by their incoming label, so that each has the loop of at most one HMM state.
     """
-    before = np.append(automaton.inputs, NOTHING)
-    pairs = np.column_stack((np.append(automaton.targets, 0), before))
+    before = np.append(automaton.inputs, [NOTHING])
+    pairs = np.column_stack((np.append(automaton.targets, [0]), before))
     states, places = np.unique(pairs, axis=0, return_inverse=True)
     arcs, sources = leaving(automaton.starts, states[:, 0])
     read = automaton.inputs[arcs]

@@ -4,9 +4,7 @@ Whisper itself, the acoustic model that is trained from it, and that model in Nu
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-Array = TypeVar("Array", bound=Any)
+from typing import Any
 
 DENSE = {  # from our name of a layer's part to its name in the checkpoint
     "query": "self_attn.q_proj",
@@ -19,7 +17,7 @@ DENSE = {  # from our name of a layer's part to its name in the checkpoint
 NORMS = {"attention_norm": "self_attn_layer_norm", "feed_forward_norm": "final_layer_norm"}
 
 
-def encoder_layers(
+def encoder_layers[Array: Any](
     x: Array,
     number: int,
     *,

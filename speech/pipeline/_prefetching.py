@@ -2,12 +2,9 @@
 
 import collections
 from collections.abc import Callable, Iterator
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
-class Prefetcher(Generic[Item]):
+class Prefetcher[Item]:
     """An iterator that reads items early, the first ones at once; errors keep their place.
 
     Args:

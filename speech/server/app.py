@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from ...core.guards import extras
 from . import browsers, forms, notices, responses, uploads
@@ -27,7 +27,6 @@ with extras.needed("serve"):
     from starlette.routing import Route
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-Value = TypeVar("Value")
 
 _LARGEST_REQUESTS = 2  # for which there is temporary space by default; one never shuts out the rest
 _EVENT_HEADERS = [
@@ -142,7 +141,7 @@ class _Service:
             last = responses.event(internal_error().body())
         await send({"type": "http.response.body", "body": last})
 
-    async def _in_worker(self, function: Callable[..., Value], *arguments: Any) -> Value:
+    async def _in_worker[Value](self, function: Callable[..., Value], *arguments: Any) -> Value:
         context = contextvars.copy_context()  # so that its warnings find their request
         return await asyncio.wrap_future(self._workers.submit(context.run, function, *arguments))
 

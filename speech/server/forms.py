@@ -87,7 +87,7 @@ async def receive(
         yield _check(fields, names, translate=translate)
 
 
-async def _read_body(request: Request, bounds: Limits, claim: Claim) -> AsyncGenerator[bytes, None]:
+async def _read_body(request: Request, bounds: Limits, claim: Claim) -> AsyncGenerator[bytes]:
     """Yields the chunks of a body. They are counted, since a body need not declare its size."""
     clock = asyncio.get_running_loop().time
     deadline = clock() + bounds.upload_timeout

@@ -123,8 +123,8 @@ class BatchPlan(Sequence[PlannedBatch]):
         every_shape: bool = False,
     ):
         # The last entries are those of the index -1, which stands for no utterance.
-        self._seconds = np.append(lengths.seconds, 0.0)
-        self._labels = np.append(lengths.labels + 1, 0)  # with a space after each
+        self._seconds = np.append(lengths.seconds, [0.0])
+        self._labels = np.append(lengths.labels + 1, [0])  # with a space after each
         self._buckets = tuple(buckets)
         self._seed = seed
         self._num_epochs = num_epochs

@@ -30,13 +30,13 @@ def assert_same_bits() -> Callable[[Any, Any], None]:
 
 @pytest.fixture(scope="session")
 def assert_engines_agree() -> Callable[..., None]:
-    """``(left, right)``: fails unless results of two engines have the same bits.
+    """``(left, right)``: fails unless results of two engines agree.
 
-    On jax from 0.11 on their last bits may differ: its XLA for CPUs contracts the last product of
+    Their last bits may differ: XLA for CPUs contracts the last product of
     an optimizer with the sum of the mixing in one engine and not in another.  Without such
-    instructions (``XLA_FLAGS=--xla_cpu_max_isa=AVX``) they are the same there too.
+    instructions (``XLA_FLAGS=--xla_cpu_max_isa=AVX``) they are the same.
     """
-    tolerance = 1e-6 if jax.__version_info__ >= (0, 11) else 0.0
+    tolerance = 1e-6
     compare = functools.partial(np.testing.assert_allclose, rtol=tolerance, atol=tolerance)
 
     def check(left, right):

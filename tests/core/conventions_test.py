@@ -85,7 +85,7 @@ HEADLINE_CASES = [
 ]
 
 
-@pytest.mark.sampled(0, 6, newest=2, always=HEADLINE_CASES)
+@pytest.mark.sampled(0, 6, always=HEADLINE_CASES)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 @pytest.mark.parametrize("convention", CONVENTIONS)
 def test_conventions_of_optax_hold(convention, name):

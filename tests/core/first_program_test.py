@@ -70,7 +70,7 @@ def test_a_leftover_pmean_is_named_beside_gossip_on_the_same_axis(has_pmean):
     assert ("Do not average the gradients" in str(traffic)) == has_pmean
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [jax.sharding.AxisType.Auto, jax.sharding.AxisType.Explicit])
 @pytest.mark.parametrize(("axis_name", "count"), [("learner", 8), ("site", 2)])
 def test_a_mesh_gives_the_values_of_its_number_of_replicas(kind, axis_name, count):

@@ -87,7 +87,7 @@ def packages(monkeypatch):
 @pytest.mark.sampled(1)
 @pytest.mark.usefixtures("packages")
 @pytest.mark.parametrize(
-    "launcher", [pytest.param(x, marks=pytest.mark.newest) if x == "k8s" else x for x in VARIABLES]
+    "launcher", [pytest.param(x, marks=pytest.mark.slow) if x == "k8s" else x for x in VARIABLES]
 )
 def test_a_launcher_names_the_processes(launcher, state, monkeypatch):
     for name, value in VARIABLES[launcher].items():

@@ -380,7 +380,7 @@ def test_replicate_and_place_gather_no_sharded_array(kind):
         np.testing.assert_array_equal(found, [values, values])
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_parallelize_numbers_replicas_over_several_axes(kind):
     names = "site", "host"

@@ -39,11 +39,11 @@ def list_runs():
     for name, row in ROWS.items():
         for sharing in IN_AXES:
             is_in_ci = row.of_paper and sharing == "shared_first"
-            marks = pytest.mark.newest if is_in_ci else pytest.mark.release
+            marks = pytest.mark.slow if is_in_ci else pytest.mark.release
             yield pytest.param(name, sharing, marks=marks)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ROWS)
 def test_a_row_is_traced(name):
     engines = [(mapping.under_shard_map, in_axes) for in_axes in IN_AXES.values()]

@@ -56,7 +56,7 @@ def options():
     return {"mesh": gossamer.make_mesh((2,), ("data",)), "batch": "rows"}
 
 
-@pytest.mark.sampled(0, 2, newest=1)
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("precision", PRECISIONS)
 def test_assert_same_training_fails_a_wrong_optimizer(precision, fault, options):
@@ -139,7 +139,7 @@ def test_assert_sends_at_most_fails_an_optimizer_that_does_not_compress(options)
         testing.assert_sends_at_most(traffic, share_of_dense=1 / 2)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_start_records_sharded_and_donated_weights_silently(kind, capfd):
     types = (getattr(jax.sharding.AxisType, kind),) * 2

@@ -7,9 +7,6 @@
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
 ``sampled(0, 6, always=["ring-pmap"])`` also puts the cases with those ids into the first tier.
-
-``@pytest.mark.newest`` is `slow` for a test that `.ci/newest` runs too, as it does the first tier.
-``sampled(0, newest=1)`` gives that mark to one case of a grid.
 """
 
 import collections
@@ -30,14 +27,12 @@ def mark_tiers(items):
         always = sample.kwargs.get("always", ())
         cases = [item for item in cases if item.name.partition("[")[2][:-1] not in always]
         cases.sort(key=lambda item: shuffle_key(item.name))
-        for item in cases[: sample.kwargs.get("newest", 0)]:
-            item.add_marker(pytest.mark.newest)
         for item in cases[first:]:
             item.add_marker(pytest.mark.slow)
         for item in cases[second:]:
             item.add_marker(pytest.mark.release)
     for item in items:
-        if item.get_closest_marker("release") or item.get_closest_marker("newest"):
+        if item.get_closest_marker("release"):
             item.add_marker(pytest.mark.slow)
 
 

@@ -35,7 +35,6 @@ GRID = [f"test_grid[{number}]" for number in range(10)]
     [
         ([], [10, 0, 0]),
         ([pytest.mark.release], [0, 0, 10]),
-        ([pytest.mark.newest], [0, 10, 0]),
         ([pytest.mark.sampled(2)], [2, 8, 0]),
         ([pytest.mark.sampled(2, 6)], [2, 4, 4]),
         ([pytest.mark.sampled(0, 2, always=["3", "7"])], [2, 2, 6]),
@@ -45,15 +44,6 @@ GRID = [f"test_grid[{number}]" for number in range(10)]
 def test_each_case_has_one_tier(marks, counts):
     tiers = [*find_tiers(GRID, *marks).values()]
     assert [tiers.count(tier) for tier in (1, 2, 3)] == counts
-
-
-def test_a_sample_for_the_newest_jax_is_the_one_that_the_first_tier_would_have():
-    mark = pytest.mark.sampled(0, newest=2).mark
-    cases = [Case(name=name, nodeid=f"a_test.py::{name}", marks={"sampled": mark}) for name in GRID]
-    sampling.mark_tiers(cases)
-    first = {name for name, tier in find_tiers(GRID, pytest.mark.sampled(2)).items() if tier == 1}
-    assert {case.name for case in cases if "newest" in case.marks} == first
-    assert all("slow" in case.marks for case in cases)
 
 
 def test_a_sample_is_of_its_own_grid_in_any_order():

@@ -1,6 +1,6 @@
 """Finds out which statements of the package run, also in processes that tests start.
 
-The tracer of coverage.py slows all of Python 3.11, JAX included, and would falsify the times that
+The tracer of coverage.py slows all of Python, JAX included, and would falsify the times that
 are recorded with it. Here only our own bytecode changes: before each statement of a function it
 sets one byte of a file that is mapped into memory. That bytecode lies in a folder of its own, which
 ``PYTHONPYCACHEPREFIX`` names.

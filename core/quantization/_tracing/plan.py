@@ -9,7 +9,7 @@ The shards of training overrule those of earlier calls, such as an evaluation on
 import dataclasses
 import types
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -47,7 +47,6 @@ from .trainable import Grid, Recipe, Trainable
 Shape = tuple[int, ...]
 Decision = Recipe | Grid | str  # a string is the reason for staying in float
 Decisions = dict[tuple[str, Shape], Decision]
-AnyDecision = TypeVar("AnyDecision", bound=Decision | None)
 
 CLIP_PREFIXES = "weight_", "input_"
 _SMALL_SHARDS = f"split into shards {candidates.SMALL}"
@@ -324,7 +323,9 @@ class Plan(Opaque):
                 self._unrotated -= {name}
                 self._unrotated |= {name} if zeros.has_structural_zeros(array) else set()
 
-    def keep_zeros(self, name: str, decision: AnyDecision) -> AnyDecision:
+    def keep_zeros[AnyDecision: Decision | None](
+        self, name: str, decision: AnyDecision
+    ) -> AnyDecision:
         """Returns a weight's decision as it is applied: without a rotation, if its zeros need that.
 
         The plan records decisions without this, since calls on shapes alone cannot know it.

@@ -11,7 +11,7 @@ table,
 import json
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import jax.numpy as jnp
 import numpy as np
@@ -27,8 +27,6 @@ from .model_size import storage_bits
 from .packed_file import Table, Tensors, read_tensors, refuse_damage
 from .packed_file import read_format as read_format
 
-Built = TypeVar("Built")
-
 
 def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
     """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
@@ -37,7 +35,7 @@ def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
     whole_file.write_bytes(path, packed_file.serialize(tensors, header))
 
 
-def read(
+def read[Built](
     path: str | os.PathLike,
     formats: Sequence[str],
     kind: str,

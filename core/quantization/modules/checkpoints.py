@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import jax
 import numpy as np
@@ -14,13 +14,11 @@ from ...jax_tools.trees import named_leaves
 from .._tracing.arguments import is_array
 from .equinox_modules import CLIPS
 
-Tree = TypeVar("Tree")
-
 _EQUINOX_CLIP = re.compile(rf"(.*?){CLIPS}/(.+)/(weight|input)_(\w+)")
 _LINEN_CLIP = re.compile(r"(.*/|)([^/]+?)_(weight|input)_(\w+)")
 
 
-def upgrade_checkpoint(stored: Any, like: Tree) -> Tree:
+def upgrade_checkpoint[Tree](stored: Any, like: Tree) -> Tree:
     """Converts a quantized Linen or Equinox model's checkpoint from release 0.5.0.
 
     That release stored ``kernel`` as ``kernel/weight``, also in the optimizer state. It also

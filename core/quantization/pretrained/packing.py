@@ -1,7 +1,7 @@
 """Between packed codes and weights that an optimizer trains, in both directions."""
 
 import dataclasses
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import jax
 import jax.numpy as jnp
@@ -23,8 +23,6 @@ from ..qat import QuantizedNetwork, find_function
 from ..scaled_weights import as_scaled, share_global_scales
 from . import batch_statistics, packed_layers
 from .network import PretrainedNetwork, describe
-
-Network = TypeVar("Network", bound=PretrainedNetwork)
 
 
 def trainable(params: Any, *, release: str | None = None) -> Any:
@@ -89,7 +87,7 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
 
 
 @overload
-def pack_model(model: Network, params: Any = None) -> Network: ...
+def pack_model[Network: PretrainedNetwork](model: Network, params: Any = None) -> Network: ...
 @overload
 def pack_model(
     model: object,

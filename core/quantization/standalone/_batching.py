@@ -5,14 +5,12 @@ Texts and recordings are cut to one of a few lengths instead.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
 from ...onnx_graphs.graph import Input
 from ._texts import MASK, Batch
-
-Item = TypeVar("Item")
 
 TOKENS, BATCH_TOKENS = 20_000, 1024  # tokens or frames of all batches, and of one
 FRAME = 320  # values of a waveform: the 20 ms at 16 kHz of wav2vec 2.0 and its like
@@ -30,7 +28,7 @@ class Samples(NamedTuple):
     joined: int = 0  # further long texts, which are made of short ones
 
 
-def choose(items: Sequence[Item], number: int) -> list[Item]:
+def choose[Item](items: Sequence[Item], number: int) -> list[Item]:
     """Draws at most `number` items, in a fixed random order."""
     return [items[i] for i in np.random.default_rng(0).permutation(len(items))[:number]]
 

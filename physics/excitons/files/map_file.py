@@ -375,4 +375,4 @@ def _levels(values: np.ndarray) -> Iterator[np.ndarray]:
     yield places
     gaps = np.diff(different)
     if len(gaps) > 1:
-        yield np.append(0, np.cumsum(gaps > 0.3 * np.sort(gaps)[-2]))[places]
+        yield np.append([0], np.cumsum(gaps > 0.3 * np.sort(gaps)[-2]))[places]

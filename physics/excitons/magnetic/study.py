@@ -35,7 +35,7 @@ def run_study(material: Material, fields: np.ndarray, **options: Any) -> Study:
     """Solves a material over ascending fields in T; `options` go to `solve_magnetoexciton`."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        levels = solve_magnetoexciton(material, np.append(0.0, fields), **options)
+        levels = solve_magnetoexciton(material, np.append([0.0], fields), **options)
     options.pop("basis", None)
     return Study(
         material=material,

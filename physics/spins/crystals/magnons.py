@@ -161,7 +161,7 @@ def _walk(crystal: Crystal) -> tuple[np.ndarray, dict[int, str]]:
     lengths = np.linalg.norm(np.diff(corners, axis=0), axis=1)
     # Each segment gets its share of the points by length, so that they are evenly spaced.
     counts = np.ceil(_POINTS * lengths / max(lengths.sum(), 1e-12) - 1e-6).astype(int)
-    places = np.append(0, np.cumsum(counts))
+    places = np.append([0], np.cumsum(counts))
     waves = [np.interp(np.arange(places[-1] + 1), places, column) for column in corners.T]
     return np.transpose(waves), {int(i): name for i, (name, _) in zip(places, path, strict=True)}
 

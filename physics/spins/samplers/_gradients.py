@@ -10,7 +10,7 @@ so it gives NaN tangents and a log message.
 """
 
 import functools
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import jax
 import jax.numpy as jnp
@@ -20,7 +20,6 @@ from jax.interpreters import ad, batching, mlir
 from ....core.guards import user_warnings
 from ...tracing import is_traced
 
-_Tree = TypeVar("_Tree")
 _MESSAGE = (
     "Automatic differentiation through `{}` does not give the derivative of a thermal average. "
     "Apply `jax.lax.stop_gradient` to the sampler's parameters, and use reweighting: with "
@@ -29,7 +28,9 @@ _MESSAGE = (
 )
 
 
-def forbid_gradient(name: str, results: _Tree, inputs: Any, axis_name: str | None = None) -> _Tree:
+def forbid_gradient[Tree](
+    name: str, results: Tree, inputs: Any, axis_name: str | None = None
+) -> Tree:
     """Returns `results`, whose derivatives with respect to `inputs` then raise a `ValueError`.
 
     Args:

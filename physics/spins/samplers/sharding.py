@@ -11,7 +11,6 @@ import jax
 from jax.sharding import Mesh, NamedSharding
 from jax.sharding import PartitionSpec as P
 
-from ....core.programs import collective_order
 from ..model.model import SpinModel
 from .sampler import Info, Sampler, State
 
@@ -40,7 +39,6 @@ def spread(make: Callable[..., Sampler], model: SpinModel, mesh: Mesh) -> Sample
         raise ValueError(
             f"`size` along a2 must be a multiple of the {num} devices, got {model.lattice.size[1]}."
         )
-    collective_order.disable_unsafe_cache(mesh.abstract_mesh)
     local = make(model, axis_name="rows")
     sharding = jax.tree.map(lambda spec: NamedSharding(mesh, spec), ROWS)
 

@@ -92,7 +92,7 @@ def _make_tokens(
     the frames meet the spoken text about where they are in it, and the others meet any token.
     """
     vocabulary = checkpoint.tokens
-    spoken = np.append(0, vocabulary.encode(text))[:_FRAMES]  # the blank starts a text
+    spoken = np.append([0], vocabulary.encode(text))[:_FRAMES]  # the blank starts a text
     labels = np.append(spoken, random.integers(1, len(vocabulary), _FRAMES - len(spoken)))
     in_step = np.arange(_FRAMES) * len(spoken) // _FRAMES
     pairs = np.where(random.random(_FRAMES) < 0.5, in_step, random.integers(_FRAMES, size=_FRAMES))

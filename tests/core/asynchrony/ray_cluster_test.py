@@ -130,7 +130,7 @@ with nodes.open_head("localhost", int(sys.argv[1]), 0) as head, nodes.make_folde
 """
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_head_and_its_nodes_keep_to_themselves(tmp_path, free_address):
     log = tmp_path / "requests.log"
     (tmp_path / "requests.py").write_text(REQUESTS)

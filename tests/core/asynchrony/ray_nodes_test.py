@@ -57,7 +57,6 @@ with _ray_cluster.cluster(1):
 
 
 @pytest.mark.release
-@pytest.mark.newest
 def test_a_head_and_a_node_start_although_their_agents_are_always_late(
     ray_head, tmp_path, monkeypatch, capfd
 ):

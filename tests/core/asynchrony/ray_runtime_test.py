@@ -103,7 +103,6 @@ def assert_same(found, replayed):
 
 
 @pytest.mark.release
-@pytest.mark.newest
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):
     # No learner waits for an answer, so gradients must take some time if exchanges are to be many.

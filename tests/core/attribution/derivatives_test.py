@@ -8,7 +8,7 @@ import pytest
 from gossamer.core import attribution
 from gossamer.core.attribution.influence import inverse_products
 
-pytestmark = pytest.mark.newest
+pytestmark = pytest.mark.slow
 TRAIN = np.random.default_rng(0).normal(size=(6, 3)).astype("f4")
 WEIGHTS = np.float32([0.5, -1, 0.3])
 

@@ -16,7 +16,7 @@ from gossamer.core.quantization import convolution, tensor
 
 from ...logs import logs
 
-pytestmark = pytest.mark.newest
+pytestmark = pytest.mark.slow
 
 
 def draw(*shape):

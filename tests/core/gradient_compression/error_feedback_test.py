@@ -367,8 +367,7 @@ def test_devices_of_a_learner_compress_their_own_parts(kind):
     run = learners.parallelize(link.update, 4, engine="shard_map", mesh=mesh)
     state = learners.replicate(link.init({"matrix": whole[0]}), 4)
     placed = {"matrix": jax.device_put(whole, columns)}
-    if kind == "Auto" or jax.__version_info__ >= (0, 12):  # before, `shard_map` itself gathers
-        assert "all-gather" not in run.lower(placed, state).compile().as_text()
+    assert "all-gather" not in run.lower(placed, state).compile().as_text()
     found, state = run(placed, state)
 
     halves = dict(enumerate(np.split(whole, 2, axis=2)))

@@ -53,7 +53,7 @@ def check(cases):
     return volume.list_messages(hlo.read(compiled), np.arange(8))
 
 
-@pytest.mark.sampled(0, 4, newest=1)
+@pytest.mark.sampled(0, 4)
 @pytest.mark.parametrize("name", CASES)
 def test_a_round_takes_two_messages(name, monkeypatch):
     monkeypatch.setattr(whole_matrices, "_ROUND_ELEMENTS", 1)

@@ -34,7 +34,7 @@ def run_as_a_new_user(code, **variables):
 
 
 @pytest.mark.sampled(0, 1)
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(("switch", "reports"), [("", []), ("0", ["agent-harnesses", "telemetry"])])
 def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
     mock_hub.publish("lab/model", "a" * 40, {"weights": b"content"})

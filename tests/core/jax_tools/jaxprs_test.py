@@ -43,7 +43,7 @@ def test_a_rule_may_compute_anything():
     assert found == ["mul(sin(x), 2)"]
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_ownership_sees_the_nodes_index_inside_a_linear_solver():
     def update(gradient, weight):
         def scale(x):
@@ -55,7 +55,7 @@ def test_ownership_sees_the_nodes_index_inside_a_linear_solver():
     assert find_ownership(jaxpr, 1, "node").weights == [True]
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["quantize", "deployed", "for_inference"])
 def test_scopes_and_lines_survive(way):
     params, x = {"kernel": draw(32, 32)}, draw(4, 32)

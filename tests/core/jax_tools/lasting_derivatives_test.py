@@ -68,7 +68,7 @@ DERIVATIVES = {
 }
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DERIVATIVES)
 def test_the_rule_holds_in_higher_derivatives_of_a_scan(name):
     found = jax.jit(DERIVATIVES[name](define_rounding(lasting_jvp)))(WEIGHTS, X)
@@ -78,7 +78,7 @@ def test_the_rule_holds_in_higher_derivatives_of_a_scan(name):
     np.testing.assert_allclose(found, expected, atol=1e-5 * np.abs(expected).max())
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_a_first_derivative_costs_what_it_does_with_custom_jvp():
     def measure(decorator):
@@ -90,7 +90,7 @@ def test_a_first_derivative_costs_what_it_does_with_custom_jvp():
     assert measure(lasting_jvp) == measure(jax.custom_jvp)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_readers_of_jaxprs_and_exports_see_only_the_value():
     rounded = jax.jit(lambda x: define_rounding(lasting_jvp)(x, 2.0, x))
     equations = jaxprs.walk(jax.make_jaxpr(rounded)(X))
@@ -99,7 +99,7 @@ def test_readers_of_jaxprs_and_exports_see_only_the_value():
     np.testing.assert_array_equal(jax.export.export(rounded)(X).call(X), np.round(8 * X) / 8)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_backward_rule_gets_its_own_operands_although_the_body_has_a_constant():
     def multiply(x, weight):
         return x * weight * jnp.arange(1.0, 5.0)

@@ -60,7 +60,7 @@ assert loss < 0.1
 @pytest.mark.parametrize(
     "first_line",
     [
-        pytest.param("", marks=pytest.mark.newest, id="make_mesh"),
+        pytest.param("", marks=pytest.mark.slow, id="make_mesh"),
         pytest.param(
             "gossamer.testing.simulate_devices(4); jax.devices()", marks=pytest.mark.release
         ),

@@ -106,7 +106,7 @@ def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer)
         assert all(jnp.any(leaf != 0) for leaf in jax.tree.leaves(gradients[3]))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("axis_type", ["Manual", "Explicit"])
 def test_unrolled_blocks_and_their_remainder_on_a_sharded_batch(
     key, monkeypatch, float64, axis_type

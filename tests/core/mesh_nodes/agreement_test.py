@@ -34,7 +34,6 @@ EXPECTED = {
 
 
 @pytest.mark.release
-@pytest.mark.newest
 def test_two_processes_are_told_of_wrong_starts_alone(free_address):
     command = [sys.executable, Path(__file__).with_name("two_processes.py"), free_address()]
     with contextlib.ExitStack() as stack:

@@ -65,7 +65,7 @@ def build(name, devices, is_dense):
     return jax.jit(step if is_dense else gossamer.per_node(step, mesh, batch="x")), arguments, mesh
 
 
-@pytest.mark.sampled(0, 2, newest=1)
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("name", STEPS)
 def test_a_gradient_counts_in_the_dtype_of_its_matmul(name, monkeypatch):
     monkeypatch.setattr(dense_dtypes, "find_platform", lambda mesh: "cuda")

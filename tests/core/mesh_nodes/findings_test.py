@@ -265,7 +265,7 @@ SAMPLERS = {  # with a rejection loop
 }
 
 
-@pytest.mark.sampled(0, 2, newest=2)
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("name", SAMPLERS)
 def test_a_draw_for_each_example_sends_nothing(name):
     def loss(weights, rows):

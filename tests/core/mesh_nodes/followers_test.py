@@ -69,7 +69,7 @@ RULES = {
 }
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("step", RULES)
 def test_a_tree_in_the_step_follows_the_common_weights(step, kind):
@@ -78,7 +78,7 @@ def test_a_tree_in_the_step_follows_the_common_weights(step, kind):
     assert_saves(training)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("microbatches", [1, 2])
 def test_an_average_in_the_chain_has_the_shapes_of_the_weights(microbatches):
     optimizer = optax.chain(LOCAL, keep_average())

@@ -65,7 +65,7 @@ def test_the_mean_model_costs_one_dense_step(layout, kind, optimizer):
         assert mean.sharding.is_equivalent_to(params[name].sharding, mean.ndim)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_state_that_is_computed_in_the_same_function_costs_no_more():
     mesh, _, params, state, expected = set_up("replicated")
 

@@ -55,7 +55,7 @@ def test_arrays_that_miss_their_rate_are_named():
     ]
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_residuals_that_the_users_shardings_gather_are_named():
     mesh = make_mesh(2, 1)
     optimizer = gossamer.across_nodes(gossamer.sparse_adamw(0.1), mesh)
@@ -118,7 +118,7 @@ def test_messages_outside_the_optimizer_are_named():
     assert "outside the optimizer, most by the all-gather of 320,000 bytes" in cause
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_result_that_the_program_drops_is_not_listed():
     def step(tx, params, state, other, rows):
         return *small_steps.update(tx, params, state, rows)[:2], rows.mean(0)

@@ -56,7 +56,7 @@ def check_means(found, saved, template):
         np.testing.assert_allclose(array, expected, rtol=1e-6, strict=True)
 
 
-@pytest.mark.sampled(0, 3, newest=1)
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize("name", TRANSFORMS)
 def test_the_loss_shows_no_step_from_four_nodes_to_two_and_back(name, tmp_path):
     four, two = (Training(TRANSFORMS[name](n), n) for n in (4, 2))
@@ -139,7 +139,7 @@ def test_as_many_nodes_get_every_bit_and_whatever_else_was_saved(tmp_path):
     chex.assert_trees_all_equal(*jax.device_get((found, saved)))
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("storage", ["orbax", "msgpack"])
 def test_a_train_state_of_linen_is_restored_into_shapes(storage, tmp_path):
     old, new = (
@@ -154,7 +154,7 @@ def test_a_train_state_of_linen_is_restored_into_shapes(storage, tmp_path):
     check_means(gossamer.from_checkpoint(checkpoint, new), saved, new)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_the_state_of_nnx_is_restored(kind, tmp_path):
     old, new = (

@@ -41,7 +41,7 @@ CASES = [(method, mask) for method in METHODS for mask in ("around", "before", "
 CASES += [("gossip", "masked"), *((x, "inside") for x in ("local_steps", "lean_steps", "gossip"))]
 
 
-@pytest.mark.sampled(0, 3, newest=1)
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize(("method", "mask"), CASES)
 def test_a_frozen_array_is_shared(method, mask):
     build, share = METHODS[method]

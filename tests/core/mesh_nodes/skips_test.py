@@ -22,7 +22,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_a_node_warns_once_when_it_has_skipped_twenty_in_a_row(name, caplog):
     training = Training(OPTIMIZERS[name], warn_if_stalled=True)
@@ -36,7 +36,7 @@ def test_a_node_warns_once_when_it_has_skipped_twenty_in_a_row(name, caplog):
     assert "skipped its last 22 gradients" in caplog.text
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_the_warning_adds_no_effect_and_leaves_a_step_exportable():
     training = Training(OPTIMIZERS["local_steps"], warn_if_stalled=True)
     assert not training.step.trace(*training.first, GOOD).jaxpr.effects
@@ -57,7 +57,7 @@ def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
     assert np.any(found["kernel"])
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_default_step_can_be_serialized(set_jax_cache):
     set_jax_cache(False)  # XLA loses the kernels if it serializes a program from the cache.
     name, optimizer = "jax.experimental.serialize_executable", gossamer.diloco(0.1)
@@ -86,6 +86,6 @@ assert "jax.experimental.serialize_executable" not in sys.modules
 """
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_ordinary_imports_do_not_turn_the_warning_off():
     subprocess.run([sys.executable, "-c", ORDINARY_IMPORTS], check=True)

@@ -46,7 +46,7 @@ def own_variables(metadata, mesh):
         {"optimizer_sharding": ("width", "learner")},
     ],
 )
-@pytest.mark.sampled(0, newest=2)
+@pytest.mark.sampled(0)
 def test_logical_rules_that_do_not_name_the_nodes_leave_their_axis(metadata):
     (own,) = own_variables(metadata, make_mesh(2, 2))
     assert nn.logical_to_mesh_axes(own["out_sharding"], RULES) == jax.P("learner", "fsdp", None)
@@ -66,7 +66,7 @@ def test_a_partition_spec_stays_one():
     assert own["out_sharding"] == jax.P("learner", None, "fsdp")
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_pickled_state_of_nnx_resumes_bit_for_bit():
     mesh = make_mesh(2)
     transform = gossamer.across_nodes(gossamer.local_steps(optax.sgd(0.1, 0.9), 3), mesh)

@@ -89,7 +89,7 @@ def test_only_muon_moves_the_weights(name, way):
     assert moved == pytest.approx(count_needed_bytes(name), abs=0.02 * SHARD_BYTES)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_only_muon_moves_the_weights_of_an_nnx_module():
     program = Program("diloco")
     model = nnx.Dict({name: nnx.Param(x) for name, x in program.params.items()})

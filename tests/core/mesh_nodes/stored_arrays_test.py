@@ -57,7 +57,7 @@ def test_a_step_of_either_manager_is_opened(place):
     check_opens(place / "old/5")
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_the_only_tree_is_taken_and_one_of_several_must_be_named(bucket):
     v1.save_checkpointables(bucket / "one", {"items": make_tree(6)})
     check_opens(bucket / "one")

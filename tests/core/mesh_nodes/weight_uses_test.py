@@ -64,7 +64,7 @@ def list_matrices(step, arguments):
     return {x.what for x in facts if isinstance(x, notes.Difference) and " takes " in x.what}
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_first_update_matches_that_with_explicit_axes():
     def first_update(**options):
         step, arguments = build(loss, PARAMS, gossamer.diloco(1e-2, **options))

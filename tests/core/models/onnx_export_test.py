@@ -100,7 +100,7 @@ np.savez("logits.npz", **{k: x.detach() for k, x in model(**inputs).items() if "
 """
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("task", ["SequenceClassification", "QuestionAnswering", "CTC"])
 def test_barts_classifier_spans_and_ctc_give_the_logits_of_transformers(
     task, tmp_path, monkeypatch

@@ -133,10 +133,11 @@ def test_a_rule_without_effect_passes_if_it_matches():
 def test_every_kind_is_tried():
     kinds = {
         member
-        for _, member in inspect.getmembers(quantizers, inspect.isclass)
+        for module in (quantizers, learned_clipping)
+        for _, member in inspect.getmembers(module, inspect.isclass)
         if issubclass(member, quantizers.Quantizer) and not inspect.isabstract(member)
     }
-    kinds -= {quantizers.Quantizer, quantizers._RangeFromData}  # the base classes
+    kinds -= {quantizers.Quantizer, quantizers.RangeFromData}  # the base classes
     assert {type(factory()) for factory in FACTORIES.values()} == kinds
 
 

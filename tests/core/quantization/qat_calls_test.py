@@ -29,7 +29,7 @@ def draw_autoencoder():
     return {"tied": draw(32, 32) / 6, "head": draw(32, 160, seed=1) / 6}
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_network_is_called_as_its_function_is():
     params, network = draw_autoencoder(), gossamer.quantize(autoencoder)
     found = jax.jit(network, static_argnames="only_encode")(params, X, True)

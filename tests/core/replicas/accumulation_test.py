@@ -30,7 +30,7 @@ def skipping(optimizer, should_skip=optax.skip_not_finite):
 
 
 @pytest.mark.filterwarnings("ignore:`optax.MultiSteps` sends gradients between nodes")
-@pytest.mark.sampled(0, newest=1)
+@pytest.mark.sampled(0)
 @pytest.mark.parametrize("engine", STALLED)
 def test_training_continues_after_a_bad_microbatch(engine):
     exchange, wrappers = STALLED[engine]
@@ -49,7 +49,7 @@ def test_a_stored_accumulator_with_nan_recovers():
     np.testing.assert_allclose(updates, -0.03 * 2 * weights, rtol=1e-6)
 
 
-@pytest.mark.sampled(0, newest=1)
+@pytest.mark.sampled(0)
 @pytest.mark.parametrize("engine", ["vmap", "pmap", "shard_map"])
 @pytest.mark.parametrize("exchange", [parts.sparse_adamw, parts.dpsgd, parts.lean_local_steps])
 def test_replicas_skip_a_bad_microbatch_together(exchange, engine):

@@ -13,7 +13,7 @@ from .generated import chains, parts
 from .small_programs import program
 
 
-@pytest.mark.sampled(0, newest=1)
+@pytest.mark.sampled(0)
 @pytest.mark.parametrize("wrapper", [parts.multi_steps, parts.late_start])
 @pytest.mark.parametrize("exchange", [parts.all_reduce, parts.scalecom])
 def test_a_mean_with_a_stateless_optimizer_can_be_wrapped(exchange, wrapper):
@@ -34,7 +34,7 @@ def test_replicated_weights_stay_replicated_with_accumulation():
     assert jax.jit(run)(np.float32([1, 3])).tolist() == [-2.0]
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("lean", [False, True])
 def test_local_steps_can_average_gradients_over_a_second_axis(lean):
     inner = optax.chain(gossip.all_reduce("host"), optax.sgd(1.0))

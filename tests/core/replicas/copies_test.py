@@ -30,7 +30,7 @@ def unstack_unchecked(stacked, spec=None):
     return jax.jit(jax.shard_map(lambda x: x[0], mesh=mesh, **options))(stacked)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("under_mesh", [False, True])
 @pytest.mark.parametrize("spec", [jax.P(), jax.P(None, "model")])
 def test_average_copies_keeps_the_sharding(spec, under_mesh):

@@ -33,7 +33,7 @@ def trace(optimizer, average=lambda x: x, spec=jax.P(AXES), check_vma=True):  # 
     jax.eval_shape(mapped, replicas, np.ones((8, 32), np.float32))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("check_vma", [True, False])
 @pytest.mark.parametrize(
     ("optimizer", "axis"),
@@ -50,7 +50,7 @@ def test_an_idle_axis_is_logged_once_although_the_loss_is_averaged(optimizer, ax
     assert len(messages) == 1
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "optimizer",
     [
@@ -65,7 +65,7 @@ def test_transforms_over_both_axes_are_quiet_in_any_order(optimizer):
         trace(optimizer)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_the_steps_own_average_and_an_axis_without_data_are_quiet():
     with logs_nothing():
         trace(SPARSE, jax.jit(lambda gradient: jax.lax.pmean(gradient, "host")), check_vma=False)
@@ -73,7 +73,7 @@ def test_the_steps_own_average_and_an_axis_without_data_are_quiet():
         trace(SPARSE, spec=jax.P("site"))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_parallelize_names_an_idle_axis_too():
     mesh = gossamer.make_mesh((2, 4), AXES)
     step = gossamer.parallelize(

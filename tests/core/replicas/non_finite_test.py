@@ -43,7 +43,7 @@ def trace(tx):
     jax.eval_shape(jax.vmap(step, axis_name="learner"), WEIGHTS)
 
 
-@pytest.mark.sampled(0, newest=1)
+@pytest.mark.sampled(0)
 @pytest.mark.parametrize("name", EXPOSED)
 def test_a_state_before_the_exchange_is_logged_once(name, fresh_log):
     trace(EXPOSED[name])

@@ -41,7 +41,7 @@ def collectives(x):
     ]
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_each_collective_gives_what_it_gives_on_devices():
     x = np.random.default_rng(0).integers(99, size=(6, 6, 12)).astype("f4")
     found = learners.parallelize(collectives, 6, engine="auto", devices=jax.devices()[:2])(x)
@@ -85,7 +85,7 @@ def loop_of_unequal_lengths(rows):
     return lax.fori_loop(0, lax.axis_index(AXIS), lambda _, x: x + mean(x), rows)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "function", [conjugate_gradients, batch_norm_over_two_axes, loop_of_unequal_lengths]
 )
@@ -111,7 +111,7 @@ def average_tangents(x):
 average_tangents.defjvp(lambda primals, tangents: (primals[0], mean(tangents[0])))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", [mean, jax.nn.relu, sum_gradients, average_tangents])
 def test_an_outer_gradient_gives_the_results_of_vmap(layer):
     def loss(x):
@@ -124,7 +124,7 @@ def test_an_outer_gradient_gives_the_results_of_vmap(layer):
     assert_same(jax.grad(total)(rows), learners.parallelize(jax.grad(loss), 16)(rows))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_state_restored_to_one_device_gives_the_results_of_vmap(tmp_path):
     with ocp.StandardCheckpointer() as checkpointer:
         state = {"weights": jnp.asarray(ROWS)}
@@ -160,7 +160,7 @@ def ordered_callback(x):
     return mean(x)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "function",
     [collective_in_custom_vmap, constraint_on_another_mesh, ordered_print, ordered_callback],
@@ -173,7 +173,7 @@ def test_the_fallback_is_logged_once_and_gives_the_results_of_vmap(function):
         assert_same(step(ROWS), expected)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_arguments_with_explicit_shardings_give_the_results_of_vmap():
     mesh = jax.make_mesh((2,), ("data",), (jax.sharding.AxisType.Explicit,))
     rows = jax.device_put(ROWS, jax.NamedSharding(mesh, jax.P("data")))

@@ -71,7 +71,7 @@ def count_operations(depth):
     return collections.Counter(x.primitive.name for x in jaxprs.walk(program.jaxpr))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_more_layers_add_no_reduction_product_scatter_or_message(platform):
     platform("gpu")
     shallow, deep = count_operations(3), count_operations(7)

@@ -47,7 +47,7 @@ def update(transform, engine="vmap"):
     return run(params, random_tree(1, 4), state)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_that_a_learner_may_skip_is_refused(name):
     lonely = optax.apply_if_finite(optax.chain(optax.trace(0.9), LINKS[name]), 3)
@@ -106,7 +106,7 @@ WRONG_ORDERS = {
 }
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRONG_ORDERS)
 def test_a_wrong_order_is_refused_in_other_spellings(name):
     with pytest.raises(ValueError, match="must be last in an optax chain, got optax"):
@@ -182,7 +182,7 @@ def list_transforms_of_optax():
                     yield name, factory
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_each_transform_of_optax_is_refused_after_an_average_unless_it_keeps_it():
     params = {"matrix": jax.ShapeDtypeStruct((4, 4), np.float32)}
 

@@ -46,7 +46,7 @@ def trace(name, engine, axes):
     return jax.eval_shape(mapped, *trained, np.ones((2, 3), np.float32))
 
 
-@pytest.mark.sampled(0, newest=2)
+@pytest.mark.sampled(0)
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
 @pytest.mark.parametrize("name", ["sparse", "gossip", "local_steps"])
 def test_unmapped_arrays_that_differ_are_refused(name, engine):
@@ -94,7 +94,7 @@ def make_nnx_step(nnx, name, model_axis, num_local_steps=1):
     return step, trained, np.ones((2, 3, 32), np.float32)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sparse", "gossip"])
 def test_a_shared_nnx_model_is_refused_as_under_jax_pmap(name, nnx):
     step, *arguments = make_nnx_step(nnx, name, None)
@@ -102,7 +102,7 @@ def test_a_shared_nnx_model_is_refused_as_under_jax_pmap(name, nnx):
         step(*arguments)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "axis"), [("all_reduce", None), ("rate_1", None), ("gossip", 0)])
 def test_nnx_models_that_are_equal_or_mapped_train_quietly(name, axis, nnx):
     step, *arguments = make_nnx_step(nnx, name, axis)
@@ -110,7 +110,7 @@ def test_nnx_models_that_are_equal_or_mapped_train_quietly(name, axis, nnx):
         step(*arguments)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_shared_nnx_model_may_take_a_whole_round_of_local_steps(nnx):
     step, trained, rows = make_nnx_step(nnx, "local_steps", None, num_local_steps=2)
     rows[1] = 2

@@ -28,7 +28,7 @@ def list_names(folder):
     return sorted(entry.name for entry in folder.iterdir())
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("save", [by_checkpointer, by_fit])
 def test_other_folders_stay_under_orbaxs_rule_for_buckets(save, tmp_path, monkeypatch):
     as_bucket = types.SimpleNamespace(is_gcs_path=lambda path: True)

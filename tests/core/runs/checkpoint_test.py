@@ -67,7 +67,7 @@ def test_no_checkpoint_is_none(tmp_path):
     assert checkpoint.restore(tmp_path, {}) is None
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_newest_are_kept_and_later_ones_forgotten(tmp_path):
     for step in (1, 2, 30):
         checkpoint.save(tmp_path, step, {"x": jnp.full(2, step)}, keep=2)

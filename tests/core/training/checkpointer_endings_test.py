@@ -20,7 +20,7 @@ def restore(folder, template):
         return checkpointer.restore(template)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_half_finished_step_is_not_saved(tmp_path, nnx):
     def build():
         model = nnx.Dict(count=nnx.Param(jnp.zeros(2)))
@@ -42,7 +42,7 @@ def test_a_half_finished_step_is_not_saved(tmp_path, nnx):
     assert [*history, generator.normal()] == np.random.default_rng(0).normal(size=3).tolist()
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_after_donation_the_step_on_disk_is_named(tmp_path, capsys):
     add_one = jax.jit(lambda x: x + 1, donate_argnums=0)
 

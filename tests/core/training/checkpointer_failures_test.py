@@ -84,7 +84,7 @@ def test_fit_refuses_a_bucket_before_it_touches_anything(kind, tmp_path, monkeyp
     assert not os.listdir(tmp_path)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_types_that_orbax_lacks_are_saved(tmp_path):
     values = np.arange(4).astype(jnp.uint4)
     state = {"codes": jnp.asarray(values), "on_host": values, "one": jnp.asarray(values[3])}
@@ -98,7 +98,7 @@ def test_types_that_orbax_lacks_are_saved(tmp_path):
         jax.tree.map(np.testing.assert_array_equal, found, state)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("has_mesh", [False, True])
 def test_arrays_return_to_the_templates_devices(tmp_path, has_mesh):
     devices = jax.devices()

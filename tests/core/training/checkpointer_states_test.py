@@ -42,7 +42,7 @@ def assert_same(restored, state):
     jax.tree.map(np.testing.assert_array_equal, restored, state)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_linen_train_state_resumes(tmp_path):
     params = {"kernel": jnp.ones((2, 2)), "bias": jnp.ones(2, jnp.bfloat16)}
     template = TrainState.create(apply_fn=nn.Dense(2).apply, params=params, tx=optax.adam(0.1))
@@ -50,7 +50,7 @@ def test_a_linen_train_state_resumes(tmp_path):
     assert_same(resume(tmp_path, template, state), state)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_an_nnx_model_with_a_list_of_layers_resumes(tmp_path, nnx):
     def build(seed):
         rngs = nnx.Rngs(seed)
@@ -68,7 +68,7 @@ def test_an_nnx_model_with_a_list_of_layers_resumes(tmp_path, nnx):
     np.testing.assert_array_equal(train(*restored), train(*state))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_an_equinox_model_resumes(tmp_path):
     template, model = (eqx.nn.MLP(4, 4, 8, 1, key=jax.random.key(seed)) for seed in (0, 1))
     restored = resume(tmp_path, template, model)
@@ -99,7 +99,7 @@ def test_a_history_that_starts_with_an_array_grows(tmp_path, length):
     assert resume(tmp_path, {"losses": [jnp.zeros(())]}, {"losses": history})["losses"] == history
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_random_generators_continue_their_streams(tmp_path):
     def build(seed):
         generator = np.random.default_rng(seed)
@@ -143,7 +143,7 @@ def test_step_refuses_at_once_what_the_template_did_not_show(tmp_path):
     assert restore(tmp_path, {"history": []}) == (1, {"history": [1.0]})
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_orbax_alone_restores_the_arrays(tmp_path):
     state = {"weights": jnp.arange(3.0), "epoch": 4}
     save(tmp_path, {"weights": jnp.zeros(3), "epoch": 0}, state)

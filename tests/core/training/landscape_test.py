@@ -155,7 +155,7 @@ def rosenbrock(w):
     return jnp.sum(100.0 * jnp.square(w[1:] - jnp.square(w[:-1])) + jnp.square(1.0 - w[:-1]))
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_sharpness_equals_the_dense_hessian(float64):
     w = draw(N, FEATURES, seed=0)
     d = w - w.mean(axis=0)

@@ -59,7 +59,7 @@ make = lambda number: batches(data.train, None, num_threads=number, **options)
 """
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "make", [IMAGES, PROMPTS + TRANSDUCER, PROMPTS + HYBRID], ids=["images", "transducer", "hybrid"]
 )

@@ -56,7 +56,7 @@ def test_each_learner_reads_its_rows_here_and_elsewhere(config, tmp_path, monkey
 @pytest.mark.slow
 def test_long_recordings_get_buckets_with_as_much_sound(config):
     data = training_data.load_corpus(config)
-    long = replace(data.train, seconds=np.append(data.train.seconds[:-1], 16.0))
+    long = replace(data.train, seconds=np.append(data.train.seconds[:-1], [16.0]))
     data = replace(data, train=long)
     learners = LearnersConfig(number=2)
     config = replace(config, data=DataConfig(buckets=((4.0, 16), (9.0, 8))), learners=learners)

@@ -186,7 +186,7 @@ def sent_outside_the_optimizer(traffic):
     return max((x.payload for x in traffic.messages if SCOPE not in x.source), default=0)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.sampled(0, 1, 2, 6)
 @pytest.mark.parametrize("name", LAYERS)
 def test_local_steps_are_those_of_a_loop_over_the_nodes(name):

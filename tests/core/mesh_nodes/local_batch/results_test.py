@@ -80,7 +80,7 @@ def metrics(rows, running):
 
 
 @pytest.mark.sampled(0, 1)
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(("batch_size", "num_nodes"), [(12, 3), (2, 2)])
 def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):
     chex.assert_trees_all_close(*run(metrics, batch_size, num_nodes), rtol=1e-5, atol=1e-6)
@@ -133,7 +133,7 @@ def test_local_metrics_are_estimates_of_the_whole():
     np.testing.assert_allclose(found, expected, rtol=1e-5)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_noise_is_that_of_the_unchanged_program():
     def noise(rows, running):
         def layer(x, key):

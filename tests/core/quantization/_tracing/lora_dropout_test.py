@@ -48,7 +48,7 @@ def assert_close(actual, expected):
     jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=2e-5), actual, expected)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "dropout"), [*(("inputs", x) for x in DROPOUTS), *((x, "flax") for x in [*FORMS][1:])]
 )

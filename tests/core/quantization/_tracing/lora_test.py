@@ -266,7 +266,7 @@ class Rematerialized(nnx.Module):
         return block(self.layer, x)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("depth", [1, 2])
 def test_lora_under_nnx_remat_has_the_merged_weight_and_its_gradient(depth):
     model = gossamer.quantize(Rematerialized(depth), gossamer.q4_0())

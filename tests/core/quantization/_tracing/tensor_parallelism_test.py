@@ -124,7 +124,7 @@ def test_init_of_linen_decides_nothing():
     np.testing.assert_allclose(gossamer.pack_model(model, variables)(X), trained, atol=ATOL)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_an_evaluation_in_shards_leaves_the_trained_model_as_it_is():
     function, weights = LAYERS["columns and rows"]
     params, network = draw_params(weights), gossamer.quantize(function)

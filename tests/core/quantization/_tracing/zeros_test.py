@@ -78,7 +78,7 @@ CALLS = {
 }
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("call", CALLS)
 def test_the_past_never_sees_the_future(call):
     model, variables = (

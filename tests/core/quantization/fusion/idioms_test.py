@@ -41,7 +41,7 @@ layer (float[2, 3, 4] x) => (float[2, 3, 4] y)
 """
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_an_export_for_an_older_opset_is_recognized(tmp_path):
     model = onnx.parser.parse_model(OF_OPSET_14)
     onnx.save(model, tmp_path / "layer.onnx")

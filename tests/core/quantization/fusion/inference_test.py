@@ -11,7 +11,7 @@ import gossamer
 from gossamer.core.programs import compiled
 from gossamer.core.quantization.fusion import inference
 
-pytestmark = pytest.mark.newest
+pytestmark = pytest.mark.slow
 
 X = np.random.default_rng(0).standard_normal((4, 32), np.float32)
 

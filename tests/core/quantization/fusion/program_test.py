@@ -110,7 +110,7 @@ def compare(function, operands):
 
 
 @pytest.mark.sampled(0, 11)
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_a_program_keeps_its_results(name, operands):
     function, left = PROGRAMS[name]

@@ -121,7 +121,7 @@ def test_a_quantized_part_of_a_float_model_is_packed_with_its_buffers(tmp_path):
     np.testing.assert_array_equal(loaded.layers[0].offset, KERNEL[:1])
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_outputs_of_submodules_are_captured():
     rngs = nnx.Rngs(0)
     plain = nnx.Sequential(Layer(), nnx.Linear(32, 32, rngs=rngs), nnx.Linear(32, 2, rngs=rngs))

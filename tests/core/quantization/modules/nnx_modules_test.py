@@ -67,7 +67,7 @@ def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy,
     np.testing.assert_allclose(run(loaded), run(model), 0, 1e-4 if policy else 0)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_methods_and_submodules_change_what_the_float_ones_change():
     models = Model(), gossamer.quantize(Model(), gossamer.low_bits(4, 8)).init(TOKENS)
     found = []

@@ -58,7 +58,7 @@ def has_kernel(function, *arguments, platform="tpu"):
     return KERNELS[platform] in traced.lower(lowering_platforms=(platform,)).as_text()
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("platform", KERNELS)
 def test_few_rows_get_the_kernel(params, platform):
     assert has_kernel(deployed(product), params, rows(2).astype(jnp.bfloat16), platform=platform)

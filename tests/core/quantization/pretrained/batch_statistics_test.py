@@ -120,7 +120,7 @@ def test_statistics_that_training_dropped_are_refused(nnx, method, options):
         pack()
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["quantize", "straight_through"])
 @pytest.mark.parametrize(
     "options", [{"use_running_average": True}, {"use": "frozen"}, {"use": "unused"}], ids=str

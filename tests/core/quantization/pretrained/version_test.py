@@ -26,7 +26,7 @@ def quantize(**options):
     return quantize_pretrained(apply, params, batches, show_progress=False, **options)
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_a_miniature_gets_the_codes_and_the_layout_of_this_number():
     small = quantize()
     holding.check_weights(f"quantizer-{QUANTIZER_VERSION}", small.params)

@@ -7,12 +7,12 @@ import onnxruntime
 import pytest
 
 from gossamer.core.quantization.granularity import MATRIX, TENSOR, gates, groups
+from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.quantizers import (
     calibrated,
     fixed,
     lsq,
     max_abs,
-    pact_plus,
     sawb_plus,
 )
 from gossamer.core.quantization.tensor import Quantized, dequantize, matmul

@@ -159,7 +159,7 @@ def kernel_operands(function, *inputs):
     return "".join(line for line in lines if calls.ATTENTION in line)
 
 
-@pytest.mark.sampled(0, 1, newest=1)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", RECOGNIZED)
 def test_attention_enters_the_kernel_and_gives_the_same(name):
     function, inputs = RECOGNIZED[name], (QUERY, KEY, VALUE, MASK)
@@ -173,13 +173,6 @@ def test_attention_enters_the_kernel_and_gives_the_same(name):
 @pytest.mark.parametrize("name", LEFT_ALONE)
 def test_what_is_not_surely_attention_is_left_alone(name):
     assert not kernel_operands(deploy(LEFT_ALONE[name]), QUERY, KEY, VALUE, MASK)
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(jax.__version_info__ >= (0, 12), reason="every softmax is of this kind")
-def test_the_softmax_with_a_derivative_of_its_own_enters_the_kernel():
-    with jax.softmax_custom_jvp(True):
-        assert kernel_operands(deploy(by_jax), QUERY, KEY, VALUE, MASK)
 
 
 @pytest.mark.slow
@@ -220,7 +213,7 @@ def test_the_handler_refuses_arrays_that_do_not_fit(place, shape, axis):
         call(*arrays, **axes, is_shifted=True).block_until_ready()
 
 
-@pytest.mark.newest
+@pytest.mark.slow
 def test_gelu_beside_attention_is_computed_by_erf():
     def layer(*inputs):
         mixed = 4 * written(masked)(*inputs)
