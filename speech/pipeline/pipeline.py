@@ -20,7 +20,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -32,8 +32,6 @@ from . import _doubts, _live, _provisional, _seams, _second_tries, _sides, termi
 from ._prefetching import Prefetcher
 from .engine import Context, Engine, Piece, Result, join_results
 from .formats import Recording
-
-Item = TypeVar("Item")
 
 # Time without speech that ends an utterance. In a live stream the listener waits for it.
 _PAUSE_SECONDS = 2.0
@@ -158,23 +156,21 @@ class Pipeline:
         return self._open_early(map(start, sources))
 
     def read_whole(
-        self, waveforms: Sequence[np.ndarray], moments: Sequence[np.ndarray | None] | None = None
+        self, waveforms: Iterable[np.ndarray], moments: Sequence[np.ndarray | None] | None = None
     ) -> list[Result]:
         """Transcribes waveforms ``[samples]`` of any length, and returns one result for each.
 
         `moments` are those of each waveform's side, if they are known; see `read`.
         """
 
-        def start(index: int) -> Iterator[Result]:
+        def start(index: int, waveform: np.ndarray) -> Iterator[Result]:
             self._latest.clear()
-            return self.read(
-                [waveforms[index]], moments=None if moments is None else moments[index]
-            )
+            return self.read([waveform], moments=None if moments is None else moments[index])
 
-        channels = self._open_early(map(start, range(len(waveforms))))
+        channels = self._open_early(itertools.starmap(start, enumerate(waveforms)))
         return [join_results(list(results), self._nbest) for results in channels]
 
-    def _open_early(self, recordings: Iterator[Item]) -> Iterator[Item]:
+    def _open_early[Item](self, recordings: Iterator[Item]) -> Iterator[Item]:
         """Opens recordings before their turn, as long as that fills a batch."""
 
         def is_wanted() -> bool:
