@@ -133,6 +133,10 @@ def ctc_loss(bias, x):
     return speech.ctc_loss(x["frames"] + bias[None, :1], *targets(x))
 
 
+def ctc_centers(x):
+    return valid(speech.ctc_centers(x["frames"], *targets(x)), x["paddings"])
+
+
 def full_loss(bias, x):
     logits = x["frames"][:, :, None] + (x["predicted"] + bias[None])[:, None]
     return transducer_loss(logits, *targets(x))
@@ -207,6 +211,7 @@ CASES = {
     ),
     "nbest_smooth": nbest_smooth,
     "ctc_loss": with_gradient(ctc_loss),
+    "ctc_centers": ctc_centers,
     "transducer_loss": with_gradient(full_loss),
     "joint_transducer_loss": with_gradient(joint_loss),
     "greedy_decode": search(speech.greedy_decode),
