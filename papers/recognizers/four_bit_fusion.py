@@ -299,15 +299,13 @@ def describe_design(pilot: dict[str, Any]) -> list[str]:
     differences = np.subtract(scores["tailored"], scores["float"])
     cost = 100 * differences.sum() / np.sum(scores["words"])
 
-    def power(effect: float, runs: int, speakers: int) -> float:
-        sizes = {"num_splits": runs, "num_speakers": speakers}
+    def power(effect: float) -> float:
+        sizes = {"num_splits": pilot["runs"], "num_speakers": len(pilot["test_words"])}
         return predict_power(differences, scores["words"], effect=effect, **sizes)
 
-    planned, distance = (pilot["runs"], len(pilot["test_words"])), abs(MARGIN - cost)
     return [
         f"In {len(differences)} pilot runs, 4 bits cost {cost:.1f} points. At that cost, the power "
-        f"to decide (a) is {power(distance, *planned):.0%}, and even 24 runs on 100 speakers would "
-        f"have {power(distance, 24, 100):.0%}. At no cost, it is {power(MARGIN, *planned):.0%}."
+        f"to decide (a) is {power(abs(MARGIN - cost)):.0%}; at no cost, it is {power(MARGIN):.0%}."
     ]
 
 
