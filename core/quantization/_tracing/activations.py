@@ -1,4 +1,8 @@
-"""Activations that multiply the weights of a jaxpr: their sites, quantizers and clips."""
+"""Quantizers and clipping thresholds for the activations that multiply a jaxpr's weights.
+
+A "site" is the named place where a weight's input is quantized, such as "dense/input". "Clips" are
+clipping thresholds.
+"""
 
 import collections
 import re
@@ -37,7 +41,11 @@ def find_sites(
     stored: Mapping[str, Stored],
     clips: Clips,
 ) -> dict[str, Site]:
-    """The site of each weight; refuses a rule that matches none or contradicts a deployed one."""
+    """Returns the activation site of each weight in `names`.
+
+    Weights that would share a site name get separate names. Raises if an activation rule matches no
+    site, or contradicts the quantizer that a weight was deployed with.
+    """
     shared = {name: sites(name) for name in names}
     unique = {name: own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
@@ -57,7 +65,7 @@ def find_sites(
 
 
 def find_quantizer(policy: Policy, sites: Callable[[str], str], name: str) -> Quantizer | None:
-    """The quantizer of a weight's inputs, by the first rule for either name of its site."""
+    """Returns a weight's input quantizer: the first rule matching its shared or own site name."""
     names = (sites(name), own_site(name)) if sites is site_of else (sites(name),)
     for pattern, quantizer in policy.activations:
         if any(matches_path(pattern, site) for site in names):
@@ -66,7 +74,7 @@ def find_quantizer(policy: Policy, sites: Callable[[str], str], name: str) -> Qu
 
 
 def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
-    """The activation clips of one product."""
+    """Returns the input clipping thresholds for one matmul; of stacked layers, that layer's."""
     if site.quantizer is None:
         return {}
     expected = _shapes(site, use)
@@ -91,7 +99,7 @@ def calibrate(
     layouts: Mapping[str, Any],
     uses: Mapping[str, Sequence[Use]],
 ) -> Clips:
-    """The widest clips that a batch needs at each site; stacked layers have one each.
+    """Calibrates each site's clipping thresholds on a batch; stacked layers get one set each.
 
     `run` is `Program.run` on that batch; the mappings are by weight name. Non-finite inputs raise a
     ValueError, but count as zeros under `jax.jit`.
@@ -103,11 +111,13 @@ def calibrate(
         if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
             continue
         is_by_layer = users[site.name] == 1 and is_layered(layouts[name], uses[name])
-        layers[name] = (np.prod(layouts[name].matrices[:-2]),) * is_by_layer
+        num_matrices = np.prod(layouts[name].matrices[:-2])
+        layers[name] = (num_matrices,) if is_by_layer else ()  # the thresholds' leading shape
         zeros = {key: jnp.zeros(layers[name] + x.shape, x.dtype) for key, x in shapes.items()}
         initial[site.name] = zeros, jnp.array(True)
 
     def watch(use: Use, notes: dict[str, Any]) -> dict[str, Any]:
+        """Widens a site's thresholds to cover one matmul's inputs, and tracks their finiteness."""
         site = sites[use.name]
         if use.axes is None or site.quantizer is None or not use.x.size:
             return notes
@@ -118,6 +128,7 @@ def calibrate(
         return notes | {site.name: (wider, is_finite & finite.all())}
 
     def merge(before: jax.Array, of_devices: jax.Array) -> jax.Array:
+        """Combines the thresholds or finiteness flags from the devices of a `shard_map`."""
         if before.dtype == bool:  # whether all were finite
             return of_devices.all(0)
         return _wider(of_devices.min(0), of_devices.max(0))
@@ -145,7 +156,7 @@ def own_site(name: str) -> str:
 
 
 def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
-    """The site with the quantizer that a weight was deployed with; refuses another policy."""
+    """Returns the site that a weight was deployed with; raises if the policy contradicts it."""
     if stored.activation is None:
         if site.quantizer is None and not stored.site and clips.get(site.shared):
             raise ValueError(
@@ -163,7 +174,7 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
 
 
 def _shapes(site: Site, use: Use) -> dict[str, Any]:
-    """The shapes of a product's clips; refuses granularities that it does not support."""
+    """Returns the shapes of a site's clipping thresholds; raises for unsupported granularities."""
     assert site.quantizer is not None
     blocks = site.quantizer.blocks
     # One row stands for all: there may be none.
@@ -185,11 +196,11 @@ def _layer(layout: Layout, use: Use) -> Any:
 
 
 def _wider(a: jax.Array, b: jax.Array) -> jax.Array:
-    """The larger in magnitude of two clips, element by element."""
+    """Returns, elementwise, whichever of two clipping thresholds has the larger magnitude."""
     return jnp.where(jnp.abs(a) > jnp.abs(b), a, b)
 
 
 def _fill_unseen(clips: jax.Array) -> jax.Array:
-    """Matrices that the batch did not reach get the widest clip of the others."""
+    """Gives layers that calibration never reached (threshold 0) the largest other threshold."""
     widest = jnp.take_along_axis(clips, jnp.abs(clips).argmax(0, keepdims=True), axis=0)
     return jnp.where(clips == 0, widest, clips)

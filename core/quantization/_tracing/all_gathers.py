@@ -21,7 +21,11 @@ from .views import View
 
 
 def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View | None:
-    """Applies an `all_gather`, whose result has `shape`, to a view; None if that is no view."""
+    """Applies an `all_gather` to a shard's view; returns the gathered view of `shape`, or None.
+
+    The gather replaces the dynamic index by the device's position with a static axis over all
+    devices.
+    """
     # An index of unknown origin may differ among the devices.
     if options["axis_index_groups"] or any(pick.mesh_axes is None for pick in view.picks):
         return None
@@ -38,7 +42,7 @@ def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View
 
 
 def list_outer_axes(jaxpr: Any) -> set[Any]:
-    """Lists the mesh axes along which a jaxpr gathers, of those that are bound around it."""
+    """Lists the mesh axes that a jaxpr all-gathers over and that an outer `shard_map` binds."""
     names = set()
     for equation in jaxpr.eqns:
         if equation.primitive.name == "all_gather":
@@ -55,13 +59,14 @@ def find_specs(
     outer_axes: Collection[Any],
     known: Mapping[str, PartitionSpec],
 ) -> dict[str, PartitionSpec]:
-    """Returns how parameters are split among the devices, as far as their gathers show it.
+    """Infers the partition specs of sharded parameters from the `all_gather`s applied to them.
 
     Args:
-        gathers: as a survey has seen them, in a program that had the `known` specs.
-        shapes: of the parameters on one device, by name.
-        outer_axes: see `list_outer_axes`.
-        known: an earlier result, to which this one adds. A weight's second gather shows only then.
+        gathers: the gathers that a `Survey` recorded, when the specs in `known` were assumed.
+        shapes: the shape of each parameter on one device, by name.
+        outer_axes: the result of `list_outer_axes`.
+        known: the previous result, which this call extends. A weight's second gather becomes
+            visible only once its first is known.
     """
     specs = dict(known)
     for name, view, options in gathers:
@@ -70,6 +75,7 @@ def find_specs(
         if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in names):
             continue
         whole = View.whole(whole_shape(shape, known.get(name)))
+        # The sharded axis of the parameter is the one whose offsets the gathered axis has.
         along = view.offsets[min(options["all_gather_dimension"], len(view.offsets) - 1)]
         axes = [n for n, offsets in enumerate(whole.offsets) if np.array_equal(offsets, along)]
         if axes and spec[axes[0]] is None:

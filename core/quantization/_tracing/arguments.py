@@ -1,4 +1,4 @@
-"""Parts the arrays of a tree, which are traced, from its flags, names and functions."""
+"""Separates a pytree's arrays, which are traced, from static leaves such as flags and functions."""
 
 from collections.abc import Callable
 from typing import Any

@@ -45,7 +45,7 @@ _NOT_MULTIPLIED = (
 
 @dataclasses.dataclass(frozen=True)
 class Candidate:
-    """A parameter that can be quantized."""
+    """A parameter that can be quantized, with the layout that its uses imply."""
 
     layout: Layout
     is_multiplied: bool  # else it is only looked up
@@ -107,7 +107,7 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
 
 
 def find_constants(params: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the kind of each large parameter whose values show it to be a constant."""
+    """Classifies the large parameters that look like masks, sinusoids or sparse filters."""
     return {
         name: kind for name, x in params.items() if is_large(x) and (kind := constants.classify(x))
     }
@@ -130,17 +130,17 @@ def judge(
     *,
     skips_gains: bool = True,
 ) -> Candidate | str:
-    """Returns a large parameter as a candidate, or the reason why its uses keep it in float.
+    """Returns a large parameter as a `Candidate`, or the reason why it must stay in float.
 
-    `constant` is its kind by `find_constants`, if any. Without `skips_gains`, the gain of an einsum
-    that contracts nothing counts as matrices of one row.
+    `constant` is its classification by `find_constants`, if any. Without `skips_gains`, a gain in
+    an einsum that contracts nothing, as in a normalization, is quantized as matrices of one row.
     """
     if not (uses := survey.uses.get(name)):
         return UNUSED
     products = [use for use in uses if use.axes]
     is_multiplied, edition = bool(products), survey.find_edition(name)
-    if edition.recognizes_buffers and (sign := _find_sign(name, survey, constant)):
-        return sign
+    if edition.recognizes_buffers and (reason := _find_buffer_evidence(name, survey, constant)):
+        return reason
     # This needs no edition: a matrix of one row has a scale for each element, so its codes are
     # exact, and floats give the same outputs up to the rounding of that scale.
     if skips_gains and is_multiplied and all(map(_contracts_nothing, products)):
@@ -176,7 +176,10 @@ def is_filter(name: str, survey: Survey, constant: str | None) -> bool:
 
 
 def find_obstacle(name: str, survey: Survey) -> str | None:
-    """Returns what may have hidden the matmuls of a parameter that shows none, nor a lookup."""
+    """Names the barrier or concatenation that may hide a parameter's matmuls.
+
+    Returns None if there is neither, or if the parameter has a visible matmul or lookup.
+    """
     if any(use.axes or use.is_looked_up for use in survey.uses.get(name, ())):
         return None
     if name in survey.behind_barrier:
@@ -185,7 +188,7 @@ def find_obstacle(name: str, survey: Survey) -> str | None:
 
 
 def is_lookup(use: Use) -> bool:
-    """Tells whether a use takes rows by their indices, and not a slice as of a mask."""
+    """Whether a use is an embedding lookup by indices, rather than a slice as of a causal mask."""
     return use.is_looked_up or picks_rows(use.view)
 
 
@@ -200,8 +203,8 @@ def _contracts_nothing(use: Use) -> bool:
     return use.contraction is not None and not use.contraction[1]
 
 
-def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:
-    """Returns what shows that a parameter is neither a weight nor an embedding, if anything."""
+def _find_buffer_evidence(name: str, survey: Survey, constant: str | None) -> str | None:
+    """Returns why a parameter seems to be a mask or another buffer; None if it is a weight."""
     uses = survey.uses[name]
     constant = None if constant == constants.SPARSE else constant  # see `is_filter`
     if any(use.axes for use in uses):
@@ -224,7 +227,7 @@ def _find_column_layout(shape: Sequence[int], uses: Sequence[Use]) -> Layout | N
 
 
 def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
-    """Finds how convolutions take a weight: in float if they disagree; empty for other products."""
+    """Returns the convolution method: "float" if its uses disagree, "" if any is a matmul."""
     if any(use.axes and not use.is_convolved for use in uses):
         return ""
     methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}

@@ -1,4 +1,4 @@
-"""Warns of matrices that a function closes over, which no policy can name and so none rounds."""
+"""Warns of matrices that a function closes over: no policy can name or quantize them."""
 
 import enum
 import math
@@ -25,7 +25,7 @@ class _Origin(enum.Enum):
 
 
 def warn_of_matrices(program: Program, num_weights: int) -> None:
-    """Warns if closed-over matrices are a large share beside the `num_weights` of parameters."""
+    """Warns if closed-over matrices have more elements than the parameters' `num_weights`."""
     shapes = sorted((x.shape for x in _find_multiplied(program)), key=math.prod, reverse=True)
     in_float = sum(map(math.prod, shapes))
     if in_float > _MAX_SHARE * (in_float + num_weights):
@@ -38,7 +38,10 @@ def warn_of_matrices(program: Program, num_weights: int) -> None:
 
 
 def _find_multiplied(program: Program) -> list[Any]:
-    """Lists the constants that multiply activations. One that meets a parameter is a batch."""
+    """Lists the closed-over matrices that multiply activations, and so act as weights.
+
+    A constant that multiplies a parameter is a batch of data, and is left out.
+    """
     found: dict[int, Any] = {}
 
     def of_constant(variable: Any, value: Any) -> Any:
@@ -46,6 +49,7 @@ def _find_multiplied(program: Program) -> list[Any]:
         return value if is_matrix else _Origin.OTHER
 
     def follow(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        """Propagates each operand's tag: the closed-over matrix itself, or an `_Origin`."""
         name = equation.primitive.name
         if name in REARRANGING:
             return [operands[0]] * len(equation.outvars)

@@ -28,9 +28,9 @@ def is_at_hand(array: Any) -> bool:
 
 
 def classify(table: Any) -> str | None:
-    """Tells which kind of constant an array of two or more axes is.
+    """Classifies an array as MASK, ONE_HOT, SINES or SPARSE, from a sample of its rows.
 
-    None if it may be a weight, or if its values are not at hand.
+    Returns None if it may be a trained weight, or if this process cannot read its values.
     """
     if not is_at_hand(table):
         return None

@@ -38,14 +38,14 @@ def find_operand(equation: JaxprEqn, operands: Sequence[Any]) -> WeightView | No
 
 
 def advance(weight: WeightView, values: jax.Array) -> WeightView:
-    """Returns the view of a weight after the next of the two operations, which gave `values`."""
+    """Moves a weight's view to the next DropConnect stage (scaled, then masked), with `values`."""
     dropout = Dropout.MASKED if weight.dropout else Dropout.SCALED
     field = "gradient_source" if weight.floats is None else "floats"
     return dataclasses.replace(weight, dropout=dropout, **{field: values})
 
 
 def may_mask(equation: Any) -> bool:
-    """Tells whether a scaled weight may still get its mask, in an equation or after it."""
+    """Whether an equation may apply DropConnect's mask, or only retypes a weight before that."""
     if not isinstance(equation, JaxprEqn):
         return False
     if equation.primitive.name in PLAIN_CALLS:  # such as `jnp.where`

@@ -28,10 +28,10 @@ _IS_RECORDED = jax.make_user_context(False)
 
 
 class Evaluator(Protocol):
-    """Computes with weights, for a trace."""
+    """Evaluates the operations on weights that a `WeightTrace` intercepts."""
 
     def needs(self, operands: Sequence[Any]) -> bool:
-        """Tells whether it must see an operation on these arrays, of which none is a weight."""
+        """Whether an operation must be intercepted although none of its operands is a weight."""
         ...
 
     def evaluate(self, closed: Any, operands: Sequence[Any]) -> list[Any]:
@@ -63,6 +63,7 @@ def is_transformed() -> bool:
 
 
 def _only_evaluates(trace: Any) -> bool:
+    """Whether a trace is JAX's base evaluation trace, with no transformation active."""
     with eval_context(), take_current_trace() as evaluating:
         return trace is evaluating
 
@@ -86,7 +87,7 @@ class WeightTracer(Tracer):
 
 
 class WeightTrace(Trace):
-    """Hands the operations on weights to an evaluator, and all others to the trace around it."""
+    """A JAX trace that sends operations on weights to an evaluator, and others to its parent."""
 
     def __init__(self, parent: Any, evaluator: Evaluator):
         super().__init__()
@@ -97,7 +98,7 @@ class WeightTrace(Trace):
 
     @contextlib.contextmanager
     def record(self, weights: Sequence[jax.Array]) -> Iterator[Recording]:
-        """Records all operations, as a program of some weights."""
+        """Records the operations inside the block, as a function of `weights`."""
         self._recording = Recording(weights)
         with _IS_RECORDED(True):
             yield self._recording
@@ -107,7 +108,7 @@ class WeightTrace(Trace):
         return val if self._owns(val) else self.parent.stage_value(val)
 
     def process_primitive(self, primitive: Any, tracers: Any, params: Any, /) -> Any:
-        """Runs one operation."""
+        """Binds a primitive in the parent trace, or evaluates it as a jaxpr if it has a weight."""
         with set_current_trace(self.parent), _IS_RECORDED(False):
             if not self.evaluator.needs(tracers) and not any(map(self._owns, tracers)):
                 results = primitive.bind(*tracers, **params)
@@ -115,17 +116,20 @@ class WeightTrace(Trace):
                 self._record(primitive, params, tracers, listed)
                 return results
             # Numbers stay literals, which some primitives need.
-            places = [n for n, x in enumerate(tracers) if isinstance(x, jax.Array)]
+            array_positions = [n for n, x in enumerate(tracers) if isinstance(x, jax.Array)]
 
             def bind(*arrays: Any) -> Any:
-                given = dict(zip(places, arrays, strict=True))
+                given = dict(zip(array_positions, arrays, strict=True))
                 return primitive.bind(*(given.get(n, x) for n, x in enumerate(tracers)), **params)
 
-            results = self._evaluate(bind, *(tracers[n] for n in places))
+            results = self._evaluate(bind, *(tracers[n] for n in array_positions))
         return results if primitive.multiple_results else results[0]
 
     def _process_function(self, rule: str, /, *arguments: Any, **options: Any) -> Any:
-        """Runs an operation that has a Python function, which may close over weights."""
+        """Handles a call or `shard_map`, whose Python body may close over weights.
+
+        The `Trace` method named `rule` stages the operation into a jaxpr, which the evaluator runs.
+        """
         returned = []
 
         def stage() -> list[Any]:
@@ -139,7 +143,7 @@ class WeightTrace(Trace):
         return returned[0].update(results) if hasattr(returned[0], "update") else results
 
     def _process_custom(self, rule: str, /, *arguments: Any, **options: Any) -> Any:
-        """Runs a function with a custom derivative; its operands are the last argument."""
+        """Handles a `custom_jvp` or `custom_vjp` call; its operands are the last argument."""
         if _only_evaluates(self.parent):
             return self._process_function(rule, *arguments, **options)
         # Within this call, JAX lets either the function or its derivative run, but not both.
@@ -160,6 +164,7 @@ class WeightTrace(Trace):
     )
 
     def _evaluate(self, function: Callable[..., Any], *operands: Any) -> list[Any]:
+        """Traces `function` to a jaxpr, and has the evaluator run it on the tracked weights."""
         closed = jax.make_jaxpr(function)(*operands)
         arrays = *closed.consts, *operands
         given = [x.weight if self._owns(x) else x for x in arrays]
@@ -175,6 +180,7 @@ class WeightTrace(Trace):
             self._recording.add(primitive, params, operands, results)
 
     def _wrap(self, value: Any) -> Any:
+        """Wraps a tracked weight in a tracer; arrays and single elements become concrete values."""
         if is_tracked(value) and value.like.size > 1:
             return WeightTracer(self, value)
         return self.evaluator.as_array(value)  # Python may ask for the number

@@ -146,7 +146,7 @@ class Edition(enum.IntEnum):
 
     @property
     def in_files(self) -> "Edition":
-        """The edition that a quantized weight carries; its other fields say what later ones add."""
+        """The edition saved with a quantized weight; other saved fields cover all later changes."""
         return min(self, Edition.V0_7)
 
 

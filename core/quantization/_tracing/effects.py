@@ -21,10 +21,13 @@ _MAX_SAVED_BYTES = 2**20  # of a NumPy array; larger ones are data, too costly t
 
 
 class Effects:
-    """The changes of one call to all that can be reached from some objects."""
+    """Captures, undoes and replays what one call changes in the objects that it can reach."""
 
     def __init__(self, *reachable: Any, may_restart: bool = False):
-        """With `may_restart`, `undo` also resets NumPy's arrays and random generators, for good."""
+        """Snapshots the objects; with `may_restart`, also NumPy arrays and random generators.
+
+        `undo` resets these too, and `commit` does not replay their changes.
+        """
         self._roots = [*reachable]
         self._copies: dict[int, tuple[Any, Any, objects.Contents]] = {}  # see `add_copy`
         nodes = objects.walk(self._roots)
@@ -68,7 +71,7 @@ class Effects:
         return visit(tree)
 
     def capture(self, function: Callable[[], Any]) -> list[Any]:
-        """Calls a function within a trace, and returns the tracers that it gave or left behind."""
+        """Calls a function inside a trace; returns the tracers that it returned or stored."""
         self._move_to_current_trace()
         self.outputs = function()
         nodes = objects.walk([self.outputs, self._roots, [x for _, x, _ in self._copies.values()]])
@@ -78,7 +81,7 @@ class Effects:
         return self.tracers
 
     def undo(self) -> None:
-        """Leaves the caller's objects as they were; `commit` may still follow."""
+        """Restores the caller's objects to their state before the call; `commit` may follow."""
         self._after = _take_snapshot([node for node, _ in self._before])
         for node, contents in self._before:
             objects.write(node, contents)
@@ -87,7 +90,10 @@ class Effects:
         self._move_to_current_trace()
 
     def commit(self, values: Mapping[int, Callable[[], Any]]) -> Any:
-        """Puts values in place of the tracers, by their ids, and returns the outputs."""
+        """Replays the call's changes with values in place of tracers; returns the call's outputs.
+
+        `values` maps the id of each tracer to a function that returns its value.
+        """
         for node, contents in self._after:
             objects.write(node, contents)
         replacements = dict(values)
@@ -101,7 +107,7 @@ class Effects:
         return everything[0]
 
     def _move_to_current_trace(self) -> None:
-        """Keeps objects of nnx mutable, which they are only in the trace that they have noted."""
+        """Rebinds NNX objects to the current trace, the only one in which NNX lets them change."""
         for state in self._trace_states:
             state.__init__()
 
@@ -109,7 +115,7 @@ class Effects:
 def _apply_changes(
     original: objects.Contents, before: objects.Contents, after: objects.Contents
 ) -> objects.Contents:
-    """Changes contents as those of their copy were changed, from `before` to `after`."""
+    """Returns `original` with the changes that turned its copy from `before` into `after`."""
     changed = {
         key: original[key] if key in before and value is before[key] else value
         for key, value in after.items()
@@ -118,7 +124,7 @@ def _apply_changes(
 
 
 def _save_state(node: Any) -> Callable[[], Any] | None:
-    """Returns what resets a random generator or a NumPy array to its present state."""
+    """Returns a function that restores a random generator's or NumPy array's current state."""
     if isinstance(node, np.random.Generator):
         return functools.partial(setattr, node.bit_generator, "state", node.bit_generator.state)
     if node is np.random or isinstance(node, np.random.RandomState):
@@ -131,6 +137,7 @@ def _save_state(node: Any) -> Callable[[], Any] | None:
 
 
 def _take_snapshot(nodes: list[Any]) -> list[tuple[Any, objects.Contents]]:
+    """Returns each mutable object with its current contents, except NNX's trace states."""
     mutable = (node for node in nodes if objects.is_mutable(node) and not _is_trace_state(node))
     return [(node, objects.read(node)) for node in mutable]
 

@@ -1,4 +1,4 @@
-"""Layouts: a parameter as a stack of matrices ``[..., in, out]``, and where a view lies in them."""
+"""Layouts, which arrange a parameter as matrices ``[..., in, out]`` and locate views in them."""
 
 import dataclasses
 import itertools
@@ -13,7 +13,7 @@ from .views import View
 
 
 class Axes(NamedTuple):
-    """The axes of a view, or of a reshaped parameter, by their role in a product."""
+    """The axes of a view or a reshaped parameter, grouped by their role in a matmul."""
 
     stack: tuple[int, ...]
     inputs: tuple[int, ...]
@@ -52,13 +52,13 @@ class Layout:
 
     @classmethod
     def of_product(cls, shape: Sequence[int], view: View, axes: Axes) -> "Layout | None":
-        """The layout in which a product takes a view of a parameter; None if there is none."""
+        """Infers a parameter's layout from a matmul that uses `view` with `axes`, or None."""
         sizes = _split_axes(shape, view)
-        moves = [_moves(sizes, view.start, offsets) for offsets in view.offsets]
+        displacements = [_moves(sizes, view.start, offsets) for offsets in view.offsets]
 
         def moved_by(view_axes: Sequence[int]) -> list[int]:
             """The parameter's axes that change along some axes of the view, each once."""
-            moved = [np.flatnonzero(moves[axis].any(1)).tolist() for axis in view_axes]
+            moved = [np.flatnonzero(displacements[axis].any(1)).tolist() for axis in view_axes]
             return [*dict.fromkeys(itertools.chain(*moved))]
 
         stack, inputs, outputs = map(moved_by, axes)
@@ -97,14 +97,16 @@ class Layout:
         return matrices.reshape([self.shape[axis] for axis in order]).transpose(np.argsort(order))
 
     def locate(self, view: View) -> list[View] | None:
-        """Where the elements of a view lie: the index of their matrix, of their row and column.
+        """Returns the matrix index, row index and column index of each element of a view.
 
-        Each of the three is a view of integers. None if such views cannot express them.
+        Each of the three is itself a `View`, whose flat indices are these numbers. Returns None if
+        they cannot be written in that form.
         """
         first = np.array(np.unravel_index(view.start, self.shape))
-        moves = [_moves(self.shape, view.start, offsets) for offsets in view.offsets]
-        lowest = first + sum(move.min(1) for move in moves)
-        highest = first + sum(move.max(1) for move in moves)
+        displacements = [_moves(self.shape, view.start, offsets) for offsets in view.offsets]
+        # Bound the coordinates that the view reaches, first by its offsets, then by its picks.
+        lowest = first + sum(move.min(1) for move in displacements)
+        highest = first + sum(move.max(1) for move in displacements)
         picks = []
         for pick in view.picks:
             if pick.fill_value is not None:  # it moves no element
@@ -119,22 +121,29 @@ class Layout:
             return None
 
         def flat_index(role: tuple[int, ...]) -> View:
+            """Returns each element's row-major index within the axes of one role."""
             strides = np.zeros(len(self.shape), int)
             for n, axis in enumerate(role):
                 strides[axis] = math.prod(self.shape[later] for later in role[n + 1 :])
-            of_role = (
+            role_picks = (
                 pick._replace(stride=int(step * strides[n]))
                 for n, step, pick in picks
                 if strides[n]
             )
             return View(
-                tuple(strides @ move for move in moves), int(strides @ first), tuple(of_role)
+                tuple(strides @ move for move in displacements),
+                int(strides @ first),
+                tuple(role_picks),
             )
 
         return [*map(flat_index, self.axes)]
 
     def find(self, view: View, axes: Axes) -> list[View] | None:
-        """Locates a view that a product can take as whole matrices or submatrices; else None."""
+        """Like `locate`, but only for a view that a matmul can use as stored submatrices.
+
+        The matrix, row and column indices must each vary only along the view's axes of that role.
+        Rows and columns must be static, and no row may repeat.
+        """
         located = self.locate(view)
         if located is None:
             return None
@@ -160,17 +169,23 @@ class Layout:
             starts = (np.flatnonzero(np.diff(matrices)) + 1).tolist()
             if starts and len(starts) + 1 == len(np.unique(matrices)):  # each in one piece
                 cuts[axis] = starts
-        first = view.cut([slice(cuts.get(axis, [None])[0]) for axis in range(len(view.shape))])
-        return next(iter(cuts.items())) if cuts and first and self.find(first, axes) else None
+        first_ends = [cuts[axis][0] if axis in cuts else None for axis in range(len(view.shape))]
+        first_part = view.cut([slice(end) for end in first_ends])
+        if cuts and first_part and self.find(first_part, axes):
+            return next(iter(cuts.items()))
+        return None
 
 
 def moving_axes(view: View) -> set[int]:
-    """The axes along which the elements of a view differ."""
+    """Returns the axes along which a view's index changes, as opposed to broadcast axes."""
     return {axis for axis, offsets in enumerate(view.offsets) if offsets.any()} | view.picked_axes
 
 
 def elements(view: View, axes: Sequence[int]) -> Any:
-    """Flat indices along `axes`, at index 0 of the others; static unless there are picks."""
+    """Returns a view's flat indices along `axes`, with all other axes at position 0.
+
+    The result is a NumPy array, or a JAX array if the view has dynamic indices.
+    """
     flat = np.array(view.start)
     for axis in axes:
         flat = np.add.outer(flat, view.offsets[axis])
@@ -183,7 +198,7 @@ def elements(view: View, axes: Sequence[int]) -> Any:
 
 
 def _split_axes(shape: Sequence[int], view: View) -> list[int]:
-    """The parameter's shape, with axes split where the view steps through them, as into heads."""
+    """Splits a parameter's axes at the view's strides, such as features into (heads, size)."""
     boundaries = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
     strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
     strides += [abs(pick.stride) for pick in view.picks]
@@ -195,11 +210,11 @@ def _split_axes(shape: Sequence[int], view: View) -> list[int]:
 
 
 def _moves(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
-    """The displacement of each offset along each axis of a shape, ``[axes, offsets]``."""
+    """Converts flat offsets from `start` to coordinate differences, ``[axes, offsets]``."""
     places = np.array(np.unravel_index(start + offsets, shape))
     return places - places[:, :1]
 
 
 def _picked_axis(shape: Sequence[int], stride: int) -> int:
-    """The axis of a shape along which a flat stride steps."""
+    """Returns the axis of a row-major `shape` that a step of `stride` elements moves along."""
     return next((n for n in range(len(shape)) if math.prod(shape[n + 1 :]) <= abs(stride)), 0)

@@ -63,7 +63,7 @@ class Update:
         return automatic(self, weight)
 
     def subtract_from(self, merged: Stored, weight: jax.Array) -> Stored:
-        """Returns Q(W + s A B) - s A B with floats for codes, sharded like the base weight."""
+        """Returns Q(W + s A B) - s A B as a `Stored` of floats, sharded like the base weight."""
         return sharding.like_weight(lambda _, *operands: _subtract(*operands), weight, self, merged)
 
 
@@ -117,18 +117,18 @@ def list_factors(adapters: Adapters) -> list[str]:
 
 
 def select_bypassed(adapters: Adapters) -> Adapters:
-    """Returns the adapters whose branches only carry gradients: those without dropout."""
+    """Returns the adapters without dropout, whose branches run only for their gradients."""
     return {name: adapter for name, adapter in adapters.items() if not adapter.has_dropout}
 
 
 def is_low_rank(rank: Any, sides: Sequence[Any]) -> bool:
-    """Tells whether two factors of a rank save anything against a matrix with these sides."""
+    """Whether two factors of this rank are smaller than a matrix with these sides."""
     is_static = all(type(size) is int for size in (rank, *sides))
     return is_static and rank <= _MAX_RANK_SHARE * min(sides)
 
 
 def have_same_scale(first: float, second: float) -> bool:
-    """Compares two scales of an adapter, of which one may include that of dropout."""
+    """Compares two adapter scales, allowing for the rounding error of dropout's scale."""
     return math.isclose(first, second, rel_tol=_SCALE_TOLERANCE)
 
 
@@ -153,7 +153,7 @@ def merge(adapters: Adapters, params: Mapping[str, Any]) -> dict[str, jax.Array]
 def bind_for_gradients(
     call: JaxprEqn, arrays: Sequence[Any], names: Sequence[str | None], adapters: Adapters
 ) -> Sequence[Any]:
-    """Runs a call with a custom derivative, for the tangents of its results.
+    """Runs a custom-derivative call with merged LoRA adapters; only its tangents are meaningful.
 
     The rule cannot be rewritten, and would count a merged adapter twice. So one factor gets the
     value zero: with A = 0 the rule gives all gradients but B's, and with B = 0 it gives that one.
@@ -187,6 +187,7 @@ def _expand(update: Update, shape: tuple[int, ...]) -> jax.Array:
 
 @jax.jit
 def _subtract(update: Update, merged: Stored) -> Stored:
+    """Dequantizes a merged weight and subtracts s A B; the result is floats with a scale of 1."""
     assert merged.layout is not None
     values = all_numbers(merged) - merged.layout.arrange(_expand(update, merged.shape))
     scale = jnp.ones((*values.shape[:-2], 1, 1), values.dtype)
@@ -196,6 +197,7 @@ def _subtract(update: Update, merged: Stored) -> Stored:
 
 @jax.jit
 def _merge(update: Update, weight: jax.Array) -> jax.Array:
+    """Returns W + s A B in the dtype of W."""
     merged = weight + _expand(update, weight.shape)
     if weight.dtype == merged.dtype:
         return merged

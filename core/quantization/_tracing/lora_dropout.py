@@ -27,21 +27,21 @@ class Masking(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """An array whose elements all have one mean."""
+    """A constant or a random mask, described by the expected value of its elements."""
 
     mean: float
     is_random: bool
 
 
 class DropoutSearch:
-    """The constants and random masks that one pass of the reader has shown."""
+    """Tracks which arrays are constants or Bernoulli masks, during one pass of the `Reader`."""
 
     def __init__(self) -> None:
         # By the id of an array, which is kept so that no other array gets the id.
         self._known: dict[int, tuple[Any, _Known]] = {}
 
     def add_equation(self, equation: JaxprEqn, operands: Sequence[Any], result: Any) -> None:
-        """Follows one equation, of which `result` is the first result."""
+        """Records the mean of an equation's first `result`, if it is a constant or a mask."""
         if (known := self._evaluate(equation, [*map(self._describe, operands)])) is not None:
             self._known[id(result)] = result, known
 
@@ -67,11 +67,13 @@ class DropoutSearch:
         return None
 
     def _describe(self, array: Any) -> _Known | None:
+        """Returns the mean of a scalar constant or a tracked array; None for any other array."""
         if isinstance(array, int | float | np.ndarray | np.generic) and np.ndim(array) == 0:
             return _Known(float(np.real(array)), is_random=False)
         return self._known.get(id(array), (None, None))[1]
 
     def _evaluate(self, equation: JaxprEqn, operands: list[_Known | None]) -> _Known | None:
+        """Computes the mean of an equation's result from its operands' means; None if unknown."""
         name = _name_operation(equation)
         if name == "_bernoulli":
             probability = operands[-1]

@@ -22,7 +22,7 @@ from .views import View
 
 
 def find_merged(weights: Mapping[str, Any]) -> dict[str, MergedAdapter]:
-    """Returns the adapter of each merged weight among some, with paths like these weights'."""
+    """Returns the adapter merged into each packed weight, with its paths made absolute."""
     merged = {}
     for key, weight in weights.items():
         if not is_stored(weight) or weight.adapter is None or not key.endswith(weight.adapter.base):
@@ -56,6 +56,7 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
     survey = Survey()
 
     def search(*arrays: Any) -> None:
+        """Evaluates the call abstractly, to record in `survey` how it uses the LoRA matrices."""
         operands = [*arrays]
         for place, key in enumerate(keys):
             if key in followed:
@@ -76,6 +77,7 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
 
 
 def _is_served(adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]) -> bool:
+    """Whether a call applies a merged adapter at its trained scale, or never uses its weight."""
     uses = survey.uses.get(adapter.base, [])
     found = None
     if adapter.base in survey.adapter_search.list_adapted():

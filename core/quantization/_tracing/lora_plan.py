@@ -1,4 +1,4 @@
-"""What a model does about its LoRA adapters: it merges them, and names those that it cannot merge.
+"""Decides which LoRA adapters of a model are merged, and reports those that cannot be.
 
 Merged adapters cannot be switched, so by default they are merged only where one matrix is needed:
 for another runtime, or in a model that computes W + A B itself, whose W would else stay in float.
@@ -31,7 +31,7 @@ _DROPOUT = "it has dropout, which needs unquantized activations and no earlier `
 
 
 class LoraPlan:
-    """The adapters that the calls of one model have shown; all paths are the model's."""
+    """The LoRA adapters found in the calls of one model, by their paths in that model."""
 
     _missed: frozenset[str] = frozenset()  # the base weights that `warn_if_missed` has named
 
@@ -46,7 +46,7 @@ class LoraPlan:
         self._has_warned = False
 
     def notice(self, jaxpr: Any, matrices: Mapping[int, str]) -> bool:
-        """Begins to merge if a program has an adapter, and tells whether it has begun just now.
+        """Turns merging on if a jaxpr seems to have an adapter; returns whether this call did so.
 
         `matrices` are the paths of the program's matrices, by their positions among its arguments.
         """
@@ -58,7 +58,11 @@ class LoraPlan:
     def find(
         self, survey: Survey, shapes: Mapping[str, tuple[int, ...]], paths: Mapping[str, str]
     ) -> dict[str, Adapter]:
-        """Returns the adapters in a survey of all matrices, by its keys."""
+        """Returns the mergeable adapters of a `Survey` of all matrices, by base weight.
+
+        `paths` maps the survey's keys, which the result also uses, to paths in the model. Adapters
+        that cannot be merged raise or are logged.
+        """
         adapters = {}
         for key in survey.adapter_search.list_adapted():
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
@@ -92,9 +96,9 @@ class LoraPlan:
     def warn_if_missed(
         self, jaxpr: Any, keys: Sequence[str], found: Adapters, paths: Mapping[str, str]
     ) -> None:
-        """Names the adapters of a program that `find` has not found; a guess is only logged.
+        """Reports the adapter-like branches of a jaxpr that `find` missed; a guess is only logged.
 
-        `keys` are those of the program's first arguments; `paths` has the keys of its matrices.
+        `keys` names the jaxpr's first arguments, and `paths` maps each matrix's key to its path.
         """
         matrices = {position: key for position, key in enumerate(keys) if key in paths}
         factors = {*list_factors(found)}
@@ -110,8 +114,8 @@ class LoraPlan:
         if not missed:
             return
         self._missed |= {*missed}
-        tell = user_warnings.warn if is_certain and self.is_required else user_warnings.log
-        tell(
+        report = user_warnings.warn if is_certain and self.is_required else user_warnings.log
+        report(
             f"Cannot merge the adapter of {abridge([*missed.values()])}, so the saved base weight "
             "lacks what the adapter has learned. gossamer merges only dense layers of the form "
             f"{_FORMS}, with no checkpoint, branch or loop around only a part of the layer. Write "
@@ -134,6 +138,7 @@ class LoraPlan:
         return merged
 
     def _find_branches(self, jaxpr: Any, matrices: Mapping[int, str]) -> list[Branch]:
+        """Lists a jaxpr's adapter-like branches; with `only_sums`, only those added to a weight."""
         branches = find_branches(jaxpr, matrices)
         return [x for x in branches if x.is_added_to_weight or not self._only_sums]
 
@@ -185,7 +190,10 @@ def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> Lora
 
 
 def _is_likely(branch: Branch) -> bool:
-    """Certainty would be too much to ask: a cast of the inputs in each layer already hides it."""
+    """Whether a branch is probably a LoRA adapter: it is not gated, or has a LoRA name.
+
+    Requiring certainty would miss real adapters: a cast of each layer's inputs already prevents it.
+    """
     return not branch.is_gated or bool(_FACTOR_NAME.search(branch.down))
 
 

@@ -38,16 +38,16 @@ _OTHER_USES = "the base weight or an adapter matrix is also used elsewhere in th
 
 
 class _Term(NamedTuple):
-    """An array that was scaled and rearranged."""
+    """An array, described as its origin and the scaling and rearranging applied since."""
 
     origin: Any  # a `_Matmul`, a `WeightView` or any other array
-    moves: tuple[JaxprEqn, ...] = ()
+    moves: tuple[JaxprEqn, ...] = ()  # the reshapes, transposes and casts, in order
     scale: float = 1.0  # NaN if it is not known while tracing
-    is_scaled: bool = False  # if only by 1; the reader then sees an array, and no weight
+    is_scaled: bool = False  # even by 1, after which the reader sees an array instead of a weight
     masks: tuple[int, ...] = ()  # the ids of the dropout masks that it has passed
 
     def view(self) -> View | None:
-        """Returns where its elements lie in the origin."""
+        """Returns the term as a view of its origin; None for a weight or a symbolic shape."""
         is_matmul = isinstance(self.origin, _Matmul)
         if is_tracked(self.origin):
             return None
@@ -60,7 +60,7 @@ class _Term(NamedTuple):
 
 
 class _Operand(NamedTuple):
-    """A factor of a matmul; `axes.inputs` are the contracted axes."""
+    """An operand of a matmul; `axes.inputs` are its contracted axes."""
 
     term: _Term
     axes: Axes
@@ -68,16 +68,18 @@ class _Operand(NamedTuple):
 
     @property
     def weight(self) -> WeightView | None:
+        """The weight that this operand is, possibly scaled; None if it is anything else."""
         origin = self.term.origin
         return origin if isinstance(origin, WeightView) and not self.term.moves else None
 
     @property
     def matmul(self) -> "_Matmul | None":
+        """The matmul whose result this operand is, if any."""
         return self.term.origin if isinstance(self.term.origin, _Matmul) else None
 
     @property
     def sizes(self) -> tuple[int, ...]:
-        """The numbers of matrices, of contracted elements and of the others."""
+        """The total sizes of its batch axes, its contracted axes and its free axes."""
         return tuple(math.prod(self.shape[axis] for axis in role) for role in self.axes)
 
     def as_rows(self) -> View | None:
@@ -98,6 +100,7 @@ class _Matmul:
 
     @property
     def is_of_weights(self) -> bool:
+        """Whether both operands are weights, as in LoRA's ``A @ B``."""
         return bool(self.rows.weight and self.matrix.weight)
 
     def view(self) -> View:
@@ -122,12 +125,12 @@ class _Match(NamedTuple):
 
 
 class AdapterSearch:
-    """The state of the search during one pass of the reader."""
+    """Finds the LoRA adapters among the equations of one pass of the `Reader`."""
 
     def __init__(self) -> None:
         # By the id of an array, which is kept so that no other array gets the id.
-        self._sums: dict[int, tuple[Any, list[_Term]]] = {}
-        self._aliases: dict[int, tuple[Any, _Term]] = {}
+        self._sums: dict[int, tuple[Any, list[_Term]]] = {}  # the matmul results that it sums
+        self._aliases: dict[int, tuple[Any, _Term]] = {}  # what it is a rearranged copy of
         self._dropout = DropoutSearch()
         self._matches: dict[str, list[_Match]] = collections.defaultdict(list)
         self._obstacles: dict[_Matmul, tuple[str, str]] = {}  # a base weight and the reason
@@ -142,13 +145,15 @@ class AdapterSearch:
     def describe(
         self, name: str, shapes: Mapping[str, tuple[int, ...]], num_uses: int
     ) -> Adapter | str:
-        """Returns the adapter of one of these weights, or the reason why it cannot be merged."""
+        """Returns the adapter of the weight `name`, or the reason why it cannot be merged."""
         if obstacles := [reason for base, reason in self._obstacles.values() if base == name]:
             return obstacles[0]
         matches = self._matches[name]
         adapter, *others = (_lay_out(match, shapes) for match in matches)
         if adapter is None or any(other != adapter for other in others):
             return _OTHER_SHAPES
+        # Merging is safe only if W, A, B and their matmuls' results have no use outside the
+        # adapter.
         num_uses -= self._num_returns[name]
         counts = num_uses, self._num_matmuls[adapter.down], self._num_matmuls[adapter.up]
         is_shared = any(self._num_consumers[x] != 1 for match in matches for x in match.matmuls)
@@ -157,7 +162,7 @@ class AdapterSearch:
     def add_equation(
         self, equation: JaxprEqn, operands: Sequence[Any], results: Sequence[Any]
     ) -> None:
-        """Follows one equation."""
+        """Updates the description of an equation's result, and pairs the terms of an addition."""
         name = equation.primitive.name
         if name in CALLS - CHECKPOINTS and any(map(is_tracked, operands)):
             return  # the reader has entered it, and shown its equations
@@ -180,7 +185,7 @@ class AdapterSearch:
             self.consume(operands)
 
     def consume(self, arrays: Sequence[Any]) -> None:
-        """Notes that the program needs the values of some arrays as they are."""
+        """Counts a use of each matmul result that these arrays sum, other than a LoRA addition."""
         self._num_consumers.update(term.origin for x in arrays for term in self._terms(x))
 
     def note_return(self, name: str) -> None:
@@ -192,12 +197,16 @@ class AdapterSearch:
         return self._alias(array).origin
 
     def _terms(self, array: Any) -> list[_Term]:
+        """Returns the matmul results that an array is a sum of."""
         return self._sums.get(id(array), (None, []))[1]
 
     def _alias(self, array: Any) -> _Term:
+        """Returns the term that an array is a copy of; by default, the array itself."""
         return self._aliases.get(id(array), (None, _Term(array)))[1]
 
     def _pass_on(self, array: Any, result: Any, moves: tuple[JaxprEqn, ...], scale: float) -> None:
+        """Records that `result` is `array` after the rearrangements `moves`, times `scale`."""
+
         def change(term: _Term) -> _Term:
             is_scaled = term.is_scaled or not moves
             return _Term(term.origin, term.moves + moves, term.scale * scale, is_scaled, term.masks)
@@ -207,6 +216,7 @@ class AdapterSearch:
             self._sums[id(result)] = result, [*map(change, self._terms(array))]
 
     def _mask(self, masking: Masking, result: Any) -> None:
+        """Records dropout of an activation as a scaling by the mask's mean."""
         self.consume([masking.array])
         term = self._alias(masking.array)
         is_weight = is_tracked(term.origin) or (
@@ -231,6 +241,8 @@ class AdapterSearch:
         return None
 
     def _describe_matmul(self, equation: JaxprEqn, arrays: Sequence[Any]) -> _Matmul:
+        """Describes a `dot_general`; the operand that is more like a weight is its matrix."""
+
         def likeness_to_weight(term: _Term) -> int:
             is_update = isinstance(term.origin, _Matmul) and term.origin.is_of_weights
             return 2 if isinstance(term.origin, WeightView) else int(is_update)
@@ -238,12 +250,12 @@ class AdapterSearch:
         terms = [*map(self._alias, arrays)]
         self._num_matmuls.update(x.origin.name for x in terms if isinstance(x.origin, WeightView))
         is_matrix_first = likeness_to_weight(terms[0]) > likeness_to_weight(terms[1])
-        contracted, shared = equation.params["dimension_numbers"]
+        contracted, batch_axes = equation.params["dimension_numbers"]
         # In the order of the rows' axes, since an einsum's letters may give any other.
         order = np.argsort(contracted[is_matrix_first])
         types: list[Any] = [x.aval for x in (*equation.invars, *equation.outvars)]
         operands = []
-        for term, like, summed, stack in zip(terms, types, contracted, shared, strict=False):
+        for term, like, summed, stack in zip(terms, types, contracted, batch_axes, strict=False):
             free = tuple(n for n in range(like.ndim) if n not in (*summed, *stack))
             axes = Axes(tuple(stack), tuple(summed[n] for n in order), free)
             operands.append(_Operand(term, axes, like.shape))
@@ -251,6 +263,7 @@ class AdapterSearch:
         return _Matmul(rows, matrix, is_matrix_first, types[-1].shape)
 
     def _add(self, left: Any, right: Any, result: Any) -> None:
+        """Records ``left + right``, and tests each side for LoRA adapters of the other."""
         merged: set[_Matmul] = set()
         for first, second in (left, right), (right, left):
             if isinstance(first, WeightView):
@@ -277,7 +290,10 @@ class AdapterSearch:
 
 
 def _match(base: _Term, branch: _Term) -> _Match | str | None:
-    """Pairs two terms of a sum; returns a reason if they are LoRA, but cannot be merged."""
+    """Matches `branch` as the LoRA adapter of `base`, two terms of one sum.
+
+    Returns a `_Match`, the reason why the adapter cannot be merged, or None if it is no adapter.
+    """
     last = branch.origin
     if not isinstance(last, _Matmul):
         return None
@@ -299,7 +315,10 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
 
 
 def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str | None:
-    """Pairs x W with a branch of the same shapes, whose `first` matmul has the inputs."""
+    """Matches x W with the branch (x A) B or x (A B); `first` is the branch's matmul with x.
+
+    Returns the same kinds of results as `_match`.
+    """
     dense, last = base.origin, branch.origin
     multiplies_update = first is last
     has_same_inputs = _is_same_array(first.rows.term.origin, dense.rows.term.origin)
@@ -337,7 +356,10 @@ def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str 
 def _match_update(
     base: WeightView, update: _Term, branches: tuple[_Matmul, ...]
 ) -> _Match | str | None:
-    """Pairs a weight with a term s A B of its shape; `branches` multiply the two separately."""
+    """Matches a weight W with a term s A B of the same shape; returns as `_match` does.
+
+    `branches` holds the matmuls x W and x (A B), and is empty if the model computes W + s A B.
+    """
     product: _Matmul = update.origin
     rows, columns = product.rows.sizes[2], product.matrix.sizes[2]
     down, up = product.rows.weight, product.matrix.weight
@@ -363,7 +385,10 @@ def _match_update(
 
 
 def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | None:
-    """Describes a match for the whole parameters; None unless it pairs their matrices in order."""
+    """Converts a match of views to an `Adapter` of full parameters.
+
+    Returns None unless W, A and B are used as whole matrices, at equal positions in their stacks.
+    """
     layouts, positions = [], []
     for weight, axes in zip(match.weights, match.axes, strict=True):
         layout = Layout.of_product(shapes[weight.name], weight.view, axes)
@@ -376,23 +401,25 @@ def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | 
         dynamic = [pick._replace(indices=None) for pick in located[0].picks]
         positions.append((layout.matrices[:-2], static, dynamic))
         layouts.append(layout)
-    of_base, of_down, of_up = layouts
-    fits = of_base.matrices[-2:] == (of_down.matrices[-2], of_up.matrices[-1])
+    base_layout, down_layout, up_layout = layouts
+    fits = base_layout.matrices[-2:] == (down_layout.matrices[-2], up_layout.matrices[-1])
     if not fits or any(position != positions[0] for position in positions):
         return None
     _, down, up = match.weights
-    all_layouts = of_base, of_down, of_up
+    all_layouts = base_layout, down_layout, up_layout
     form = match.is_added_to_weight, match.has_dropout
     return Adapter(down.name, up.name, match.scale, all_layouts, *form)
 
 
 def _is_same_array(first: Any, second: Any) -> bool:
+    """Whether two values are the same object, or NumPy constants with equal contents."""
     # A NumPy input becomes a new constant of the program wherever a layer converts it.
     are_constants = isinstance(first, np.ndarray) and isinstance(second, np.ndarray)
     return first is second or (are_constants and np.array_equal(first, second, equal_nan=True))
 
 
 def _are_equal(first: View | None, second: View | None) -> bool:
+    """Whether two views have the same shape and offsets; False if either is None."""
     if first is None or second is None or first.shape != second.shape:
         return False
     return all(map(np.array_equal, first.offsets, second.offsets))

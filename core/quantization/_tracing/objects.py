@@ -39,7 +39,7 @@ def is_pytree(node: Any) -> bool:
 
 
 def read(node: Any) -> Contents:
-    """Returns what an object holds directly."""
+    """Returns an object's direct children, by key, index or attribute name."""
     if isinstance(node, dict):
         return dict(node)
     if isinstance(node, list | tuple | collections.deque):
@@ -98,7 +98,7 @@ def rebuild(node: Any, contents: Contents) -> Any:
 
 
 def walk(root: Any) -> list[Any]:
-    """Lists an object and all that it holds, directly or not, but for numbers and strings."""
+    """Lists an object and everything reachable from it, except numbers and strings."""
     found, waiting = {}, [root]
     while waiting:
         node = waiting.pop()
@@ -109,7 +109,10 @@ def walk(root: Any) -> list[Any]:
 
 
 def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -> None:
-    """Replaces objects by their id, in place; a replacement is computed only if it is needed."""
+    """Replaces objects reachable from `root` by their id; each replacement is computed lazily.
+
+    Mutable containers are edited in place. Tuples and other immutable pytrees are rebuilt.
+    """
     visited: dict[int, tuple[Any, Any]] = {}  # each object, so that its id stays, and its result
     waiting = [root]
 
@@ -152,7 +155,7 @@ def _flatten_one_level(node: Any) -> tuple[list[Any], Any]:
 
 @functools.lru_cache(maxsize=1024)
 def _find_slots(kind: type) -> tuple[str, ...] | None:
-    """Returns the slots of a class whose attributes may be read and set; else None."""
+    """Returns a class's slot names; None if its instances must not be read or modified."""
     is_users = kind is types.SimpleNamespace or is_made_at_run_time(kind)
     is_foreign = str(kind.__module__).partition(".")[0] in _FOREIGN_PACKAGES and not is_users
     if is_foreign or issubclass(kind, Opaque | type | tuple | types.ModuleType | Tracer):

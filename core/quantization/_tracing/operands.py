@@ -1,4 +1,4 @@
-"""What the reader carries in place of an array, from a parameter to its product."""
+"""The values that `Reader` passes in place of arrays, from a parameter to its matmul."""
 
 import dataclasses
 import enum
@@ -22,7 +22,7 @@ class Dropout(enum.Enum):
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class WeightView:
-    """A view of a parameter."""
+    """A parameter after rearranging or slicing, which `Reader` tracks in place of an array."""
 
     name: str
     view: View
@@ -79,7 +79,10 @@ def list_views(values: Sequence[Any]) -> list[WeightView]:
 
 
 def is_matrix(value: Any) -> bool:
-    """Tells whether a value is a weight that can be part of a `Concatenation`."""
+    """Whether a value is a weight with two or more real axes, as a `Concatenation` needs.
+
+    Broadcast axes do not count, and a weight that is indexed by an array is excluded.
+    """
     if not isinstance(value, WeightView):
         return isinstance(value, Concatenation)
     varying_axes = sum(bool(offsets.any()) for offsets in value.view.offsets)
@@ -87,23 +90,28 @@ def is_matrix(value: Any) -> bool:
 
 
 def multiply_parts(options: Any, place: int, axis: int, x: Any, *parts: Any) -> jax.Array:
-    """Computes a `dot_general` whose operand `place` is a concatenation, part by part."""
-    summed, shared = dimensions = options["dimension_numbers"]
+    """Computes a `dot_general` of `x` with the concatenation of `parts` along `axis`, by parts.
+
+    `place` is the concatenation's operand position, 0 or 1, and `options` are the equation's
+    params.
+    """
+    contracted, batch = dimensions = options["dimension_numbers"]
 
     def multiply(x: Any, part: Any) -> jax.Array:
         left, right = (x, part) if place else (part, x)
         dtype = options["preferred_element_type"]
         return jax.lax.dot_general(left, right, dimensions, options["precision"], dtype)
 
-    paired = [(*summed[side], *shared[side]) for side in (0, 1)]
+    paired = [(*contracted[side], *batch[side]) for side in (0, 1)]
     if axis not in paired[place]:
-        # The result has the shared axes, the free ones of the left, and those of the right.
-        before = x.ndim - len(summed[0]) if place else len(shared[0])
+        # A free axis: concatenate the results, whose axes are (batch, left free, right free).
+        before = x.ndim - len(contracted[0]) if place else len(batch[0])
         result_axis = before + sum(n not in paired[place] for n in range(axis))
         return jnp.concatenate([multiply(x, part) for part in parts], result_axis)
+    # A contracted or batch axis: split `x` to match, then sum or concatenate the results.
     ends = [*itertools.accumulate(part.shape[axis] for part in parts)]
-    pieces = jnp.split(x, ends[:-1], paired[1 - place][paired[place].index(axis)])
-    products = [*map(multiply, pieces, parts)]
-    if axis in summed[place]:
+    x_parts = jnp.split(x, ends[:-1], paired[1 - place][paired[place].index(axis)])
+    products = [*map(multiply, x_parts, parts)]
+    if axis in contracted[place]:
         return sum(products[1:], products[0])
-    return jnp.concatenate(products, shared[place].index(axis))
+    return jnp.concatenate(products, batch[place].index(axis))

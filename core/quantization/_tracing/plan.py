@@ -1,4 +1,4 @@
-"""How each weight of a model is rounded, by its path.
+"""Records how each weight of a model is quantized, by its path.
 
 A plan belongs to the model, so that the parameters stay plain arrays. Which axes of a weight are
 inputs shows only in a call. So the first call that uses a weight decides, and all later calls and
@@ -56,7 +56,7 @@ _REMEDY = (
 
 
 class _Model(NamedTuple):
-    """What models have in common whose plans of one policy decide alike; see `Plan`."""
+    """The key under which equivalent models share their decisions; see `_DECIDED`."""
 
     kind: Any
     matrices: frozenset[tuple[str, Shape]]
@@ -72,7 +72,7 @@ _ADAPTED: dict[_Model, set[LoraPlan]] = {}  # the same for their LoRA adapters
 
 
 class Plan(Opaque):
-    """A policy with its decisions so far.
+    """A quantization policy, with the decision that the calls so far have made for each weight.
 
     Plans of one policy and edition are equal whatever they have decided, since they are a static
     part of their models, which a call must not change.
@@ -83,14 +83,14 @@ class Plan(Opaque):
     # For each statistic of an NNX module that a call has seen, whether any call has updated it.
     updates_statistic: Mapping[str, bool] = types.MappingProxyType({})
     merged_factors: Collection[str] = ()  # of a packed model; see `lora_packed`
-    _is_training = False  # the current call is being differentiated,
-    _has_trained = False  # or any so far
-    _unrotated: frozenset[str] = frozenset()  # see `find_zeros`, which has seen
-    _array_ids: Mapping[str, int] = types.MappingProxyType({})  # these arrays last
+    _is_training = False  # whether the current call is being differentiated
+    _has_trained = False  # whether any call so far was
+    _unrotated: frozenset[str] = frozenset()  # weights with structural zeros; see `find_zeros`
+    _array_ids: Mapping[str, int] = types.MappingProxyType({})  # the arrays that it read last
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
-    _complex: Mapping[str, Shape] = types.MappingProxyType({})  # matrices that a rule names
-    _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has seen,
-    _spoiled: frozenset[str] = frozenset()  # and those that it has named
+    _complex: Mapping[str, Shape] = types.MappingProxyType({})  # complex matrices matching a rule
+    _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has read
+    _spoiled: frozenset[str] = frozenset()  # the weights that `examine` has warned of
 
     def __init__(
         self,
@@ -103,7 +103,7 @@ class Plan(Opaque):
         self.kind: Any = None  # equal for models that run the same code
         self.constants: dict[str, str] = {}  # see `find_constants`
         self.aliases: dict[str, str] = {}  # the first path of a shared weight, by its others
-        self.added: set[str] = set()  # the weights with `is_added` that have been told
+        self.added: set[str] = set()  # the weights with `is_added` that have been reported
         self._fixed = fixed or {}
         self._decisions: Decisions = dict(self._fixed)
         self._shapes: dict[str, Shape] = {}
@@ -136,6 +136,7 @@ class Plan(Opaque):
 
     @property
     def _model(self) -> _Model:
+        """The key of this plan's model in `_DECIDED` and `_ADAPTED`."""
         matrices = frozenset(self._shapes.items())
         return _Model(self.kind, matrices, self.edition, self._lora_argument)
 
@@ -150,6 +151,7 @@ class Plan(Opaque):
 
     @property
     def _lora_argument(self) -> bool | None:
+        """The `lora` argument in effect: True (required), None (automatic) or False (off)."""
         return self.lora is not None and (self.lora.is_required or None)
 
     @property
@@ -182,7 +184,7 @@ class Plan(Opaque):
         recipes.log_hidden_uses(survey, known, decisions)
 
     def check(self, params: Mapping[str, Any]) -> None:
-        """Refuses a policy that does not fit the first parameters that it is shown."""
+        """Raises if the policy does not fit the parameters; only the first call checks."""
         if self._shapes:
             return
         wanted = weight_paths(self.policy, dict.fromkeys(params, 0))
@@ -200,14 +202,14 @@ class Plan(Opaque):
         self._shapes = find_matrices(params)
 
     def find(self, name: str, shape: Shape) -> Decision | None:
-        """Returns the decision for a weight, if there is one yet."""
+        """Returns the decision for a weight, or the one derived from its shards; else None."""
         if (decision := self._decisions.get((name, shape))) is not None:
             return decision
         shard = self._shards.get(name)
         return shard.join(shape) if shard and shard.is_part_of(shape) else None
 
     def find_for_call(self, name: str, shape: Shape) -> Decision | None:
-        """Returns the decision that a call must follow; packing also follows that for shards."""
+        """Like `find`, except that older editions ignore decisions that were made for shards."""
         if self.edition.joins_shards:
             return self.find(name, shape)
         return self._decisions.get((name, shape))
@@ -218,7 +220,7 @@ class Plan(Opaque):
         return bool(self._decisions)
 
     def covers(self, name: str, parameter: Any) -> bool:
-        """Tells whether a parameter is rounded, if its uses allow that."""
+        """Whether the policy selects a parameter for quantization, if its uses allow it."""
         is_fixed = (name, parameter.shape) in self._fixed
         return is_fixed or recipes.may_round(self.policy.weight(name), parameter)
 
@@ -228,7 +230,10 @@ class Plan(Opaque):
         return may_be_factor or name in self.merged_factors or self.covers(name, parameter)
 
     def learns(self, name: str, clip: str) -> bool:
-        """Tells whether a weight may have a clip, by its key of `name_clips`."""
+        """Whether the quantizers of the weight `name` learn the parameter `clip`.
+
+        `clip` is a key of `name_clips`, such as "input_clip_low".
+        """
         role, _, key = clip.partition("_")
         quantizer = self.policy.weight(name)
         if quantizer is not None and role == "input":
@@ -253,7 +258,10 @@ class Plan(Opaque):
         return recipes.choose(key, shape, quantizer, site, survey, kinds, is_named=is_named)
 
     def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
-        """Keeps the decisions for weights that had none; with `replaces`, all new recipes too."""
+        """Stores the decisions for undecided weights, and warns once if many stay in float.
+
+        With `replaces`, new recipes also overwrite earlier decisions.
+        """
         recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
         for (name, shape), decision in new.items():
@@ -271,9 +279,10 @@ class Plan(Opaque):
             self._has_warned = recipes.warn_of_floats(self.policy, shapes, by_name)
 
     def examine(self, params: Mapping[str, Any], *, again: bool = False) -> None:
-        """Warns of weights that the rotation spoils, if their values are at hand.
+        """Warns of weights whose structure the Hadamard rotation destroys; see `structure`.
 
-        Reading them takes time, so each is examined once, unless `again`; and named only once.
+        Traced values are skipped. Reading values takes time, so each weight is examined once,
+        unless `again`. No weight is reported twice.
         """
         done = self._spoiled if again else self._examined
         weights = {
@@ -289,20 +298,20 @@ class Plan(Opaque):
         self._spoiled |= structure.warn_of_losses(weights, joined)
 
     def _joins_outputs(self, name: str, recipe: Recipe) -> bool:
-        """Tells whether a recipe is for a whole weight whose shards had fewer outputs."""
+        """Whether `recipe` is for a full weight that was trained in shards of its output axis."""
         of_shard = self._shards[name].decision if name in self._shards else None
         outputs = recipe.layout.matrices[-1]
         return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
 
     def note_call(self, params: Mapping[str, Any]) -> None:
-        """Notes what a call shows before it begins: whether it trains, and its weights' zeros."""
+        """Records, before a call runs, whether it trains and which weights have zeros."""
         self._is_training = _is_differentiating()
         self.find_zeros(params, again=self._is_training)
         if self._is_training:
             self.begin_training()
 
     def begin_training(self) -> None:
-        """Makes the decisions final, except for those about shards in later training."""
+        """Marks the start of training; then only sharded training calls change a decision."""
         self._has_trained = True
 
     def find_zeros(self, params: Mapping[str, Any], *, again: bool) -> None:
@@ -335,29 +344,36 @@ class Plan(Opaque):
         return decision
 
     def note_small(self, name: str, parameter: Any) -> None:
-        """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
+        """Records a matrix that is too small to quantize, as it may be a shard of a large one."""
         is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
         is_noted = name in self._shards and self._shards[name].shape == parameter.shape
         if is_too_small and not is_noted and find_matrices({name: parameter}):
             self._note_shard(name, parameter.shape, _SMALL_SHARDS)
 
     def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
-        """Lets the decision of a mapped call hold for the whole weight, or warns if it cannot."""
+        """Records a decision made under `shard_map` or `pmap`, so that the full weight follows it.
+
+        If an earlier decision takes precedence and differs, this warns instead.
+        """
         if not (mesh_sizes := tensor_parallelism.find_mesh_sizes()):
             return
         shard = Shard(shape, decision, mesh_sizes)
-        wholes = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
-        first = self._shards.get(name)
-        of_other_mesh = [(name, first.shape)] if first and shard.is_other_split(first) else []
+        full_keys = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
+        earlier_shard = self._shards.get(name)
+        other_split_keys = (
+            [(name, earlier_shard.shape)]
+            if earlier_shard and shard.is_other_split(earlier_shard)
+            else []
+        )
         # Training decides. Until it begins, so does the first call on shards.
-        decides = self._is_training or not (first or self._has_trained)
+        decides = self._is_training or not (earlier_shard or self._has_trained)
         overrules = self.is_provisional or (decides and self.edition.follows_training_shards)
-        if overrules or not (first or wholes):
-            self._forget([*wholes, *of_other_mesh])
+        if overrules or not (earlier_shard or full_keys):
+            self._forget([*full_keys, *other_split_keys])
             self._shards = {**self._shards, name: shard}
             return
-        differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes)
-        if differs or (first and of_other_mesh and not shard.rounds_like(first)):
+        differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in full_keys)
+        if differs or (earlier_shard and other_split_keys and not shard.rounds_like(earlier_shard)):
             user_warnings.warn(
                 f"This call quantizes {name} differently from an earlier call, because its "
                 "sharding has changed. `pack_model` uses the earlier quantization, so the saved "
@@ -378,7 +394,7 @@ class Plan(Opaque):
             ]
 
     def _publish(self) -> None:
-        """Shows the decisions to other plans of this process; see `_DECIDED`."""
+        """Registers the decisions in `_DECIDED`, so that an equal model can be packed uncalled."""
         if self.lora is not None and self.lora.merges:
             _ADAPTED.setdefault(self._model, set()).add(self.lora)
         known = _DECIDED.setdefault(self._model, [])
@@ -389,7 +405,11 @@ class Plan(Opaque):
             known.append((self.policy, self._decisions))
 
     def complete(self, shapes: Mapping[str, Shape]) -> None:
-        """Prepares to pack the weights of these shapes, and tells of those that no call used."""
+        """Prepares for packing: fills in missing decisions from equal models, and checks them.
+
+        Raises if a weight's decision is ambiguous or was made for another shape. Warns of weights
+        that no call has used.
+        """
         for name, shape in shapes.items():
             shard = self._shards.get(name)
             if shard and shard.is_part_of(shape) and shard.join(shape) is None:
@@ -441,12 +461,12 @@ def _is_differentiating() -> bool:
 
 
 def _agree(first: Decision | None, second: Decision) -> bool:
-    """Tells whether two decisions round alike; the reasons for floats may differ."""
+    """Whether two decisions quantize alike; any two reasons to stay in float count as equal."""
     return first == second or (isinstance(first, str) and isinstance(second, str))
 
 
 def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
-    """Warns if a module that was built again rounds a weight otherwise than the first one did."""
+    """Warns if another instance of a module class has quantized a weight differently."""
     for key, decision in decisions.items():
         first = next((other[key] for other in earlier if key in other), decision)
         if not _agree(first, decision):
@@ -459,7 +479,7 @@ def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
 
 
 class Parameter(NamedTuple):
-    """A float weight of a model, with all that it takes to round it."""
+    """A float weight of a model, with the plan and clipping thresholds needed to quantize it."""
 
     value: Any
     plan: Plan
@@ -469,12 +489,12 @@ class Parameter(NamedTuple):
 
     @property
     def decision(self) -> Decision | None:
-        """What the plan has decided for it."""
+        """The plan's decision: a `Recipe`, a `Grid`, a reason to stay in float, or None so far."""
         return self.plan.keep_zeros(self.name, self.plan.find(self.name, self.value.shape))
 
     def with_rounding(self, rounding: Recipe | Grid) -> Trainable:
-        """Returns the weight as one node that can round itself."""
-        of_weight, of_inputs = (
+        """Returns a `Trainable`: the weight, its clipping thresholds and how to quantize it."""
+        weight_clips, input_clips = (
             {key.removeprefix(role): x for key, x in self.clips.items() if key.startswith(role)}
             for role in CLIP_PREFIXES
         )
@@ -484,11 +504,11 @@ class Parameter(NamedTuple):
                 "Add them with `variables = model.from_float(variables, x)` in Linen, or with "
                 "`model = quantize(module, policy).init(x)` in NNX and Equinox."
             )
-        return Trainable(self.value, of_weight, of_inputs, rounding)
+        return Trainable(self.value, weight_clips, input_clips, rounding)
 
 
 def needs_clips(recipe: Recipe, weight: Any) -> bool:
-    """Tells whether a recipe learns clips for a weight or for its inputs."""
+    """Whether a recipe has learned clipping thresholds, for the weight or for its inputs."""
     if recipe.quantizer.chooses_weights:
         return False
 
@@ -518,9 +538,10 @@ def find_matrices(params: Mapping[str, Any]) -> dict[str, Shape]:
 
 
 def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan | None:
-    """Returns a plan of the one policy under which this process has used some parameters.
+    """Finds the plan under which this process has called a model; None unless it is unique.
 
-    `take_params` returns them without the clips of a plan's policy. A `kind` of None is any.
+    `take_params(plan)` returns the model's parameters without the clipping thresholds of that
+    plan's policy; their shapes identify the model. `kind` is the module class, or None for any.
     """
     found = []
     for model, known in _DECIDED.items():
@@ -536,7 +557,7 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
 
 
 def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a `Trainable` for each `Parameter` among some weights that is rounded.
+    """Returns a `Trainable` for each `Parameter` that its plan quantizes, ready for packing.
 
     LoRA adapters are merged into these, so the result also has zeros for each matrix B.
     """

@@ -1,4 +1,4 @@
-"""Dot products, ragged products and convolutions of a jaxpr, as rows times matrices."""
+"""Expresses matmuls, ragged matmuls and convolutions of a jaxpr as ``rows @ matrices``."""
 
 import functools
 import math
@@ -55,7 +55,7 @@ def arrange(
     view: View,
     masked: jax.Array | None = None,
 ) -> Product | None:
-    """Describes a product whose operand `place` is a view of a weight; None if unsupported.
+    """Describes a matmul or convolution whose operand `place` is a weight; None if unsupported.
 
     Under DropConnect, `masked` are the values that are multiplied in place of the weight's codes.
     """
@@ -86,7 +86,10 @@ def arrange(
 def _fill_result(
     y: jax.Array, equation: JaxprEqn, operands: Sequence[Any], view: View
 ) -> jax.Array:
-    """Replaces a convolution or ragged product whose whole weight was gathered out of bounds."""
+    """Corrects a convolution or ragged matmul whose weight came from an out-of-bounds gather.
+
+    Such a gather returns its fill value, so `y` becomes the result for a weight of that value.
+    """
     x, _, *others = operands
     for pick in view.fills:
         is_outside, filled = pick.indices.reshape(()), jnp.asarray(pick.fill_value, y.dtype)
@@ -97,7 +100,11 @@ def _fill_result(
 
 
 def _fill_matrices(y: jax.Array, rows: jax.Array, view: View, stack: Sequence[int]) -> jax.Array:
-    """Replaces the products ``[matrices, rows, out]`` of matrices that are out of bounds."""
+    """Corrects the results ``[matrices, rows, out]`` of matrices gathered out of bounds.
+
+    Such a matrix holds only the gather's fill value, so each output is that value times the row
+    sum.
+    """
     for pick in view.fills:
         only_pick = View(tuple(0 * axis for axis in view.offsets), 0, (pick._replace(stride=1),))
         is_outside = elements(only_pick, stack).reshape(*y.shape[:-2], 1, 1)
@@ -113,7 +120,10 @@ def _dtype(equation: JaxprEqn) -> Any:
 
 
 def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
-    """The matrices, rows and columns of a layout that a product uses; None if it does not fit."""
+    """Returns the indices of the stored matrices, rows and columns that a matmul uses.
+
+    Returns None if the matmul does not fit the layout in which the weight was quantized.
+    """
     located = use.axes and stored_layout.find(use.view, use.axes)
     if not located or use.axes is None:
         return None
@@ -122,21 +132,27 @@ def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] |
 
 
 def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:
-    """Like `places`, for a product whose columns depend on the position of its device."""
+    """Like `places`, for a tensor-parallel matmul, in which each device has its own columns."""
     located = stored_layout.locate(use.view)
     picks = located[2].picks if located else ()
     if not picks or not all(pick.mesh_axes for pick in picks):
         return None
     mesh_axes = [pick.mesh_axes for pick in picks]
     others = tuple(pick for pick in use.view.picks if pick.mesh_axes not in mesh_axes)
-    if not (of_first := places(stored_layout, use._replace(view=use.view._replace(picks=others)))):
+    if not (
+        on_first_device := places(stored_layout, use._replace(view=use.view._replace(picks=others)))
+    ):
         return None
-    matrices, rows, columns = of_first
+    matrices, rows, columns = on_first_device
     return matrices, rows, columns + sum(pick.indices * pick.stride for pick in picks)
 
 
 def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.Array:
-    """The rows of a use times its matrices, for a model that multiplies them in `dtype`."""
+    """Multiplies a use's input rows by its quantized matrices.
+
+    `rounding` holds the inputs' quantizer and clipping thresholds, and `dtype` is the float model's
+    matmul dtype.
+    """
     assert use.rows is not None and use.axes is not None  # noqa: PT018
     x: Tensor = use.rows()
     if submatrix := places(stored.layout, use):
@@ -155,11 +171,11 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
             "activations, which is slower and gives different outputs than in training. Shard the "
             "weight as in training, or gather the full weight with `all_gather`."
         )
-    numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
+    dequantized = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:
         x = round_rows(rounding[0], rounding[1], x)
-    with mark(use.name, numbers, x):
-        return unmarked_matmul(x, numbers.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)
+    with mark(use.name, dequantized, x):
+        return unmarked_matmul(x, dequantized.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)
 
 
 def _multiply_masked(
@@ -193,16 +209,19 @@ def _dot(
     Axes have labels, as in an einsum: those of the weight their numbers, the others higher ones.
     `is_first` tells that the weight is the left operand.
     """
-    (summed, shared), order = dimensions, slice(None, None, -1 if is_first else 1)
-    (summed_x, summed_w), (shared_x, shared_w) = summed[order], shared[order]
-    common = dict(zip((*summed_x, *shared_x), (*summed_w, *shared_w), strict=True))
+    contracted, batch = dimensions
+    order = slice(
+        None, None, -1 if is_first else 1
+    )  # puts a (left, right) pair in the order (x, w)
+    (contracted_x, contracted_w), (batch_x, batch_w) = contracted[order], batch[order]
+    common = dict(zip((*contracted_x, *batch_x), (*contracted_w, *batch_w), strict=True))
     labels = [common.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
     sizes = dict(enumerate(view.shape)) | dict(zip(labels, x.shape, strict=True))
     free_x = [label for label in labels if label >= len(view.shape)]
     free_w = [axis for axis in range(len(view.shape)) if axis not in labels]
     # Each dynamically indexed matrix has its own product.
-    stack = (*shared_w, *sorted(view.picked_axes - {*shared_w}))
-    inputs, outputs = (tuple(n for n in role if n not in stack) for role in (summed_w, free_w))
+    stack = (*batch_w, *sorted(view.picked_axes - {*batch_w}))
+    inputs, outputs = (tuple(n for n in role if n not in stack) for role in (contracted_w, free_w))
 
     def count(axes: Sequence[int]) -> int:
         return math.prod(sizes[axis] for axis in axes)
@@ -210,16 +229,19 @@ def _dot(
     missing = [axis for axis in stack if axis not in labels]
     repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
     rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
-    rows = rows.reshape(*[count(stack)] * bool(stack), count(free_x), count(inputs))
+    stack_shape = [count(stack)] if stack else []
+    rows = rows.reshape(*stack_shape, count(free_x), count(inputs))
     use = Use(
-        name, view, Axes(stack, inputs, outputs), rows, lambda: rows, contraction=(x, summed_x)
+        name, view, Axes(stack, inputs, outputs), rows, lambda: rows, contraction=(x, contracted_x)
     )
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        if (sequence := _order_as_stored(stored, view, summed_w)) != [*range(len(summed_w))]:
+        if (sequence := _order_as_stored(stored, view, contracted_w)) != [
+            *range(len(contracted_w))
+        ]:
             # Transposing the inputs keeps their sharding, unlike permuting their elements.
-            reordered = [tuple(axes[n] for n in sequence) for axes in summed]
-            product = _dot((reordered, shared), x, name, view, dtype, masked, is_first=is_first)
+            reordered = [tuple(axes[n] for n in sequence) for axes in contracted]
+            product = _dot((reordered, batch), x, name, view, dtype, masked, is_first=is_first)
             return product.run(stored, rounding)
         order_of_y = [*stack, *free_x, *outputs]
         if masked is None:
@@ -229,9 +251,9 @@ def _dot(
         y = y.reshape([sizes[label] for label in order_of_y])
         first, second = (free_x, free_w)[order]
         # A contracted axis that is indexed dynamically has joined the stack, and is summed here.
-        unsummed = [label for label in order_of_y if label in summed_w]
+        unsummed = [label for label in order_of_y if label in contracted_w]
         y = y.transpose(
-            [order_of_y.index(label) for label in (*unsummed, *shared_w, *first, *second)]
+            [order_of_y.index(label) for label in (*unsummed, *batch_w, *first, *second)]
         )
         return y.sum(range(len(unsummed))) if unsummed else y
 
@@ -248,53 +270,59 @@ def _order_as_stored(stored: Stored, view: View, axes: Sequence[int]) -> list[in
 def _ragged(
     options: Any, x: jax.Array, name: str, view: View, dtype: Any, sizes: Any
 ) -> Product | None:
-    """A ragged product, as mixtures of experts have it; None for unusual dimensions.
+    """Describes a mixture of experts' ragged matmul as a batched one; None for unusual axes.
 
     Each group of rows is padded to whole tiles of one length, and each tile picks the matrix of its
     group. Shapes stay static, and padding adds at most half the rows.
     """
     dimensions = options["ragged_dot_dimension_numbers"]
     summed, shared = dimensions.dot_dimension_numbers
-    is_usual = (x.ndim, len(view.shape), *summed[0], *dimensions.rhs_group_dimensions) == (
+    ranks_and_axes = x.ndim, len(view.shape), *summed[0], *dimensions.rhs_group_dimensions
+    is_usual = ranks_and_axes == (
         2,
         3,
         1,
         0,
-    )
+    )  # x is [rows, in], and the weight has its groups first
     if not is_usual or [*dimensions.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
         return None
-    groups, length = len(sizes), max(1, len(x) // (2 * len(sizes)))
-    tiles = len(x) // length + (min(groups, len(x)) if length > 1 else 0)
-    ends, tiles_of_group = jnp.cumsum(sizes), -(-sizes // length)
+    num_groups, tile_rows = len(sizes), max(1, len(x) // (2 * len(sizes)))
+    num_tiles = len(x) // tile_rows + (min(num_groups, len(x)) if tile_rows > 1 else 0)
+    ends, tiles_of_group = jnp.cumsum(sizes), -(-sizes // tile_rows)
     starts, first_tiles = ends - sizes, jnp.cumsum(tiles_of_group) - tiles_of_group
     row = jnp.arange(len(x))
     group = jnp.searchsorted(ends, row, side="right")  # out of range for rows in no group
+    # The position of each row among the padded tiles; rows in no group are dropped.
     slots = jnp.where(
-        group < groups, first_tiles[group] * length + row - starts[group], tiles * length
+        group < num_groups,
+        first_tiles[group] * tile_rows + row - starts[group],
+        num_tiles * tile_rows,
     )
-    rows = jnp.zeros((tiles * length, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
-    rows = rows.reshape(tiles, length, -1)
-    group_of_tile = jnp.searchsorted(first_tiles + tiles_of_group, jnp.arange(tiles), side="right")
-    tiled = view.broadcast((tiles, *view.shape), (1, 2, 3))
-    tiled = tiled.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (tiles, 1, *view.shape[1:]))
-    tiled = tiled and tiled.reshape((tiles, *view.shape[1:]))
+    rows = jnp.zeros((num_tiles * tile_rows, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
+    rows = rows.reshape(num_tiles, tile_rows, -1)
+    group_of_tile = jnp.searchsorted(
+        first_tiles + tiles_of_group, jnp.arange(num_tiles), side="right"
+    )
+    tiled = view.broadcast((num_tiles, *view.shape), (1, 2, 3))
+    tiled = tiled.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (num_tiles, 1, *view.shape[1:]))
+    tiled = tiled and tiled.reshape((num_tiles, *view.shape[1:]))
     if tiled is None or options["group_offset"] is not None:
         return None
     (inputs,) = summed[1]
     use = Use(name, tiled, Axes((0,), (inputs,), (3 - inputs,)), rows, lambda: rows)
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        y = _multiply(use, stored, rounding, dtype).reshape(tiles * length, -1)
+        y = _multiply(use, stored, rounding, dtype).reshape(num_tiles * tile_rows, -1)
         return y.at[slots].get(mode="fill", fill_value=0)
 
     return Product(use, run)
 
 
 def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) -> Product:
-    """A convolution, computed with channels last and a kernel ``[..., in, out]``.
+    """Describes a convolution, computed with channels last and a kernel ``[..., in, out]``.
 
-    Where no method of `convolutions` serves, inputs with a scale for each row give a product of
-    patches; else XLA convolves the codes.
+    A method of `convolutions` is used where one applies. Otherwise, inputs with one scale per patch
+    become a matmul of patches (im2col), and all others go to XLA's convolution of quantized values.
     """
     options = dict(options)
     images, kernel, results = options["dimension_numbers"]
@@ -313,6 +341,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
     use = Use(name, view, axes, x, rows if has_rows else None, is_convolved=True)
 
     def by_method(stored: Stored, rounding: Rounding) -> jax.Array:
+        """Convolves by the weight's method of `convolutions`, or else by `without_method`."""
         (quantizer, clips), y = rounding, None
         method = _find_method(stored, use, quantizer)
         if method and quantizer and (submatrix := places(stored.layout, use)):
@@ -328,6 +357,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
         return without_method(stored, (None, {}) if has_floats else rounding)
 
     def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
+        """Convolves as a matmul of patches, or by XLA's convolution."""
         quantizer, clips = rounding
         if quantizer is not None and quantizer.blocks == CHANNEL:
             if not has_rows:
@@ -359,7 +389,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
 
 
 def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
-    """The method of `convolutions` for a weight and the quantizer of its inputs; or nothing."""
+    """Returns the method of `convolutions` that suits a weight and its input quantizer, or ""."""
     assert stored.layout is not None and use.axes is not None  # noqa: PT018
     if use.rows is None:
         return ""
@@ -376,7 +406,7 @@ def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
 
 
 def _kernel(stored: Stored, use: Use) -> Tensor:
-    """A kernel ``[..., in, out]``: as codes if each output has one scale, else dequantized."""
+    """Returns a kernel ``[..., in, out]``: quantized if each output has one scale, else floats."""
     codes, submatrix = stored.codes, places(stored.layout, use)
     is_plain = stored.smoothing is None and stored.numbers is None
     if not submatrix or not is_plain or codes.scale.shape[-2:-1] > (1,):

@@ -64,20 +64,22 @@ class Program:
         native_attention: bool = False,
         float_weights: FloatWeights | None = None,
     ) -> tuple[Any, Notes]:
-        """Returns the outputs and the final notes.
+        """Evaluates the jaxpr with a `Reader`; returns its outputs and the final `notes`.
 
         Args:
-            leaves: the parameters, arrays or `Stored` with a layout, which is whole for a shard.
+            leaves: the parameters, as arrays or as `Stored` weights with a layout. For a sharded
+                parameter, the `Stored` is the full weight.
             inputs: the remaining arguments.
-            rounding: returns the quantizer and clips for the inputs of a stored weight.
-            watched: the weights whose uses `watch` sees.
-            watch: updates the notes, keeping their shapes.
-            notes: their initial value.
-            merge: makes one array of the notes from its value before a `shard_map` and the stack
-                of its values on all devices.
-            survey: records the signs that a watched parameter is no weight.
+            rounding: a function that returns the input quantizer and clipping thresholds for a use.
+            watched: the names of the weights whose uses are passed to `watch`.
+            watch: a function ``(use, notes) -> notes``. It must keep the shapes of the notes, since
+                loops carry them.
+            notes: the initial state of `watch`.
+            merge: a function that combines an array of the notes from before a `shard_map` with the
+                stack of its values on all devices.
+            survey: a `Survey` to record evidence that a watched parameter is a mask or buffer.
             native_attention: whether attention runs in the native kernel on a CPU.
-            float_weights: the stored weights that may be quantized again, layer by layer.
+            float_weights: the float originals of weights that may be quantized layer by layer.
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
@@ -125,7 +127,7 @@ class Program:
         return survey
 
     def _view(self, name: str, shape: Sequence[int]) -> View:
-        """Where a parameter of a shape lies in its weight."""
+        """Returns the view of the full weight that a parameter holds: all of it, or a shard."""
         spec = self.specs.get(name)
         whole = View.whole(all_gathers.whole_shape(shape, spec))
         view = whole if spec is None else shards.view_shard(whole, spec)

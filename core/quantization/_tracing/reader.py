@@ -1,5 +1,8 @@
 """Interprets a jaxpr equation by equation, and tracks each weight to its uses.
 
+A weight travels as a `WeightView` instead of an array, so that it is still recognized after
+transposes, reshapes and slices. "Codes" are a weight's quantized integer values.
+
 A `Stored` weight has no float values: its products use its codes. A watched weight is only
 observed. Loops, branches and checkpoints are preserved, and carry the observer's state, `Notes`.
 On request, attention is recognized and computed by a native kernel.
@@ -69,7 +72,7 @@ from .views import View
 
 Notes = dict[str, Any]
 
-# A checkpoint is built anew around its body, and `_keep_derivative` sees to custom derivatives.
+# A checkpoint is rebuilt around its body; `_run_custom_derivative` handles custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
 _ROUNDING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
 # Release 0.5.0 took the values of the weights that enter these, and of those that a loop, a branch
@@ -78,7 +81,7 @@ _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
 
 
 def make_planner() -> Planner | None:
-    """Returns what finds attention for the native kernel; None without that kernel."""
+    """Returns a `Planner`, which finds attention in jaxprs; None without the native kernel."""
     return Planner() if attention.has_kernel() else None
 
 
@@ -104,23 +107,30 @@ class Reader:
     opens_kernels: bool = False
 
     def arrays_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
-        """The outputs of a program, as arrays."""
-        given = {*map(id, arguments)}
+        """Evaluates a jaxpr, and converts the weights among its outputs to float arrays.
+
+        Returning an argument unchanged does not count as a use of that weight.
+        """
+        argument_ids = {*map(id, arguments)}
         outputs = self.evaluate(closed, arguments)
         if self.survey is not None:
             self.survey.adapter_search.consume(outputs)
             # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
-            returned = [x for x in outputs if isinstance(x, WeightView) and id(x) not in given]
+            returned = [
+                x for x in outputs if isinstance(x, WeightView) and id(x) not in argument_ids
+            ]
             for weight in returned:
                 if any(weight.view is x.view for x in list_views(arguments)):
                     self.survey.adapter_search.note_return(weight.name)
         return [
-            self._unwatched(x) if id(x) in given and self._follows(x) else self.as_array(x)
+            self._as_array_unobserved(x)
+            if id(x) in argument_ids and self._tracks_indirectly(x)
+            else self.as_array(x)
             for x in outputs
         ]
 
     def evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
-        """The outputs of a program, of which some may still be views of weights."""
+        """Evaluates a jaxpr; weights among its outputs stay `WeightView`s or `Concatenation`s."""
         if self.planner is not None:
             closed = self.planner.plan(closed)
         return self._interpret(closed, arguments)
@@ -130,6 +140,9 @@ class Reader:
         return interpret(closed, arguments, self._run_and_survey)
 
     def _run_and_survey(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
+        """Evaluates one equation, and records it in the survey of weight uses, if there is one."""
+        # DropConnect first scales a weight and then masks it. A scaled weight is tracked further
+        # only if this equation may apply the mask; otherwise it becomes an ordinary array.
         plain = dropconnect.forget_scaled(operands)
         results = self._run(equation, operands if dropconnect.may_mask(equation) else plain)
         if self.survey is not None:
@@ -138,14 +151,16 @@ class Reader:
         return results
 
     def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
-        """The results of one equation."""
+        """Evaluates one equation by the first rule that applies to its primitive and operands."""
         if isinstance(equation, AttentionStep):
             return self._attend(equation, operands)
         if self.planner and recurrence.suits_kernel(equation):
             return recurrence.run(*map(self.as_array, operands))
         name, options = equation.primitive.name, equation.params
+        # Calls and control flow: enter their bodies, unless they have neither weights nor
+        # attention.
         if name in _OPAQUE_IN_0_5:
-            operands = [x if self._follows(x) else self.as_array(x) for x in operands]
+            operands = [x if self._tracks_indirectly(x) else self.as_array(x) for x in operands]
         if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
             return bind(equation, [*map(self.as_array, operands)])
         has_weights = any(map(is_tracked, operands))
@@ -153,11 +168,11 @@ class Reader:
             has_weights |= any(map(self.survey.find_table, operands))
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
-        if name in CUSTOM_DERIVATIVES and self._trains(operands):
+        if name in CUSTOM_DERIVATIVES and self._is_training_any(operands):
             if custom_derivatives.is_reference(equation) and self._needs_body(operands):
                 return self.evaluate(called_jaxpr(equation), operands)
-            return self._keep_derivative(equation, operands)
-        if name == KERNEL_CHOICE and self.opens_kernels and self._needs_inputs(operands):
+            return self._run_custom_derivative(equation, operands)
+        if name == KERNEL_CHOICE and self.opens_kernels and self._needs_matmul_inputs(operands):
             return self.evaluate(options["plain"], operands)
         if name in _INLINED:
             self._warn_of_second_rounding(equation, operands)
@@ -172,12 +187,16 @@ class Reader:
         if name == "shard_map" and not has_weights:
             return bind(equation, operands)
         if name in control_flow:
+            # A weight that the body returns unchanged stays a view, instead of becoming an array.
             forwarded = {result: operands[n] for result, n in find_forwarded(equation).items()}
-            unchanged = {n: x for n, x in forwarded.items() if is_tracked(x) and self._follows(x)}
+            unchanged = {
+                n: x for n, x in forwarded.items() if is_tracked(x) and self._tracks_indirectly(x)
+            }
             run = control_flow[name]
             is_loop = name in ("scan", "while")
             results = run(options, operands, unchanged) if is_loop else run(options, operands)
             return _replace(results, unchanged)
+        # Single operations with a weight among their operands.
         if name in ("concatenate", "stack") and all(map(is_matrix, operands)):
             return [self._concatenate(equation, operands)]
         if any(isinstance(x, Concatenation) for x in operands):
@@ -196,41 +215,51 @@ class Reader:
         return bind(equation, [*map(self.as_array, operands)])
 
     def _bypass_adapter(self, equation: JaxprEqn, operands: list[Any]) -> Any:
-        """Runs an equation of a merged adapter for its gradients alone; None for any other."""
+        """Runs an equation of a merged LoRA adapter for its gradients; None for other equations.
+
+        The base weight already holds W + s A B, so the branch x A B must add zero to the output. It
+        still runs, because A and B get their gradients from it.
+        """
         primitive, weights = equation.primitive.name, {x.name: x for x in list_views(operands)}
         for name, adapter in self.adapters.items():
             if primitive == "dot_general" and adapter.up in weights:
-                (branch,) = bind(equation, [*map(self._unwatched, operands)])
+                (branch,) = bind(equation, [*map(self._as_array_unobserved, operands)])
                 return _with_derivative_of(jnp.zeros_like(branch), branch)
             if primitive == "dot_general" and adapter.down in weights:
                 # The inputs get their whole gradient through the merged weight.
                 stopped = [x if is_tracked(x) else jax.lax.stop_gradient(x) for x in operands]
-                return bind(equation, [*map(self._unwatched, stopped)])[0]
+                return bind(equation, [*map(self._as_array_unobserved, stopped)])[0]
             if primitive == "add" and name in weights:
-                (total,) = bind(equation, [*map(self._unwatched, operands)])
+                (total,) = bind(equation, [*map(self._as_array_unobserved, operands)])
                 weight = dataclasses.replace(weights[name], like=equation.outvars[0].aval)
                 if weight.floats is not None:
                     return dataclasses.replace(weight, floats=total)
                 return dataclasses.replace(weight, is_frozen=True, gradient_source=total)
         return None
 
-    def _follows(self, value: Any) -> bool:
-        """Whether a weight stays one in indirect uses; see `Edition.follows_indirect_uses`."""
+    def _tracks_indirectly(self, value: Any) -> bool:
+        """Whether a value is tracked through concatenation, `shard_map` and control flow.
+
+        False only for weights under the rules of release 0.5.0; see `Edition`.
+        """
         return not isinstance(value, WeightView) or self._edition(value).follows_indirect_uses
 
     def _edition(self, weight: WeightView) -> Edition:
-        """The rules by which a weight is followed."""
+        """Returns which release's quantization rules apply to a weight."""
         if weight.name in self.stored:
             return self.stored[weight.name].edition
         return CURRENT_EDITION if self.survey is None else self.survey.find_edition(weight.name)
 
     def _enters_custom_vmap(self, equation: JaxprEqn, operands: list[Any]) -> bool:
-        """Whether to inline such a call. That loses its rule, which a callback, say, may need."""
+        """Whether to inline a `custom_vmap` call, in order to quantize the matmuls inside it.
+
+        Other calls stay whole: inlining loses the batching rule, which a callback, say, may need.
+        """
         is_followed = any(self._edition(x).follows_custom_vmap for x in list_views(operands))
         return is_followed and _has_product(called_jaxpr(equation))
 
     def _warn_of_second_rounding(self, call: JaxprEqn, operands: list[Any]) -> None:
-        """Warns if the program is a quantized one itself, which takes codes for floats."""
+        """Warns if an already quantized weight enters a call that would quantize it again."""
         names = [x.name for x in list_views(operands) if x.floats is None]
         if names and call.params.get("name") in _ROUNDING_CALLS:
             user_warnings.warn(
@@ -239,8 +268,12 @@ class Reader:
                 "module instead of the result of `quantize`."
             )
 
-    def _trains(self, operands: Sequence[Any]) -> bool:
-        """Whether any weight among some operands is being trained, and not packed for inference."""
+    def _is_training_any(self, operands: Sequence[Any]) -> bool:
+        """Whether any weight among the operands is being trained, not packed for inference.
+
+        A weight in training keeps floats for its gradients: in `Stored.numbers`, as float-typed
+        quantized values, or in the factors of its LoRA adapter.
+        """
         stored = (self.stored[x.name] for x in list_views(operands) if x.floats is None)
         has_factors = bool(self.stored) and any(map(self._is_factor, list_views(operands)))
         return has_factors or any(
@@ -248,32 +281,44 @@ class Reader:
             for x in stored
         )
 
-    def _needs_inputs(self, operands: Sequence[Any]) -> bool:
-        """Whether the inputs of any weight among some operands are quantized or watched."""
+    def _needs_matmul_inputs(self, operands: Sequence[Any]) -> bool:
+        """Whether the inputs of any weight among the operands must be quantized or observed."""
         return any(
             x.floats is not None or self.stored[x.name].activation is not None
             for x in list_views(operands)
         )
 
     def _needs_body(self, operands: Sequence[Any]) -> bool:
-        """Whether a reference's own rule would miss how inputs are quantized or watched."""
-        return self._needs_inputs(operands) and not self._may_run_forward_rule(operands)
+        """Whether to inline a reference implementation instead of using its custom derivative.
+
+        That is needed if the custom rule would skip quantizing or observing the matmuls' inputs.
+        """
+        return self._needs_matmul_inputs(operands) and not self._may_run_forward_rule(operands)
 
     def _may_run_forward_rule(self, operands: Sequence[Any]) -> bool:
-        """Whether all weights among some operands are trained straight through, and not merged."""
+        """Whether a custom derivative's forward rule may run on the quantized weights.
+
+        All weights among the operands must be quantized, in training with the straight-through
+        estimator, and without a merged LoRA adapter.
+        """
         views = list_views(operands)
         if any(x.floats is not None or x.name in self.adapters for x in views):
             return False
         weights = (self.stored[x.name] for x in views)
         passes = all(forward_rules.passes_gradients(x, x.activation) for x in weights)
-        return passes and self._trains(operands)
+        return passes and self._is_training_any(operands)
 
     def _is_factor(self, value: Any) -> bool:
-        """Whether a value is a matrix of a merged adapter."""
+        """Whether a value is the matrix A or B of a merged LoRA adapter."""
         return isinstance(value, WeightView) and value.name in list_factors(self.adapters)
 
-    def _keep_derivative(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-        """Multiplies codes in a function, and applies its custom derivative to their values."""
+    def _run_custom_derivative(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        """Evaluates a `custom_jvp` or `custom_vjp` call on quantized weights, keeping its rule.
+
+        The values come from interpreting the body with quantized matmuls and stopped gradients. The
+        derivatives come from the user's rule: applied to that same forward pass where possible, and
+        otherwise to a second call on the dequantized weights.
+        """
         stop = jax.lax.stop_gradient
         stored = {x.name: self.stored[x.name] for x in list_views(operands) if x.floats is None}
 
@@ -282,20 +327,21 @@ class Reader:
             return dataclasses.replace(view, floats=stop(view.floats), gradient_source=source)
 
         frozen = map_views(freeze, [x if is_tracked(x) else stop(x) for x in operands])
-        arrays = [*map(self._unwatched, operands)]
+        arrays = [*map(self._as_array_unobserved, operands)]
         call = custom_derivatives.Call(called_jaxpr(equation), operands, arrays, self.rounding)
-        of_body = forward_rules.Products()
+        body_matmuls = forward_rules.Products()
         reader = dataclasses.replace(
             self,
             stored=custom_derivatives.freeze_weights(stored),
-            rounding=of_body.record(call.rounding),
+            rounding=body_matmuls.record(call.rounding),
             float_weights=stop(self.float_weights),
         )
         values = reader.evaluate(call.body, frozen)
         if (
             self._may_run_forward_rule(operands)
             and all(
-                forward_rules.passes_gradients(stored[n], x) for n, x in of_body.quantizers.items()
+                forward_rules.passes_gradients(stored[n], x)
+                for n, x in body_matmuls.quantizers.items()
             )
             and not any(map(is_tracked, values))
             and not equation.params["num_consts"]  # JAX refuses to differentiate a rule's closure
@@ -304,7 +350,7 @@ class Reader:
             evaluate = functools.partial(_evaluate_forward_rule, self.planner, self.opens_kernels)
             arrays = [*map(self._for_gradients, operands)]
             return forward_rules.differentiate_once(
-                equation, operands, arrays, values, stored, of_body, evaluate
+                equation, operands, arrays, values, stored, body_matmuls, evaluate
             )
         names = [x.name if isinstance(x, WeightView) else None for x in operands]
         sources = bind_for_gradients(equation, call.arrays, names, self.adapters)
@@ -313,6 +359,7 @@ class Reader:
             return view.floats is None and self._edition(view).follows_custom_derivatives
 
         def attach(value: Any, source: Any) -> Any:
+            """Gives an output of the body the derivative of `source`, from the user's rule."""
             if self._is_factor(value):  # `_bypass_adapter` must still recognize it
                 return dataclasses.replace(value, floats=_with_derivative_of(value.floats, source))
             if not is_tracked(value) or not all(map(stays_weight, list_views([value]))):
@@ -324,7 +371,7 @@ class Reader:
                 ends = [*itertools.accumulate(x.like.shape[value.axis] for x in value.parts)]
                 parts = map(attach, value.parts, jnp.split(source, ends[:-1], value.axis))
                 return dataclasses.replace(value, parts=tuple(parts))
-            # Its product is yet to come.
+            # The output is still a weight, so its later matmul takes the gradient from `source`.
             return dataclasses.replace(value, is_frozen=True, gradient_source=source)
 
         results = [*map(attach, values, sources)]
@@ -332,14 +379,18 @@ class Reader:
         return results
 
     def _attend(self, step: AttentionStep, operands: list[Any]) -> Sequence[Any]:
-        """Attention in the kernel, unless a weight is its queries, keys or values."""
+        """Computes attention in the native kernel, unless a query, key or value is a weight."""
         original = functools.partial(self._interpret, step.original)
         if any(map(is_tracked, step.factors(operands))):
             return original(operands)  # whose products read the weight's codes
         return [step.run([*map(self.as_array, operands)], original)]
 
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
-        """Applies an operation to a weight; if that only rearranges it, the results are views."""
+        """Applies a non-matmul operation whose first operand is a weight.
+
+        If it only rearranges or selects elements, the results are again `WeightView`s. Otherwise
+        the weight is dequantized, and the operation runs unchanged.
+        """
         if equation.primitive.name == "all_gather" and self._edition(weight).follows_all_gather:
             like: Any = equation.outvars[0].aval
             results = [all_gathers.follow(weight.view, equation.params, like.shape)]
@@ -376,12 +427,12 @@ class Reader:
         return [rows]
 
     def _call(self, function: Callable[..., Any], *operands: Any) -> Any:
-        """Applies a function of arrays, with one result, to operands that may be weights."""
+        """Traces a function with one result, and interprets it on operands that may be weights."""
         types = [x.like if is_tracked(x) else x for x in operands]
         return self._interpret(jax.make_jaxpr(function)(*types), operands)[0]
 
     def _concatenate(self, equation: JaxprEqn, parts: list[Any]) -> Any:
-        """Puts off the concatenation of weights, since each has codes of its own."""
+        """Defers a `concatenate` or `stack` of weights, since each part is quantized separately."""
         like: Any = equation.outvars[0].aval
         if any(like.sharding.spec):  # the products of the parts would need shardings of their own
             return bind(equation, [*map(self.as_array, parts)])[0]
@@ -392,79 +443,103 @@ class Reader:
         return Concatenation(tuple(parts), axis, like)
 
     def _use_concatenation(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-        """Casts, transposes or multiplies the parts; for all else, they are concatenated."""
+        """Evaluates an equation that has a deferred `Concatenation` of weights as an operand.
+
+        Casts, transposes and matmuls apply to each part separately. For any other operation, the
+        parts are dequantized and concatenated.
+        """
         name, options = equation.primitive.name, equation.params
-        place = max(n for n, x in enumerate(operands) if isinstance(x, Concatenation))
-        parts, axis = operands[place].parts, operands[place].axis
+        position = max(n for n, x in enumerate(operands) if isinstance(x, Concatenation))
+        parts, axis = operands[position].parts, operands[position].axis
         if name in ("convert_element_type", "stop_gradient", "transpose", "pvary"):
             parts = tuple(self._call(lambda x: bind(equation, [x]), part) for part in parts)
             axis = options["permutation"].index(axis) if name == "transpose" else axis
             return [Concatenation(parts, axis, equation.outvars[0].aval)]
-        if name == "dot_general" and not is_matrix(operands[1 - place]):
-            multiply = functools.partial(multiply_parts, options, place, axis)
-            return [self._call(multiply, self.as_array(operands[1 - place]), *parts)]
+        if name == "dot_general" and not is_matrix(operands[1 - position]):
+            multiply = functools.partial(multiply_parts, options, position, axis)
+            return [self._call(multiply, self.as_array(operands[1 - position]), *parts)]
         operands = [self.as_array(x) if isinstance(x, Concatenation) else x for x in operands]
         return self._run(equation, operands)
 
     def _product(self, equation: JaxprEqn, operands: list[Any]) -> jax.Array:
-        """Multiplies by a weight's codes, or shows the product of a watched weight to `watch`."""
-        place = _find_weight(*operands[:2])
-        weight = operands[place]
-        plain = [x if n == place else self.as_array(x) for n, x in enumerate(operands)]
-        if isinstance(weight, WeightView) and jnp.iscomplexobj(plain[1 - place]):
-            return self._multiply_complex(equation, plain, place)
+        """Evaluates a matmul or convolution that has a weight as an operand.
+
+        The use is reported to `watch`. A quantized weight is then multiplied in its quantized form,
+        and a float weight by the original equation.
+        """
+        weight_index = _find_weight(*operands[:2])
+        weight = operands[weight_index]
+        plain = [x if n == weight_index else self.as_array(x) for n, x in enumerate(operands)]
+        if isinstance(weight, WeightView) and jnp.iscomplexobj(plain[1 - weight_index]):
+            return self._multiply_complex(equation, plain, weight_index)
         product = None
         if isinstance(weight, WeightView):
             # Only a watcher reads these rows, whose reshape explicit sharding might refuse.
-            whole = [x if n == place else sharding.replicate(x) for n, x in enumerate(plain)]
+            whole = [x if n == weight_index else sharding.replicate(x) for n, x in enumerate(plain)]
             masked = weight.values if weight.dropout else None
-            product = products.arrange(equation, whole, place, weight.name, weight.view, masked)
+            product = products.arrange(
+                equation, whole, weight_index, weight.name, weight.view, masked
+            )
         if product is None:
             return bind(equation, [*map(self.as_array, plain)])[0]
         if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
+            # The view joins several separately quantized matrices, so multiply them one by one.
             axis, starts = cuts
 
             def multiply(x: jax.Array, whole: jax.Array) -> jax.Array:
                 parts = jnp.split(whole, starts, axis)
-                return multiply_parts(equation.params, place, axis, x, *parts)
+                return multiply_parts(equation.params, weight_index, axis, x, *parts)
 
-            return self._call(multiply, plain[1 - place], weight)
+            return self._call(multiply, plain[1 - weight_index], weight)
         self.notes = self.watch(product.use, self.notes)
         if weight.floats is not None:
-            return bind(equation, [*plain[:place], weight.floats, *plain[place + 1 :]])[0]
+            return bind(
+                equation, [*plain[:weight_index], weight.floats, *plain[weight_index + 1 :]]
+            )[0]
         quantizer, clips = self.rounding(product.use, self.stored[weight.name])
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
         def run(view: View, others: list[Any], stored: Stored, clips: Params) -> jax.Array:
-            again = products.arrange(equation, others, place, weight.name, view, others[place])
-            assert again is not None
-            return again.run(stored, (quantizer, clips))
+            retraced = products.arrange(
+                equation, others, weight_index, weight.name, view, others[weight_index]
+            )
+            assert retraced is not None
+            return retraced.run(stored, (quantizer, clips))
 
-        others = _replace(plain, {place: weight.values if weight.dropout else None})
+        others = _replace(plain, {weight_index: weight.values if weight.dropout else None})
         like = equation.outvars[0].aval
         y = sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
         if weight.gradient_source is None or weight.dropout:
             return y
+        # Keep the value of y, and add the gradient that must flow to `gradient_source`.
         factors = [
             weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in others
         ]
         return _with_derivative_of(y, y + bind(equation, factors)[0])
 
-    def _multiply_complex(self, equation: JaxprEqn, operands: list[Any], place: int) -> jax.Array:
-        """Multiplies the real and the imaginary part of the inputs apart, since codes are real."""
+    def _multiply_complex(
+        self, equation: JaxprEqn, operands: list[Any], weight_index: int
+    ) -> jax.Array:
+        """Multiplies complex inputs by a real weight W, as Re(x) W + i Im(x) W."""
         like: Any = equation.outvars[0].aval
         options = equation.params | {"preferred_element_type": jnp.finfo(like.dtype).dtype}
-        of_reals = equation.replace(params=options)
+        real_equation = equation.replace(params=options)
 
         def multiply(*arrays: Any) -> jax.Array:
-            parts = jnp.real(arrays[1 - place]), jnp.imag(arrays[1 - place])
-            real, imaginary = (bind(of_reals, _replace(arrays, {1 - place: x}))[0] for x in parts)
+            parts = jnp.real(arrays[1 - weight_index]), jnp.imag(arrays[1 - weight_index])
+            real, imaginary = (
+                bind(real_equation, _replace(arrays, {1 - weight_index: x}))[0] for x in parts
+            )
             return jax.lax.complex(real, imaginary)
 
         return self._call(multiply, *operands)
 
     def _find_cuts(self, weight: WeightView, product: Product) -> tuple[int, list[int]] | None:
-        """See `Layout.find_cuts`; a weight that was trained in shards has a matrix for each."""
+        """Returns the axis and indices at which to split a view into its matrices, or None.
+
+        A weight that was trained in shards is stored as one matrix per shard; see
+        `Layout.find_cuts`.
+        """
         if weight.floats is not None or not self._edition(weight).splits_products:
             return None
         layout, axes = self.stored[weight.name].layout, product.use.axes
@@ -475,7 +550,10 @@ class Reader:
     def as_array(
         self, value: Any, *, is_looked_up: bool = False, for_gradients: bool = False
     ) -> Any:
-        """A weight as a float array, for any use but a product; see `stored.read`."""
+        """Returns a weight as a float array, dequantized if need be; other values pass through.
+
+        This serves every use but a matmul, and reports that use to `watch`. See `stored.read`.
+        """
         if isinstance(value, Concatenation):
             parts = [self.as_array(part, for_gradients=for_gradients) for part in value.parts]
             return jnp.concatenate(parts, value.axis)
@@ -492,28 +570,34 @@ class Reader:
         array, source = dequantized.astype(value.like.dtype), value.gradient_source
         return array if source is None else _with_derivative_of(array, source)
 
-    def _unwatched(self, value: Any) -> Any:
-        """A weight as a float array that is only handed on, which is no use of it."""
+    def _as_array_unobserved(self, value: Any) -> Any:
+        """Like `as_array`, but reports no use, for a weight that is only passed on."""
         return Reader(self.stored).as_array(value)
 
     def _for_gradients(self, value: Any) -> Any:
-        """Like `_unwatched`, for an array by which only gradients are multiplied."""
+        """Like `_as_array_unobserved`, for values that only the backward pass multiplies."""
         return Reader(self.stored).as_array(value, for_gradients=True)
 
     def _stored(self, weight: WeightView) -> Stored:
-        """The codes of a weight, without gradients if the program has stopped them."""
+        """Returns the quantized weight behind a view, with the view's `stop_gradient` applied.
+
+        Under `shard_map`, its arrays are cast to vary over the same mesh axes as the view.
+        """
         stored = varying.over(self.stored[weight.name], varying.axes_of_type(weight.like))
         return jax.lax.stop_gradient(stored) if weight.is_frozen else stored
 
     def _within(
         self, closed: Any, arguments: Sequence[Any], notes: Notes
     ) -> tuple[list[Any], Notes]:
-        """Evaluates the body of a loop or branch; returns its outputs and the notes after it."""
+        """Evaluates the body of a loop or branch; returns its outputs and the updated `notes`."""
         reader = dataclasses.replace(self, notes=notes)
         return reader.arrays_of(closed, arguments), reader.notes
 
     def _in_loop(self, constants: Sequence[Any]) -> "Reader":
-        """The reader for the body of a scan, which in training unpacks no constant at each step."""
+        """Returns the reader for a scan's body, with loop-invariant weights unpacked beforehand.
+
+        In training, this avoids unpacking the same weight in every iteration.
+        """
         stored = dict(self.stored)
         for name in sorted({x.name for x in list_views(constants) if x.floats is None}):
             stored[name] = _with_unpacked_copy(stored[name])
@@ -521,36 +605,43 @@ class Reader:
         return dataclasses.replace(self, stored=stored, float_weights=float_weights)
 
     def _with_layers(self, layers: FloatWeights) -> "Reader":
-        """The reader that has these layers, quantized here, in place of their whole weights."""
+        """Returns a reader in which freshly quantized layer slices replace their full weights."""
         stored = {**self.stored, **{name: layer.quantize() for name, layer in layers.items()}}
         return dataclasses.replace(self, stored=stored, float_weights=self.float_weights | layers)
 
     def _scan(
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
-        """A scan whose body sees a stacked weight as a view with the step as its index.
+        """Rebuilds a `scan`, whose body sees a stacked weight as a view indexed by the iteration.
 
-        `unchanged` are the weights among its results, by place. The loop does not carry them.
+        `unchanged` maps result positions to the weights that the body returns as they came. These
+        stay out of the carry.
         """
         left_out = dict.fromkeys(unchanged)
         constants, state, scanned = split_scan(options, operands)
         state = [*map(self.as_array, _replace(state, left_out))]
         # A weight whose slices no view can express is dequantized whole.
-        scanned = [x if _step_of(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned]
+        scanned = [
+            x if _slice_at_step(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned
+        ]
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
-        of_all_steps = [*constants, *unchanged.values()]
-        stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, of_all_steps)
-        in_loop = self._in_loop(of_all_steps)
+        invariants = [*constants, *unchanged.values()]
+        stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, invariants)
+        in_loop = self._in_loop(invariants)
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
             (state, notes), (index, floats, sources, layers) = carry, step
             slices = [
                 dataclasses.replace(
-                    x, view=_step_of(x, index), like=like, floats=n, gradient_source=source
+                    x,
+                    view=_slice_at_step(x, index),
+                    like=like,
+                    floats=array,
+                    gradient_source=source,
                 )
                 if isinstance(x, WeightView)
-                else n
-                for x, n, source, like in zip(scanned, floats, sources, types, strict=True)
+                else array
+                for x, array, source, like in zip(scanned, floats, sources, types, strict=True)
             ]
             for place, view in views_of_layer.items():
                 slices[place] = dataclasses.replace(slices[place], view=view)
@@ -574,18 +665,18 @@ class Reader:
     def _while(
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
-        """A while loop that also carries the notes; see `_scan` for `unchanged`."""
+        """Rebuilds a `while_loop` with `notes` added to its carry; see `_scan` for `unchanged`."""
         left_out = dict.fromkeys(unchanged)
-        of_condition, of_body, state = split_while(options, operands)
+        condition_constants, body_constants, state = split_while(options, operands)
         # A while loop has no backward pass, so nothing is gained by quantizing inside it.
         reader = dataclasses.replace(self, float_weights={})
 
         def condition(carry: Any) -> jax.Array:
-            arguments = of_condition + _replace(carry[0], unchanged)
+            arguments = condition_constants + _replace(carry[0], unchanged)
             return reader._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
 
         def advance(carry: Any) -> Any:
-            arguments = of_body + _replace(carry[0], unchanged)
+            arguments = body_constants + _replace(carry[0], unchanged)
             state, notes = reader._within(options["body_jaxpr"], arguments, carry[1])
             return _replace(state, left_out), notes
 
@@ -608,7 +699,7 @@ class Reader:
         return state
 
     def _cond(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """A conditional, or a choice by platform, whose branches see weights as views."""
+        """Rebuilds a `cond` or `platform_dependent`, whose branches see weights as views."""
         index, *arguments = operands
         platforms = options.get("branches_platforms")
         has_reference = platforms and custom_derivatives.calls_reference(options["branches"][-1])
@@ -629,7 +720,7 @@ class Reader:
         return outputs
 
     def _remat(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """A `jax.checkpoint` that keeps its policy, and quantizes the layers that it uses."""
+        """Rebuilds a `jax.checkpoint` with its policy, and quantizes its layers inside it."""
         layers, operands = layer_slices.for_checkpoint(self.float_weights, operands)
 
         def run(arrays: list[Any], layers: FloatWeights, notes: Notes) -> Any:
@@ -643,7 +734,11 @@ class Reader:
         return outputs
 
     def _shard_map(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """A `jax.shard_map` whose body sees shards of weights as views; see `shards`."""
+        """Rebuilds a `jax.shard_map`, whose body sees each weight's shard as a view.
+
+        A quantized weight is sharded if the mesh splits only its stack of matrices, and is
+        replicated otherwise; see `shards`. The devices' `notes` are combined by `merge`.
+        """
         mesh, specs, body = options["mesh"], options["in_specs"], options["jaxpr"]
         axes = tuple(name for name in mesh.axis_names if name in options["newly_manual_axes"])
         weights = {
@@ -657,8 +752,8 @@ class Reader:
         stored, stored_specs = {}, {}
         for place, weight in weights.items():
             if weight.floats is None:
-                whole, is_once = self.stored[weight.name], names.count(weight.name) == 1
-                is_split = is_once and shards.splits_stack(weight, whole, specs[place], mesh)
+                whole, is_passed_once = self.stored[weight.name], names.count(weight.name) == 1
+                is_split = is_passed_once and shards.splits_stack(weight, whole, specs[place], mesh)
                 spec = PartitionSpec(specs[place][0]) if is_split else PartitionSpec()
                 stored[weight.name] = shards.place(whole, spec, mesh)
                 stored_specs[weight.name] = spec
@@ -673,15 +768,15 @@ class Reader:
                     view = View.whole(like.shape)
                 else:
                     view = shards.view_shard(weight.view, specs[place])
-                own = {"floats": arguments[place], "gradient_source": sources[place]}
-                arguments[place] = dataclasses.replace(weight, view=view, like=like, **own)
+                local = {"floats": arguments[place], "gradient_source": sources[place]}
+                arguments[place] = dataclasses.replace(weight, view=view, like=like, **local)
             reader = dataclasses.replace(
                 self, stored=stored, notes=varying.over(notes, axes), float_weights={}
             )
             outputs = reader.arrays_of(body, arguments)
             return outputs, jax.tree.map(lambda x: x[None], reader.notes)
 
-        outputs, of_devices = jax.shard_map(
+        outputs, device_notes = jax.shard_map(
             run,
             mesh=mesh,
             in_specs=([*specs], [*specs], stored_specs, PartitionSpec()),
@@ -690,7 +785,7 @@ class Reader:
             check_vma=options["check_vma"],
         )(arrays, sources, stored, self.notes)
         if self.merge is not None:
-            self.notes = jax.tree.map(self.merge, self.notes, of_devices)
+            self.notes = jax.tree.map(self.merge, self.notes, device_notes)
         return outputs
 
 
@@ -702,14 +797,14 @@ def _evaluate_forward_rule(
     stored: Mapping[str, Stored],
     rounding: forward_rules.Rounder,
 ) -> list[Any]:
-    """Returns the results and the residuals of a forward rule, as arrays."""
+    """Interprets a custom derivative's forward rule; returns its results and residuals."""
     reader = Reader(stored, rounding, planner=planner, opens_kernels=opens_kernels)
     # No result of such a call is a weight, so these are residuals.
     return [*map(reader._for_gradients, reader.evaluate(closed, arguments))]
 
 
 def _with_unpacked_copy(weight: Stored) -> Stored:
-    """Unpacks a weight in training; a deployed one must stay small."""
+    """Adds an unpacked int8 copy to a packed weight in training; deployed weights stay small."""
     packed = weight.codes.codes
     if weight.numbers is None or type(packed) is not PackedCodes:
         return weight
@@ -721,7 +816,7 @@ def _with_unpacked_copy(weight: Stored) -> Stored:
 
 @lasting_jvp
 def _with_derivative_of(value: Any, source: Any) -> Any:
-    """Returns `value`; where nothing is differentiated, the compiler drops `source`."""
+    """Returns `value` with the derivative of `source`; a forward pass never computes `source`."""
     del source
     return value
 
@@ -729,12 +824,13 @@ def _with_derivative_of(value: Any, source: Any) -> Any:
 _with_derivative_of.defjvp(lambda primals, tangents: (_with_derivative_of(*primals), tangents[1]))
 
 
-def _replace(values: Sequence[Any], by_place: Mapping[int, Any]) -> list[Any]:
-    return [by_place.get(place, value) for place, value in enumerate(values)]
+def _replace(values: Sequence[Any], replacements: Mapping[int, Any]) -> list[Any]:
+    """Returns a copy of a list with the entries at some positions replaced."""
+    return [replacements.get(position, value) for position, value in enumerate(values)]
 
 
 def _has_product(closed: Any) -> bool:
-    """Whether a jaxpr multiplies matrices, itself or in plain calls."""
+    """Whether a jaxpr has a matmul or convolution, directly or inside `jit` calls."""
     return any(
         equation.primitive.name in products.KINDS
         or (equation.primitive.name in PLAIN_CALLS and _has_product(called_jaxpr(equation)))
@@ -743,15 +839,15 @@ def _has_product(closed: Any) -> bool:
 
 
 def _find_weight(left: Any, right: Any) -> int:
-    """Which operand of a product is its weight, 0 or 1."""
+    """Returns which operand of a matmul counts as the weight, 0 or 1."""
     if not isinstance(right, WeightView):
         return 0
     # Of two weights, one that is indexed dynamically, as a lookup is, counts as the activation.
     return int(not (isinstance(left, WeightView) and right.view.picks and not left.view.picks))
 
 
-def _step_of(value: Any, index: jax.Array) -> View | None:
-    """The slice of a scanned weight at one step; None for any other value."""
+def _slice_at_step(value: Any, index: jax.Array) -> View | None:
+    """Returns the view ``value[index]`` of a scanned weight; None if that is not expressible."""
     if not isinstance(value, WeightView):
         return None
     view = value.view.pick({0: index}, (1, *value.view.shape[1:]), mesh_axes=())

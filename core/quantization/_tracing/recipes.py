@@ -41,14 +41,17 @@ _MAX_NAMES = 3  # that a warning lists for each reason
 
 
 def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
-    """Tells whether a rule takes a parameter, before its uses are known."""
+    """Whether a parameter is eligible for a quantizer, judged before its uses are known."""
     return candidates.is_large(parameter) if _chooses(quantizer) else bool(quantizer)
 
 
 def judge(
     name: str, shape: tuple[int, ...], site: Site, survey: Survey, constants: Mapping[str, str]
 ) -> candidates.Candidate | str:
-    """Judges a parameter for `low_bits`; `constants` are those of `find_constants`."""
+    """Returns a parameter as a `Candidate` for `low_bits`, or the reason why it stays in float.
+
+    `constants` is the result of `candidates.find_constants`.
+    """
     # A gain's inputs are rows of one element, which the default keeps exact. Other quantizers do
     # not, and stored models have been trained with their errors and clipping thresholds.
     are_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
@@ -65,7 +68,7 @@ def choose(
     *,
     is_named: bool,
 ) -> Recipe | str:
-    """Returns how a parameter is rounded, or the reason why it is not.
+    """Returns the `Recipe` that quantizes a parameter, or the reason why it stays in float.
 
     A parameter that the policy names gets its quantizer as it is: also if it is a router, and
     without balancing its inputs. See `Policy.names`.
@@ -73,29 +76,31 @@ def choose(
     if name in survey.factors:
         return candidates.ADAPTER
     edition = survey.find_edition(name)
-    of_inputs = site.quantizer, site.name, edition
+    shared_fields = site.quantizer, site.name, edition
     if quantizer.chooses_weights:
         if name in survey.routers and not is_named:
             return candidates.ROUTER
-        if isinstance(judged := judge(name, shape, site, survey, constants), str):
-            return judged
+        if isinstance(candidate := judge(name, shape, site, survey, constants), str):
+            return candidate
         if not isinstance(quantizer, Stepped):
             if any(use.is_convolved for use in survey.uses[name]):
                 return "convolved, but this format quantizes only matrices, not convolution kernels"
-            layout, group_size = judged.layout, quantizer.blocks.size
+            layout, group_size = candidate.layout, quantizer.blocks.size
             if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
                 return describe_partial_group(group_size)
             if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
                 inputs = tuple(sorted(layout.axes.inputs))
                 layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
-            return Recipe(quantizer, layout, True, "", *of_inputs)
+            return Recipe(quantizer, layout, True, "", *shared_fields)
         if candidates.is_filter(name, survey, constants.get(name)):
             return candidates.FILTER
-        is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
+        is_native = candidate.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
         balances = edition.balances_inputs and not is_named
-        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs, balances)
+        return Recipe(
+            quantizer, candidate.layout, True, candidate.convolution, *shared_fields, balances
+        )
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
@@ -109,7 +114,7 @@ def choose(
         is_native and _gains_from_kernel(layout, use) for use in uses if use.is_convolved
     )
     adapted = weights.adapt(quantizer, layout, uses)
-    return Recipe(adapted, layout, packs, "", *of_inputs)
+    return Recipe(adapted, layout, packs, "", *shared_fields)
 
 
 def describe_partial_group(group_size: int) -> str:
@@ -126,7 +131,7 @@ def is_required(policy: Policy, name: str) -> bool:
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
-    """Refuses to leave in float what a policy requires to be quantized."""
+    """Raises if a parameter that the policy explicitly names would stay in float."""
     in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
     if missed := sorted(name for name in in_float if is_required(policy, name)):
         raise ValueError(
@@ -138,12 +143,12 @@ def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
 def warn_of_floats(
     policy: Policy, shapes: Mapping[str, tuple[int, ...]], decisions: Mapping[str, Any]
 ) -> bool:
-    """Warns if a large share of the matrices stays in float unasked; returns whether it did.
+    """Warns if many weights stay in float against the policy; returns whether it warned.
 
     Args:
-        policy: what it keeps in float is not told.
-        shapes: of all parameters with two or more axes.
-        decisions: a recipe or a reason for each that has been judged.
+        policy: the quantization policy. Weights that it leaves in float are not reported.
+        shapes: the shapes of all parameters with two or more axes.
+        decisions: for each parameter decided so far, its recipe or its reason to stay in float.
     """
     sizes = {
         name: math.prod(shape)
@@ -169,12 +174,12 @@ def warn_of_floats(
 
 
 def log_hidden_uses(survey: Survey, paths: Mapping[str, str], decisions: Mapping[str, Any]) -> None:
-    """Names the matrices whose uses are hidden, however few they are.
+    """Logs the matrices whose uses a barrier or a concatenation hides, however few they are.
 
     This is no warning, since the hidden uses need not be matmuls.
 
     Args:
-        survey: of the first call that uses them.
+        survey: the `Survey` of the first call that uses the weights.
         paths: the name of each weight, by its key in the survey.
         decisions: a recipe or a reason for each name.
     """
@@ -200,10 +205,12 @@ def abridge(names: list[str]) -> str:
 
 
 def _chooses(quantizer: Quantizer | None) -> bool:
+    """Whether a quantizer selects its own weights, skipping small arrays and non-matrices."""
     return quantizer is not None and quantizer.chooses_weights
 
 
 def _gains_from_kernel(layout: Layout, use: Use) -> bool:
+    """Whether a convolution has an integer method that is faster than convolving in float."""
     if use.rows is None or use.axes is None:
         return False
     return convolutions.choose_method(layout, use.view, use.axes) != convolutions.FLOAT

@@ -1,4 +1,4 @@
-"""The basis in which weights with steps are rounded; see `stored` for its equations."""
+"""The Hadamard rotation of weights before their quantization; `stored` has the equations."""
 
 import dataclasses
 import functools
@@ -28,7 +28,7 @@ MIN_WIDE_OUTPUTS = 8  # with fewer, all weights of an input can be that small by
 
 
 class Blocks(NamedTuple):
-    """How the inputs of a weight are cut for rotating."""
+    """How a weight's input axis is divided into blocks for the Hadamard rotation."""
 
     padding: int  # zeros after the inputs, which fill the last group
     taps: int  # equal parts of the inputs that must be smoothed and rotated alike
@@ -36,7 +36,10 @@ class Blocks(NamedTuple):
 
 
 def cut_inputs(layout: Layout, convolution: str) -> Blocks:
-    """Cuts a weight's inputs into blocks; `convolution` is the method of convolutions, if any."""
+    """Chooses the padding and rotation size of a weight's input axis.
+
+    `convolution` is the weight's convolution method, if any; see `Stored.convolution`.
+    """
     inputs = layout.matrices[-2]
     padding = -inputs % GROUP
     # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
@@ -70,12 +73,14 @@ def find_input_factors(
     *stack, inputs, outputs = matrices.shape
     if outputs < MIN_WIDE_OUTPUTS and not edition.balances_all_inputs:
         return jnp.ones((*stack, inputs), matrices.dtype)
+    # The mean square of each input's weights, [..., in / taps], averaged over the taps.
     energies = gather_last_axis(jnp.square(matrices).mean(-1))
     energies = energies.reshape(*stack, taps, -1).mean(-2)
     # Zeros, as of padding, say nothing about units.
     smallest = jnp.where(energies > 0, energies, jnp.inf).min(-1, keepdims=True)
     largest, mean = energies.max(-1, keepdims=True), energies.mean(-1, keepdims=True)
     is_uneven = (smallest * _MAX_UNEVENNESS**2 < mean) & jnp.isfinite(mean)
+    # Each input's factor is 2^-halvings: about its RMS weight relative to the largest RMS.
     halvings = jnp.round(jnp.log2(largest / jnp.maximum(energies, smallest)) / 2)
     halvings = jnp.where(is_uneven, jnp.minimum(halvings, UNUSED_HALVINGS), 0).astype(jnp.int32)
     if edition.balances_all_inputs:
@@ -102,9 +107,10 @@ def round_rotated(
     edition: Edition,
     packs: bool = True,
 ) -> Stored:
-    """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps.
+    """Quantizes a weight for training: rescales its inputs, rotates it and rounds to nearest.
 
-    Without `packs`, the result is only fit for `stored.all_numbers`, and not for products.
+    At 2 to 4 bits, each group of 32 inputs gets its own step size; see `Stepped`. Without `packs`,
+    the result can only be dequantized, by `stored.all_numbers`, and not multiplied.
     """
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
@@ -144,7 +150,10 @@ def round_rotated(
 
 
 def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Array) -> Stored:
-    """Packs the codes of a weight with their steps; gradients go straight to `matrices`."""
+    """Bit-packs a quantized weight, and adds the dequantized floats that the backward pass uses.
+
+    These floats, `Stored.numbers`, pass their gradients straight through to `matrices`.
+    """
     codes = stored.codes
     numbers = dequantize(codes.replace(_times_steps(codes.codes, steps)))
     if stored.smoothing is not None:

@@ -40,7 +40,7 @@ Names = frozenset[str]
 
 @dataclasses.dataclass(frozen=True)
 class _Flow:
-    """What an array is made of; all fields hold the names of parameters."""
+    """The data-flow facts about one array; each field is a set of parameter names."""
 
     weights: Names = frozenset()  # It is computed from these matrices alone, without activations.
     scores: Names = frozenset()  # It depends on the outputs of these, through no further matmul.
@@ -69,7 +69,7 @@ def find_routers(jaxpr: Any, names: Sequence[str], edition: Edition = CURRENT_ED
 
 
 class _Search:
-    """Follows the arrays of one function, and collects its `routers`."""
+    """Propagates `_Flow` facts through one function's jaxpr, and collects its `routers`."""
 
     def __init__(self, shapes: dict[str, tuple[int, ...]], edition: Edition):
         self.routers: set[str] = set()
@@ -77,16 +77,18 @@ class _Search:
         # All by a weight's name, from its first matmul:
         self._num_outputs: dict[str, int] = {}
         self._upstream: dict[str, Names] = {}  # the weights from which its outputs are computed
-        self._gated: dict[str, set[str]] = collections.defaultdict(set)  # by a choice among them
-        # By a weight's name: into how many parts it is divided, and to what its gates are repeated.
+        # For each possible router: the weights that a selection among its scores gates.
+        self._gated: dict[str, set[str]] = collections.defaultdict(set)
+        # By a weight's name: into how many parts it is split, and the sizes its gates are tiled to.
         self._num_parts: dict[str, set[int]] = collections.defaultdict(set)
         self._gate_sizes: dict[str, set[int]] = collections.defaultdict(set)
 
     def follow(self, jaxpr: Any, arguments: Sequence[_Flow]) -> list[_Flow]:
-        """Describes the outputs of a jaxpr."""
+        """Returns the `_Flow` of each output of a jaxpr, given those of its arguments."""
         return interpret(jaxpr, arguments, self._follow_equation, lambda *_: _Flow())
 
     def _follow_equation(self, equation: JaxprEqn, operands: list[_Flow]) -> Sequence[_Flow]:
+        """Returns the `_Flow` of each result of an equation, entering calls and control flow."""
         name, options = equation.primitive.name, equation.params
         # One pass through a loop is enough, since a router and its experts share an iteration.
         body = options["jaxpr"] if name in ("scan", "shard_map") else called_jaxpr(equation)
@@ -108,7 +110,7 @@ class _Search:
         return [self._describe_result(equation, operands)] * len(equation.outvars)
 
     def _describe_result(self, equation: JaxprEqn, operands: list[_Flow]) -> _Flow:
-        """Describes the results of an equation that has no body."""
+        """Returns the `_Flow` of the results of an equation that has no nested jaxpr."""
         name, merged = equation.primitive.name, _merge(operands)
         if _only_transforms_weights(equation, operands):
             return merged
@@ -122,6 +124,7 @@ class _Search:
         return dataclasses.replace(merged, weights=frozenset())
 
     def _describe_product(self, equation: JaxprEqn, operands: list[_Flow]) -> _Flow:
+        """Returns the `_Flow` of a matmul's result, and records its weight's number of outputs."""
         merged = _merge(operands)
         place = 1 if operands[1].weights else 0
         weights = operands[place].weights
@@ -138,7 +141,10 @@ class _Search:
     def _note_gating(
         self, gates: Sequence[_Flow], targets: Sequence[_Flow], *, is_ragged: bool = False
     ) -> None:
-        """Records that the choices among `gates` index, mask or scale the `targets`."""
+        """Records that the selections in `gates` index, mask or scale the `targets`.
+
+        A weight with E outputs becomes a router once its selection has gated E experts.
+        """
         choices = _union(gate.choices for gate in gates if gate.is_gate)
         for name in (choices & self._num_outputs.keys()) - self.routers:
             experts = self._gated[name]
@@ -190,6 +196,7 @@ def _only_transforms_weights(equation: JaxprEqn, operands: Sequence[_Flow]) -> b
 
 
 def _merge(flows: Sequence[_Flow]) -> _Flow:
+    """Returns the `_Flow` of an array that depends on all of `flows`: their fieldwise union."""
     return _Flow(
         _union(flow.weights for flow in flows),
         _union(flow.scores for flow in flows),

@@ -1,4 +1,7 @@
-"""Sharded weights: packing needs reshapes that explicit sharding refuses, so axes are automatic."""
+"""Quantization under explicit sharding, which rejects the reshapes that packing needs.
+
+These functions run such code under ``auto_axes``, and state the sharding of its result.
+"""
 
 import dataclasses
 import math
@@ -16,7 +19,10 @@ from .views import View
 
 
 def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -> Stored:
-    """Quantizes a parameter; all arrays of the result are sharded as it is, where they divide."""
+    """Calls ``function(parameter, *others)``, and shards the quantized result like `parameter`.
+
+    An axis of the result stays replicated if its mesh axes do not divide its size.
+    """
     sharding = jax.typeof(parameter).sharding
     if not sharding.mesh.explicit_axes:
         return function(parameter, *others)
@@ -24,22 +30,26 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
     shapes = jax.eval_shape(function, *unsharded)
     *stack, inputs, outputs = _find_mesh_axes(parameter.shape, sharding.spec, shapes.layout)
 
-    def place(like: Any, *mesh_axes: tuple[Any, ...]) -> NamedSharding:
+    def sharding_for(like: Any, *mesh_axes: tuple[Any, ...]) -> NamedSharding:
         spec = [
             names if size % math.prod(sharding.mesh.shape[name] for name in names) == 0 else ()
             for size, names in zip(like.shape, mesh_axes, strict=False)
         ]
         return NamedSharding(sharding.mesh, PartitionSpec(*(names or None for names in spec)))
 
-    def place_node(node: Any) -> Any:
+    def node_shardings(node: Any) -> Any:
         if isinstance(node, PackedCodes):
-            return jax.tree.map(lambda x: place(x, *stack, outputs, inputs), node)
-        return place(node, *stack, inputs, outputs)
+            return jax.tree.map(lambda x: sharding_for(x, *stack, outputs, inputs), node)
+        return sharding_for(node, *stack, inputs, outputs)
 
-    places = jax.tree.map(place_node, shapes, is_leaf=lambda node: isinstance(node, PackedCodes))
+    out_shardings = jax.tree.map(
+        node_shardings, shapes, is_leaf=lambda node: isinstance(node, PackedCodes)
+    )
     if shapes.smoothing is not None:  # it is small, and multiplies the activations
-        places = dataclasses.replace(places, smoothing=place(shapes.smoothing, *stack))
-    automatic: Any = auto_axes(function, out_sharding=places)
+        out_shardings = dataclasses.replace(
+            out_shardings, smoothing=sharding_for(shapes.smoothing, *stack)
+        )
+    automatic: Any = auto_axes(function, out_sharding=out_shardings)
     return automatic(parameter, *others)
 
 
@@ -58,7 +68,10 @@ def _find_mesh_axes(
 
 
 def is_stack(stored: Stored) -> bool:
-    """Whether the first axis of all arrays of a weight is, or splits, that of the parameter."""
+    """Whether all arrays of a quantized weight can be sharded along the parameter's first axis.
+
+    That needs a stack of matrices along that axis, each with its own scales, and no input clips.
+    """
     has_stack_first = stored.layout is not None and stored.layout.axes.stack[:1] == (0,)
     codes = stored.codes
     has_own_scales = codes.scale.shape[:-2] == codes.shape[:-2]  # for each matrix
@@ -66,7 +79,10 @@ def is_stack(stored: Stored) -> bool:
 
 
 def type_of(stored: Stored) -> jax.ShapeDtypeStruct:
-    """The array that a weight appears as; of its explicit sharding, that of a stack is known."""
+    """Returns the abstract float array that stands for a quantized weight during tracing.
+
+    Only the explicit sharding of a stack's first axis can be recovered; other axes are replicated.
+    """
     sharding = jax.typeof(stored.codes.scale).sharding if is_stack(stored) else None
     if sharding is None or not sharding.spec[0]:
         return varying.make_type(stored.shape, stored.dtype, varying.axes_of(stored))
@@ -75,7 +91,7 @@ def type_of(stored: Stored) -> jax.ShapeDtypeStruct:
 
 
 def replicate(x: Any) -> Any:
-    """An array without the explicit sharding that it may have."""
+    """Replicates an explicitly sharded array; returns any other array unchanged."""
     sharding = jax.typeof(x).sharding
     if not any(sharding.spec):
         return x
@@ -94,7 +110,7 @@ def gather_last_axis(x: jax.Array) -> jax.Array:
 def like_result(
     function: Callable[..., jax.Array], like: Any, view: View, *others: Any
 ) -> jax.Array:
-    """``function(view, *others)``, sharded as the abstract value `like`."""
+    """Calls ``function(view, *others)``, and shards the result like the abstract value `like`."""
     meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(others))
     mesh = next((mesh for mesh in meshes if mesh.explicit_axes), None)
     if mesh is None:
@@ -104,6 +120,7 @@ def like_result(
         anywhere = NamedSharding(current, PartitionSpec())
         return function(view, *jax.sharding.reshard(others, anywhere))
 
+    # A view is not a pytree of arrays, so only its dynamic indices pass through `auto_axes`.
     def run(indices: list[jax.Array], *others: Any) -> jax.Array:
         picks = (
             pick._replace(indices=given) for pick, given in zip(view.picks, indices, strict=True)

@@ -1,4 +1,6 @@
-"""A weight stored as codes: its products, and the dequantized values of any view of it.
+"""A quantized weight: its matmuls, and the dequantized values of any view of it.
+
+"Codes" are the quantized integer values, and "clips" are learned clipping thresholds.
 
 With smoothing factors s and a block-diagonal Hadamard matrix H, the codes are in another basis,
 
@@ -35,7 +37,7 @@ from .layouts import Layout, elements, moving_axes
 from .views import View, fill
 
 BY_ROW = max_abs(8, CHANNEL)  # the usual input quantizer; see `is_fused`
-UNUSED_HALVINGS = 30  # of an input without weights; the reciprocal must not overflow any weight
+UNUSED_HALVINGS = 30  # an input with all-zero weights is scaled by 2^-30; 2^30 overflows no weight
 _STATIC = {"static": True}
 
 
@@ -52,7 +54,7 @@ class MergedAdapter:
 @jax.tree_util.register_dataclass
 @dataclasses.dataclass(frozen=True)
 class Stored:
-    """A weight stored as codes only."""
+    """A quantized weight, with the metadata needed to multiply it and to restore its shape."""
 
     codes: Quantized
     """``[..., in, out]`` as its products use them; inputs may be padded to whole groups."""
@@ -98,23 +100,23 @@ class StoredInFormat(Stored):
 
 
 def attach_clips(stored: Stored, clips: Params) -> Stored:
-    """A weight with the clips of its inputs, if there are any."""
+    """Returns a weight that carries the clipping thresholds of its inputs, if there are any."""
     fields: dict[str, Any] = {**vars(stored), "clips": clips}
     return StoredWithClips(**fields) if clips else stored
 
 
 def input_clips(stored: Stored) -> Params:
-    """The clips that `attach_clips` gave a weight."""
+    """Returns the input clipping thresholds that `attach_clips` stored; empty if none."""
     return stored.clips if isinstance(stored, StoredWithClips) else {}
 
 
 def is_fused(quantizer: Quantizer | None) -> bool:
-    """Whether the native kernels round inputs as a quantizer does."""
+    """Whether the native matmul kernels can apply this activation quantizer themselves."""
     return quantizer == BY_ROW or (isinstance(quantizer, Stepped) and quantizer.blocks == CHANNEL)
 
 
 def count_stepped_bits(quantizer: Quantizer | None) -> int:
-    """How the native kernels are told a fused quantizer; see `Inputs` of calls.h."""
+    """Returns `Inputs.stepped_bits` of calls.h: a `Stepped` quantizer's bit width, else 0."""
     return quantizer.bits if isinstance(quantizer, Stepped) else 0
 
 
@@ -159,16 +161,16 @@ def basis_blocks(smoothing: jax.Array, rotation: int) -> jax.Array:
 
 
 def to_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
-    """What the codes of matrices ``[..., in, out]`` stand for: H diag(1 / s) W / size."""
+    """Smooths and rotates matrices ``[..., in, out]`` for quantizing: H diag(1 / s) W / size."""
     if smoothing is None:
         return matrices
-    evened = matrices * (1 / (smoothing * rotation))[..., None]
+    smoothed = matrices * (1 / (smoothing * rotation))[..., None]
     # Multiplied from the left, the matrices need no transposition.
     # The stack keeps its axes: merging them with the inputs would gather a sharded weight.
-    blocks = evened.reshape(*matrices.shape[:-2], -1, rotation, matrices.shape[-1])
-    signs = jnp.broadcast_to(hadamard(rotation), (*blocks.shape[:-1], rotation))
+    blocks = smoothed.reshape(*matrices.shape[:-2], -1, rotation, matrices.shape[-1])
+    hadamards = jnp.broadcast_to(hadamard(rotation), (*blocks.shape[:-1], rotation))
     with jax.named_scope(WEIGHT_BASIS):
-        return jnp.matmul(signs, blocks, precision="highest").reshape(matrices.shape)
+        return jnp.matmul(hadamards, blocks, precision="highest").reshape(matrices.shape)
 
 
 def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
@@ -186,7 +188,7 @@ def find_unused_inputs(smoothing: jax.Array) -> jax.Array:
 
 
 def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
-    """Makes NaN the scales of outputs whose floats ``[..., rows, out]`` are not all finite.
+    """Sets the scale to NaN for each output whose `floats` ``[..., rows, out]`` are not finite.
 
     Integers cannot hold NaN, and a CPU's maximum, from which a scale comes, may skip it.
     """
@@ -199,9 +201,10 @@ def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
 
 
 def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
-    """Quantizes inputs ``[..., rows, in]``; a channel is a row."""
+    """Quantizes activations ``[..., rows, in]``; `CHANNEL` granularity gives each row a scale."""
     if quantizer.blocks != CHANNEL:
         return quantizer.codes(clips, x)
+    # Quantizers expect channels on the last axis, so transpose there and back.
     by_column = quantizer.codes(clips, x.mT)
     return by_column.replace(
         by_column.codes.mT, by_column.scale.mT if by_column.scale.ndim else None
@@ -225,7 +228,7 @@ def multiply(
     name: str,
     dtype: Any,
 ) -> jax.Array:
-    """The product of inputs with a submatrix of a weight; `name` labels it for the audit.
+    """Multiplies inputs by a submatrix of a quantized weight; `name` labels it for the audit.
 
     `x` is ``[rows, in]``, or ``[number, rows, in]`` for as many matrices. `places` are the indices
     of the matrices, ``[]`` or ``[number]``, and of their rows and columns. `dtype` is the one in
@@ -246,19 +249,22 @@ def fake_quantize_inputs(
     rounding: tuple[Quantizer, Params],
     dtype: Any,
 ) -> jax.Array:
-    """Returns inputs with the errors that `multiply` gives them, for dequantized weights."""
+    """Returns `x` with the quantization error that `multiply` would give it, as floats.
+
+    The inputs are rotated, quantized and rotated back, so they can multiply a dequantized weight.
+    """
     (matrices, rows, _), (quantizer, clips) = places, rounding
     smoothing, rotation = _choose(stored, matrices).smoothing, stored.rotation
-    wide = widen(x, rows, stored.codes.shape[-2])
-    evened = smooth_and_rotate(wide, smoothing, rotation, dtype)
+    padded = widen(x, rows, stored.codes.shape[-2])
+    rotated = smooth_and_rotate(padded, smoothing, rotation, dtype)
     if quantizer.blocks == CHANNEL:  # A channel is a row, as in `round_rows`.
-        rounded = quantizer.apply(clips, evened.mT).mT
+        rounded = quantizer.apply(clips, rotated.mT).mT
     else:
-        rounded = quantizer.apply(clips, evened)
+        rounded = quantizer.apply(clips, rotated)
     if smoothing is not None:
         rounded = rotate(rounded, rotation) / (rotation * smoothing[..., None, :])
         # Their factors would blow up the rounding errors, and so the gradients of their weights.
-        rounded = jnp.where(find_unused_inputs(smoothing)[..., None, :], wide, rounded)
+        rounded = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, rounded)
     if not np.array_equal(rows, np.arange(rounded.shape[-1])):
         rounded = rounded[..., rows]
     return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded
@@ -273,7 +279,11 @@ def read(view: View, stored: Stored, name: str, *, for_gradients: bool = False) 
 
 
 def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -> jax.Array:
-    """Like `read`, with the nearest elements in place of those that are out of bounds."""
+    """Dequantizes the elements of a view; `read` then fills those that are out of bounds.
+
+    A view of whole columns, such as an embedding lookup, dequantizes only these columns. Any other
+    view dequantizes the full weight, and indexes it.
+    """
     assert stored.layout is not None
     axes, located = range(len(view.shape)), stored.layout.locate(view)
     if located is None or not _takes_whole_columns(*located):
@@ -308,7 +318,7 @@ def _takes_whole_columns(matrices: View, rows: View, columns: View) -> bool:
 
 
 def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> jax.Array:
-    """The columns ``[..., in]`` of some outputs, with smoothing and rotation undone."""
+    """Dequantizes selected columns ``[..., in]``, and undoes their smoothing and rotation."""
     with mark(name, stored.codes, None):
         columns = _columns(stored, matrices, indices)
     if stored.smoothing is not None:
@@ -320,7 +330,7 @@ def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> 
 
 
 def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
-    """The dequantized columns ``[..., in]`` of some outputs."""
+    """Dequantizes selected columns ``[..., in]``, which stay in the rotated basis."""
     codes = stored.codes.codes
     is_packed = isinstance(codes, PackedCodes)
     taken = codes.columns(matrices, columns) if is_packed else _take(codes, matrices, columns)
@@ -329,7 +339,7 @@ def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
 
 
 def _take(stack: jax.Array, matrices: Any, columns: Any) -> jax.Array:
-    """Columns ``[..., in]`` of a stack of matrices."""
+    """Returns ``stack[matrices, :, columns]``; by a transpose if that selects all in order."""
     stack = jnp.asarray(stack).reshape(-1, *stack.shape[-2:])
     number, inputs, outputs = stack.shape
     flat = matrices * outputs + columns
@@ -341,13 +351,13 @@ def _take(stack: jax.Array, matrices: Any, columns: Any) -> jax.Array:
 
 
 def _full_scale(codes: Quantized) -> jax.Array:
-    """The scales, broadcast to ``[..., groups, out]``."""
+    """Returns the scales, broadcast to ``[..., groups, out]``."""
     groups = codes.scale.shape[-2] if codes.scale.ndim > 1 else 1
     return jnp.broadcast_to(codes.scale, (*codes.shape[:-2], groups, codes.shape[-1]))
 
 
 def _choose(stored: Stored, matrices: Any) -> _Matrix:
-    """Selects matrices of a stack by flat index."""
+    """Selects matrices of a stacked weight by flat index, with their scales and smoothing."""
     stack = stored.codes.shape[:-2]
     is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, range(math.prod(stack)))
 
@@ -368,7 +378,11 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
 
 
 def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
-    """Drops the output blocks before and after `columns`, and reindexes these."""
+    """Slices a matrix to the output range that covers `columns`, to skip unused outputs.
+
+    Packed codes can only be sliced in whole blocks. Also returns `columns` as indices into the
+    slice.
+    """
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
     width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
     blocks = slice(int(columns.min()) // width, int(columns.max()) // width + 1)
@@ -393,12 +407,14 @@ def _multiply(
     rotation: int,
     dtype: Any,
 ) -> jax.Array:
-    """Smooths, rotates and rounds the inputs, and multiplies them by one matrix or a stack."""
+    """Smooths, rotates and quantizes the inputs, and multiplies them by one matrix or a stack."""
     is_packed = isinstance(matrix.codes.codes, PackedCodes)
     has_groups = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
     if is_packed and (quantizer is None or (is_fused(quantizer) and has_groups)):
+        # The native kernel prepares the inputs itself.
         product, inputs = functools.partial(_deployed, quantizer, rotation, dtype), x
     else:
+        # Prepare the inputs here, and move the gradients' floats to the same rotated basis.
         inputs = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
         inputs = inputs if quantizer is None else round_rows(quantizer, clips, inputs)
         if matrix.numbers is not None:
@@ -438,13 +454,14 @@ def smooth_and_rotate(
 def round_inputs(
     x: jax.Array, smoothing: jax.Array | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
-    """The 8-bit codes of smoothed and rotated inputs ``[..., rows, in]``, and each row's scale."""
+    """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
     evened = smooth_and_rotate(x, smoothing, rotation)
     rounded = round_rows(BY_ROW, {}, evened.reshape(-1, x.shape[-1]))
     return rounded.codes.reshape(x.shape), rounded.scale.reshape(*x.shape[:-1], 1)
 
 
 def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
+    """Multiplies by a matrix whose codes are not bit-packed; the counterpart of `_deployed`."""
     return unmarked_matmul(x, matrix.codes, dtype)
 
 
@@ -452,24 +469,27 @@ def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
 def _deployed(
     quantizer: Quantizer | None, rotation: int, dtype: Any, x: Any, matrix: _Matrix
 ) -> jax.Array:
-    """Smooths and rotates inputs, rounds them by a fused `quantizer`, and multiplies codes."""
+    """Smooths, rotates and quantizes inputs, and multiplies them by a packed matrix.
+
+    A native kernel does all of this in one call where it can; `plain` is the XLA fallback.
+    """
     weight = matrix.codes
     if quantizer is None:
-        evened = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
-        return unmarked_matmul(evened, weight, dtype)
+        rotated = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
+        return unmarked_matmul(rotated, weight, dtype)
 
     def plain(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
         unpacked = cast(PackedCodes, weight.codes).unpack_for_product(x)
         x = x.astype(weight.scale.dtype)
-        by_product = functools.partial(smooth_and_rotate, x, smoothing, rotation, dtype)
+        by_matmul = functools.partial(smooth_and_rotate, x, smoothing, rotation, dtype)
         if smoothing is not None and x.size and jax.typeof(x).sharding.mesh.size > 1:
             # Several CPUs must round as one does in the kernel. Rows of a quantized embedding
             # often lie exactly between two codes, where the order of the additions decides.
             as_kernel = functools.partial(rotate_as_kernel, x, smoothing, rotation)
-            evened = jax.lax.platform_dependent(cpu=as_kernel, default=by_product)
+            rotated = jax.lax.platform_dependent(cpu=as_kernel, default=by_matmul)
         else:
-            evened = by_product()
-        return unmarked_matmul(round_rows(quantizer, {}, evened), weight.replace(unpacked))
+            rotated = by_matmul()
+        return unmarked_matmul(round_rows(quantizer, {}, rotated), weight.replace(unpacked))
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
     branches = {}
@@ -485,6 +505,7 @@ def _deployed(
 def _deployed_jvp(
     quantizer: Quantizer | None, rotation: int, dtype: Any, primals: Any, tangents: Any
 ) -> tuple[jax.Array, jax.Array]:
+    """Differentiates `_deployed` as the float matmul with the dequantized weight."""
     # Straight-through estimator for every rounding.
     y, weight = _deployed(quantizer, rotation, dtype, *primals), primals[1].codes
     # The gradient of a scale for each output needs no product of its own.
@@ -494,10 +515,10 @@ def _deployed_jvp(
     def in_floats(x: Tensor, matrix: _Matrix) -> jax.Array:
         if matrix.numbers is not None:
             return product(dequantize(x), matrix.numbers).astype(y.dtype)
-        evened = smooth_and_rotate(dequantize(x), matrix.smoothing, rotation, dtype)
+        rotated = smooth_and_rotate(dequantize(x), matrix.smoothing, rotation, dtype)
         if has_output_scales:
-            return product(evened, weight.codes.astype(y.dtype)) * weight.scale
-        return product(evened, dequantize(matrix.codes)).astype(y.dtype)
+            return product(rotated, weight.codes.astype(y.dtype)) * weight.scale
+        return product(rotated, dequantize(matrix.codes)).astype(y.dtype)
 
     tangent = jax.jvp(in_floats, primals, tangents)[1]
     if has_output_scales:

@@ -20,9 +20,10 @@ from .trainable import Recipe
 
 
 def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection[str]) -> set[str]:
-    """Warns of those among some weights and their recipes that are spoiled; returns their names.
+    """Warns of weights that lose their zeros to the rotation, or that shards scaled differently.
 
-    The `joined` weights are whole, but were trained in shards of their outputs.
+    `joined` names the full weights that were trained in shards of their outputs. Returns the names
+    of the weights that it warned of.
     """
     with_zeros, uneven = [], []
     for name, (value, recipe) in weights.items():
@@ -51,6 +52,7 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection
 
 
 def _has_pattern_of_zeros(matrices: np.ndarray) -> bool:
+    """Whether the nonzero columns of matrices ``[..., in, out]`` contain many exact zeros."""
     nonzeros = np.count_nonzero(matrices, axis=-2)  # of each output
     # An output of zeros stays one, and one with a single weight is initialized as an identity.
     nonzeros = nonzeros[nonzeros > 0]
@@ -60,4 +62,5 @@ def _has_pattern_of_zeros(matrices: np.ndarray) -> bool:
 
 
 def _has_uneven_inputs(matrices: np.ndarray) -> bool:
+    """Whether some input has such tiny weights that `find_input_factors` would rescale it."""
     return bool((rotation.find_input_factors(jnp.asarray(matrices)) != 1).any())

@@ -1,4 +1,4 @@
-"""What a program does with its parameters, as the reader observes it."""
+"""Records how a jaxpr uses its parameters, while `Reader` evaluates it abstractly."""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -29,7 +29,7 @@ class Gather(NamedTuple):
 
 @dataclasses.dataclass
 class Survey:
-    """The uses of parameters, and the signs that one is no weight; all by name."""
+    """The uses of each parameter, and evidence that it is a mask or buffer; all keyed by name."""
 
     uses: dict[str, list[Use]] = dataclasses.field(default_factory=dict)
     compared: set[str] = dataclasses.field(default_factory=set)
@@ -47,11 +47,11 @@ class Survey:
     _joined: dict[int, tuple[set[str], Any]] = dataclasses.field(default_factory=dict)
 
     def find_edition(self, name: str) -> Edition:
-        """Returns the rules by which a parameter is followed and judged."""
+        """Returns which release's quantization rules apply to a parameter."""
         return self.editions.get(name, CURRENT_EDITION)
 
     def add_use(self, use: Use, notes: Any) -> Any:
-        """Records a use; this is a reader's `watch`."""
+        """Records a use of a weight. It serves as `Reader.watch`, and returns `notes` unchanged."""
         self.uses.setdefault(use.name, []).append(use)
         return notes
 
@@ -72,7 +72,11 @@ class Survey:
     def add_equation(
         self, equation: Any, weights: Sequence[str], operands: Sequence[Any], results: Sequence[Any]
     ) -> None:
-        """Records what an equation does to the `weights` and the rows among its operands."""
+        """Records whether an equation compares, freezes, concatenates or gathers parameters.
+
+        `weights` names the parameters among its operands. Rows looked up in a table count for that
+        table.
+        """
         self.adapter_search.add_equation(equation, operands, results)
         primitive = equation.primitive.name
         if primitive == "optimization_barrier":

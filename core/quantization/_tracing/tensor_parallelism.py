@@ -31,7 +31,7 @@ class Shard(NamedTuple):
     mesh_sizes: Shape  # of the axes over which the call was mapped
 
     def is_part_of(self, whole: Shape) -> bool:
-        """Tells whether the devices along some axes of the mesh hold an array of that shape."""
+        """Whether sharding over some of the mesh axes could split the shape `whole` into this."""
         if len(whole) != len(self.shape) or whole == self.shape or 0 in self.shape:
             return False
         if any(size % part for size, part in zip(whole, self.shape, strict=True)):
@@ -45,7 +45,11 @@ class Shard(NamedTuple):
         return not self._list_whole_sizes().isdisjoint(other._list_whole_sizes())
 
     def rounds_like(self, other: "Shard") -> bool:
-        """Tells whether another split of the weight has the same codes: it cuts no other inputs."""
+        """Whether another sharding of the same weight gives the same quantized values.
+
+        That holds if both stay in float, or if neither splits the inputs differently and no scale
+        is shared between outputs.
+        """
         if isinstance(self.decision, str) or isinstance(other.decision, str):
             return isinstance(self.decision, str) and isinstance(other.decision, str)
         has_own_scales = self.decision.quantizer.independent_parts in ("channel", "group")
@@ -53,12 +57,12 @@ class Shard(NamedTuple):
         return has_own_scales and len(inputs) == 1
 
     def _list_whole_sizes(self) -> set[int]:
-        """The numbers of elements that the devices along any axes of the mesh hold together."""
+        """Returns the possible sizes of the full weight, one for each subset of the mesh axes."""
         choices = itertools.product(*((1, size) for size in self.mesh_sizes))
         return {math.prod(self.shape) * math.prod(sizes) for sizes in choices}
 
     def join(self, whole: Shape) -> Recipe | str | None:
-        """Returns the decision that gives the whole weight the codes of its shards, if any does."""
+        """Returns the decision that quantizes the full weight exactly as its shards, or None."""
         if isinstance(self.decision, str):
             return self.decision
         recipe, shape = self.decision, [*self.shape]
@@ -78,7 +82,11 @@ def find_mesh_sizes() -> Shape:
 
 
 def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout | None:
-    """Returns the layout of some shards of a shape, side by side along one of its axes."""
+    """Returns the layout of `shards` shards of shape `shape`, concatenated along `axis`.
+
+    An axis whose slices are quantized independently just grows. Otherwise the shards form a new
+    stack axis. Returns None if neither reproduces the shards' quantized values.
+    """
     layout, blocks = recipe.layout, recipe.quantizer.independent_parts
     # The layout splits the parameter's axes further; `place` is where this one begins.
     starts = [math.prod(layout.shape[:place]) for place in range(len(layout.shape) + 1)]
@@ -108,6 +116,7 @@ def _is_balanced_by_chance(recipe: Recipe) -> bool:
 
 
 def _learns_clips(recipe: Recipe) -> bool:
+    """Whether a recipe's weight quantizer has learned parameters, such as clipping thresholds."""
     if recipe.quantizer.chooses_weights:
         return False
     size = max(recipe.quantizer.blocks.size, 1)  # of a matrix that has whole groups

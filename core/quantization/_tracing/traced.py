@@ -1,4 +1,4 @@
-"""A function of parameters, traced once, with the rounding that each of its weights gets."""
+"""One traced call of a model, with the decision of how to quantize each of its weights."""
 
 import contextlib
 import dataclasses
@@ -95,7 +95,10 @@ class Traced:
         *,
         gathers_shards: bool = False,
     ):
-        """With `gathers_shards`, a parameter that the function gathers is rounded whole."""
+        """Traces the call, and decides how each weight that the policy selects is quantized.
+
+        With `gathers_shards`, a parameter that the function all-gathers is quantized as a whole.
+        """
         self._plan = plan = plan or Plan()
         self._edition = plan.edition
         params, self._complete_params = split_static(params, is_weight)
@@ -136,9 +139,9 @@ class Traced:
             if name not in stored
         }
         """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
-        suited = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
-        self._watched = [*stored, *suited]
-        is_deciding = any(plan.find(name, self.types[name].shape) is None for name in suited)
+        eligible = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
+        self._watched = [*stored, *eligible]
+        is_deciding = any(plan.find(name, self.types[name].shape) is None for name in eligible)
         if plan.lora is not None and is_deciding and not stored:
             names, shapes = self._program.names, find_matrices(self.types)
             matrices = {place: name for place, name in enumerate(names) if name in shapes}
@@ -148,16 +151,16 @@ class Traced:
         factors = list_factors(self.adapters)
 
         # Only weights that are rounded have sites, so the others must be known first.
-        optional = [x for x in suited if x in factors or not recipes.is_required(plan.policy, x)]
+        optional = [x for x in eligible if x in factors or not recipes.is_required(plan.policy, x)]
         self._follows_plan = plan.edition.keeps_first_decision
         reasons = self._find_reasons(optional)
-        if len(reasons) == len(suited) and not stored and not self._follows_plan:
+        if len(reasons) == len(eligible) and not stored and not self._follows_plan:
             self._follows_plan = True  # for a call that multiplies no weight, such as a penalty
             reasons = self._find_reasons(optional)
-        if wanted and len(reasons) == len(suited) and not stored:
-            told = [f" {name} is {reason}." for name, reason in reasons.items()]
-            raise ValueError(recipes.NOTHING_TO_ROUND + "".join(told[:1]))
-        rounded = [name for name in suited if name not in reasons]
+        if wanted and len(reasons) == len(eligible) and not stored:
+            explanations = [f" {name} is {reason}." for name, reason in reasons.items()]
+            raise ValueError(recipes.NOTHING_TO_ROUND + "".join(explanations[:1]))
+        rounded = [name for name in eligible if name not in reasons]
         names = [name for name in self._leaves if name in rounded or name in stored]
         self._sites = activations.find_sites(plan.policy, plan.sites, names, stored, clips or {})
 
@@ -202,7 +205,7 @@ class Traced:
         return [getattr(x.aval, "shape", ()) for x in others if id(x) in read]
 
     def calibrate(self) -> Clips:
-        """Returns the clips of weights and of activations."""
+        """Returns initial clipping thresholds of weights and activations, from this batch."""
         clips = {}
         for name, recipe in self.recipes.items():
             with _named(name):
@@ -220,7 +223,7 @@ class Traced:
         return clips | activations.calibrate(run, self._sites, self._layouts, self.survey.uses)
 
     def apply(self, clips: Clips, *, native_attention: bool = True) -> Any:
-        """Returns the function's outputs, with integer products."""
+        """Evaluates the traced call with quantized matmuls, and applies its side effects."""
         clips = clips or {}
         leaves = self._rounded(clips)
         for name, site in self._sites.items():
@@ -250,7 +253,7 @@ class Traced:
         return self._effects.commit({id(tracer): lambda x=x: x for tracer, x in pairs})
 
     def deploy(self, clips: Clips) -> Any:
-        """Returns the parameters with weights replaced by codes."""
+        """Returns the parameters with packed weights; the B of each merged LoRA adapter is zero."""
         adapters = self._program.adapters
         rounded = {
             name: self._round(name, recipe.merging(name, adapters), clips)
@@ -271,24 +274,27 @@ class Traced:
         return survey
 
     def _choose(self, name: str, site: Site) -> Recipe | str:
-        """Returns the plan's decision for a weight, or else what its uses here call for."""
+        """Returns a weight's recipe, or its reason to stay in float.
+
+        An earlier decision of the plan takes precedence; otherwise the uses in this call decide.
+        """
         shape, quantizer = self.types[name].shape, self._plan.policy.weight(name)
         assert quantizer is not None
         decision = self._plan.find(name, shape)
         if not isinstance(decision, Recipe | str) or not self._follows_plan:
             known, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
-            own = recipes.choose(name, shape, quantizer, site, *known, is_named=is_named)
+            proposal = recipes.choose(name, shape, quantizer, site, *known, is_named=is_named)
             # A weight that the policy requires need not be multiplied in every call.
-            is_missed = isinstance(own, str) and not quantizer.chooses_weights
+            is_missed = isinstance(proposal, str) and not quantizer.chooses_weights
             if not (is_missed and isinstance(decision, Recipe)):
-                return own
+                return proposal
         if isinstance(decision, str):
             return decision
         # Which weights share a site, and so its name, depends on the call.
         return dataclasses.replace(decision, site=site.name)
 
     def _find_reasons(self, names: Sequence[str]) -> dict[str, str]:
-        """Returns why a policy that chooses its weights leaves some of these in float."""
+        """Returns the reason for each of the named weights that stays in float."""
         choices = {}
         for name in names:
             of_inputs = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
@@ -296,7 +302,10 @@ class Traced:
         return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
     def _find_shards(self, names: Sequence[str]) -> None:
-        """Tells the program which of some parameters are shards; see `all_gathers`."""
+        """Infers the partition specs of sharded parameters from their `all_gather`s.
+
+        Each pass reveals one more gather of a weight, so this repeats until nothing changes.
+        """
         outer_axes = all_gathers.list_outer_axes(self._program.jaxpr)
         shapes = find_matrices({name: self._leaves[name] for name in names})
         leaves = [*self._leaves.values()]
@@ -319,18 +328,22 @@ class Traced:
         return adapters
 
     def _float_weight(self, name: str) -> FloatWeight:
+        """Returns a full float weight with its recipe and its LoRA update, if it has one."""
         adapter, update = self._program.adapters.get(name), None
         if adapter is not None:
             update = adapter.make_update(self._whole(adapter.down), self._whole(adapter.up))
         return FloatWeight(self._whole(name), update, self.recipes[name])
 
     def _whole(self, name: str) -> Any:
+        """Returns the full parameter, all-gathered if this device holds only a shard."""
         return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:
+        """Rebuilds the parameter pytree, with the leaves of some names replaced."""
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))
 
     def _rounded(self, clips: Clips) -> dict[str, Any]:
+        """Returns all parameters by name, with the selected weights quantized for training."""
         return self._leaves | {
             name: self._float_weight(name).for_training(self._round(name, recipe, clips))
             for name, recipe in self.recipes.items()

@@ -1,4 +1,4 @@
-"""Weights in training: floats, with all that it takes to round them to `Stored` weights.
+"""Weights in quantization-aware training: floats that each forward pass quantizes.
 
 A `Trainable` stands in a tree where a float parameter stood. Its leaves are floats that any
 optimizer may change. Its static part is one of two ways to round them:
@@ -46,7 +46,7 @@ _MAX_OUTGROWTH = 2.0
 
 @dataclasses.dataclass(frozen=True)
 class Recipe:
-    """How a policy rounds one weight and its inputs."""
+    """How a policy quantizes one weight and its input activations."""
 
     quantizer: Quantizer
     layout: Layout
@@ -60,12 +60,12 @@ class Recipe:
     adapter: MergedAdapter | None = None  # only while a model is packed
 
     def merging(self, name: str, adapters: Adapters) -> "Recipe":
-        """Returns the recipe that packs the weight with this path, and names its merged adapter."""
+        """Returns a copy that records the LoRA adapter merged into the weight `name`, if any."""
         adapter = adapters[name].as_merged(name) if name in adapters else None
         return dataclasses.replace(self, adapter=adapter)
 
     def round(self, weight: jax.Array, clips: Params, *, for_products: bool = True) -> Stored:
-        """Returns the codes, with gradients for the weight and its clips.
+        """Quantizes a weight, differentiably with respect to it and its clipping thresholds.
 
         Codes that are not `for_products` are only dequantized, so they are never packed.
         """
@@ -104,7 +104,7 @@ class _FixedRows(NamedTuple):
 
 
 class Grid:
-    """The levels of a rounded weight.
+    """The fixed quantization levels of a packed weight that is being fine-tuned.
 
     Its arrays are a thirty-second of the weight. They are static, so that no weight decay moves
     them, and two grids are equal if their contents are.
@@ -133,7 +133,7 @@ class Grid:
         return f"Grid({self._digest[:12]})"
 
     def round(self, weight: jax.Array, gains: Params) -> Stored:
-        """Returns the nearest levels, stretched by `gains`, with gradients for both."""
+        """Rounds a weight to the nearest levels, and rescales it by `gains`; both get gradients."""
         # Behind the barrier, XLA does not expand constant steps while it compiles.
         arrays = jax.lax.optimization_barrier(self._arrays)
         rounder = functools.partial(_round_to_grid, packs=self._is_packed)
@@ -159,7 +159,7 @@ class Trainable:
         return self.weight.shape
 
     def round(self) -> Stored:
-        """Returns the deployed codes, through which gradients reach all arrays."""
+        """Quantizes the weight as it will be deployed; gradients reach all arrays of this node."""
         return attach_clips(self.rounding.round(self.weight, self.weight_clips), self.input_clips)
 
 
@@ -169,7 +169,10 @@ def is_trainable(node: Any) -> bool:
 
 
 def of_stored(stored: Stored, name: str) -> Trainable:
-    """Returns a weight that rounds to exactly these codes, each from the middle of its level."""
+    """Converts a packed weight to a `Trainable` that quantizes back to exactly the same values.
+
+    Each float starts at the center of its quantization bin.
+    """
     codes, layout = stored.codes, stored.layout
     has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
     if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
@@ -189,7 +192,7 @@ def of_stored(stored: Stored, name: str) -> Trainable:
 
 
 def no_gains(stored: Stored) -> Params:
-    """Returns the gains that leave a weight as it is; see `apply_gains`."""
+    """Returns all-zero log-scale gains, which leave a weight unchanged; see `apply_gains`."""
     arrays = {"scale": stored.codes.scale, "smoothing": stored.smoothing}
     return {name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None}
 
@@ -226,7 +229,10 @@ def register_with_flax() -> None:
 
 
 def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
-    """Makes gains ``[..., in]`` equal for all taps, where a pixel is rounded once for all."""
+    """Averages gains ``[..., in]`` over the spatial positions (taps) of a convolution kernel.
+
+    The "pixels" method quantizes each input pixel once for all taps, so their gains must agree.
+    """
     if stored.convolution != convolutions.PIXELS or stored.layout is None:
         return gains
     # [..., taps, channels]
@@ -235,7 +241,9 @@ def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
 
 
 def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) -> jax.Array:
-    """Widens the scales ``[..., 1, out]`` of outputs that began at or near zero, as adapters do.
+    """Grows the scales ``[..., 1, out]`` of outputs whose weights have outgrown their range.
+
+    This happens to weights that start at or near zero, as in adapters.
 
     `weights` and their `top_levels`, in units of the scale, are ``[..., in, out]``.
     """
@@ -247,7 +255,10 @@ def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) 
 
 @jax.jit
 def _dequantize(stored: Stored, unused: tuple[np.ndarray, ...]) -> tuple[jax.Array, _FixedRows]:
-    """Returns the parameter in float32, and its fixed rows; `unused` are indices of inputs."""
+    """Dequantizes a weight to float32 in the parameter's shape; also returns its `_FixedRows`.
+
+    `unused` holds the indices of the inputs whose weights were all zero.
+    """
     assert stored.layout is not None
     matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
     own_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
@@ -264,6 +275,7 @@ def _round_to_grid(
     fixed_rows: _FixedRows,
     packs: bool,
 ) -> Stored:
+    """Rounds float weights to the levels of `start`, the packed weight that training began from."""
     assert start.layout is not None
     own_rows = mark_matrices(start.layout.arrange(weight))
     matrices = jnp.concatenate([own_rows, fixed_rows.padding], axis=-2)
@@ -276,16 +288,16 @@ def _round_to_grid(
 
     # Packed codes carry no gradient; `pack_for_training` leads it straight to `matrices`.
     source = jax.lax.stop_gradient(matrices) if packs else matrices
-    evened = to_code_basis(source, start.smoothing, start.rotation)
+    rotated = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
     # Without smoothing, a policy has chosen the clips.
     if start.smoothing is not None and start.edition.widens_levels:
-        scale = _follow_growth(scale, jax.lax.stop_gradient(evened), high * units)
+        scale = _follow_growth(scale, jax.lax.stop_gradient(rotated), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
-    codes = round_clip(evened, spacings, low, high, True, False)
+    codes = round_clip(rotated, spacings, low, high, True, False)
     if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.
-        codes = with_gradients_of(start.quantizer.nearest_codes(evened / spacings), codes)
-    rounded = show_non_finite(start.codes.replace(codes, scale), evened)
+        codes = with_gradients_of(start.quantizer.nearest_codes(rotated / spacings), codes)
+    rounded = show_non_finite(start.codes.replace(codes, scale), rotated)
     stored = dataclasses.replace(start, codes=rounded)
     if packs:
         stored = rotation.pack_for_training(stored, steps, matrices)

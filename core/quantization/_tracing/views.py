@@ -67,7 +67,7 @@ class View(NamedTuple):
 
     @property
     def repeats(self) -> bool:
-        """Whether its offsets stand still along some axis, as after a broadcast."""
+        """Whether the view repeats its elements along some axis, as after a broadcast."""
         return any(len(offsets) > 1 and not offsets.any() for offsets in self.offsets)
 
     @property
@@ -153,7 +153,7 @@ class View(NamedTuple):
         return first and first._replace(picks=(*first.picks, *picks))
 
     def gather(self, indices: jax.Array, dimensions: Any, sizes: Sequence[int]) -> "View | None":
-        """What `jax.lax.gather` takes, with indices clipped; None if that is no view."""
+        """Applies a `jax.lax.gather` with clipped indices; None if the result is not a view."""
         if self.picked_axes or dimensions.operand_batching_dims or 0 in indices.shape:
             return None
         # A gather is a dynamic slice for each index: put the indices' axes in front, and slice.
@@ -183,7 +183,11 @@ class View(NamedTuple):
 
 
 def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None]:
-    """Applies an equation to its first operand, a view; None where a result is no view."""
+    """Applies an equation to a view, its first operand; returns one view per result.
+
+    `others` are the remaining operands. None means that the operation does more than rearrange or
+    select elements, or that no view can express its result.
+    """
     name, options = equation.primitive.name, equation.params
     whole_axes = [slice(None)] * len(view.shape)
     if name in IDENTITIES and len(equation.outvars) == 1:
@@ -231,7 +235,10 @@ def gathers_any_number_of_rows(equation: Any) -> bool:
 
 
 def mark_fill(gathered: View, shape: Sequence[int], indices: Any, options: dict[str, Any]) -> View:
-    """Marks where a gather from an array of `shape` returns its fill value, if it has one."""
+    """Adds a `Pick` that flags the out-of-bounds indices of a gather in fill mode.
+
+    `shape` is the shape of the gather's operand. `fill` later writes the fill value at these flags.
+    """
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
         return gathered
     dimensions, sizes = options["dimension_numbers"], options["slice_sizes"]

@@ -28,7 +28,11 @@ _MIN_INPUTS_FOR_OUTLIERS = 128  # among fewer, a large weight is no outlier
 
 
 def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
-    """The layout of the first product, else of a table; None if it is only used elementwise."""
+    """Infers a weight's layout from its first matmul.
+
+    A weight that is only indexed or sliced is an embedding table. Returns None for a weight that is
+    only used elementwise.
+    """
     for use in uses:
         if use.axes and (layout := Layout.of_product(shape, use.view, use.axes)):
             return layout
@@ -42,7 +46,7 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
 
 
 def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
-    """Whether products take the matrices of a stack a few at a time, as the layers of a scan."""
+    """Whether some matmul uses only part of a stack of matrices, as with stacked layers."""
     matrices = math.prod(layout.matrices[:-2])
     return matrices > 1 and any(
         math.prod(use.view.shape[axis] for axis in use.axes.stack) < matrices
@@ -61,7 +65,10 @@ def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantize
 
 
 def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> jax.Array:
-    """The matrices to quantize; a short last group is padded by repeats, which multiply zeros."""
+    """Arranges a parameter as ``[..., in, out]``, padded to whole groups of inputs.
+
+    The padding repeats the last rows. It does not affect results, since it multiplies zeros.
+    """
     matrices = mark_matrices(layout.arrange(parameter))
     size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
     if remainder := matrices.shape[-2] % size:
@@ -73,7 +80,7 @@ def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> j
 def round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
 ) -> Stored:
-    """A weight for training: the deployed codes, and float values that carry gradients."""
+    """Quantizes a weight for training: the deployed values, plus floats that carry gradients."""
     options = {"quantizer": quantizer, "layout": layout, "packs": packs}
     return sharding.like_weight(functools.partial(_round_weight, **options), parameter, clips)
 
@@ -83,6 +90,7 @@ def round_weight(
 def _round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
 ) -> Stored:
+    """Quantizes a parameter in its layout; with `packs`, also bit-packs the result."""
     matrices = widen_float16(matrices_of(parameter, layout, quantizer))
 
     def fit(clip: jax.Array, like: Any) -> jax.Array:  # broadcasts a clip that layers share

@@ -24,7 +24,7 @@ _SAMPLE_SPACING = 61  # elements; a prime, so that a sample meets all rows and c
 
 
 def has_structural_zeros(array: Any) -> bool:
-    """Tells whether a weight has such a pattern; False if its values are not at hand."""
+    """Whether a weight's zeros form bands, chains or shifts; False if its values are unreadable."""
     if not is_at_hand(array) or not _may_have_many_zeros(array):
         return False
     support = np.asarray(array) != 0
@@ -46,6 +46,7 @@ def _may_have_many_zeros(array: Any) -> bool:
 
 
 def _is_pattern(support: np.ndarray) -> bool:
+    """Whether a matrix's mask of nonzeros is sparse, and banded, nested or Toeplitz."""
     # Inputs and outputs without any weight need no pattern to stay zero.
     support = support[support.any(1)][:, support.any(0)]
     if not support.size or 1 - support.mean() < MIN_SHARE_OF_ZEROS:
@@ -59,5 +60,6 @@ def _is_pattern(support: np.ndarray) -> bool:
 
 
 def _has_bands(support: np.ndarray) -> bool:
+    """Whether the nonzeros of each column form one contiguous run."""
     num_runs = support[0] + (support[1:] > support[:-1]).sum(0)  # of nonzeros, in each column
     return bool((num_runs == 1).all())

@@ -1,4 +1,4 @@
-"""Replaces the attention that a traced function spells out by calls of the native kernel.
+"""Replaces the attention that a traced function writes out with calls of the native kernel.
 
 The kernel computes ``softmax(where(visible, scale * query @ key.T + bias, fill)) @ value``, into
 which any sequence of scales, biases and masks folds. Since hidden keys keep the score that the
@@ -49,7 +49,7 @@ class Planner:
         self._plans: dict[Any, Any] = {}
 
     def plan(self, closed: Any) -> Any:
-        """Makes a `FlatProgram` with an `AttentionStep` for each attention, or keeps the jaxpr."""
+        """Returns a jaxpr with each attention as one `AttentionStep`; unchanged if it has none."""
         if closed not in self._plans:
             self._plans[closed] = self._search(closed)
         return self._plans[closed]
@@ -59,6 +59,7 @@ class Planner:
         return any(self.plan(body) is not body for body in _bodies(equation))
 
     def _search(self, closed: Any) -> Any:
+        """Implements `plan`, without its cache."""
         if not _has_exponential(closed):  # true of most calls, and quicker to see
             return closed
         program = inline_calls(closed)
@@ -75,7 +76,7 @@ class Planner:
 
 
 class AttentionStep:
-    """One attention, which stands among equations and has `invars` and `outvars` as they do."""
+    """One recognized attention, which replaces its equations and has `invars` and `outvars`."""
 
     def __init__(self, attention: Attention):
         self._attention = attention
@@ -92,7 +93,10 @@ class AttentionStep:
         return [self._value_of(factor, operands) for factor in factors]
 
     def run(self, operands: Sequence[Any], original: Callable[[Any], Sequence[Any]]) -> jax.Array:
-        """Computes attention; `original` does so from the operands by the equations."""
+        """Computes attention in the native kernel.
+
+        `original` evaluates the replaced equations, for other platforms and for derivatives.
+        """
 
         def plain(*arrays: Any) -> jax.Array:
             return original(arrays)[0]
@@ -110,13 +114,17 @@ class AttentionStep:
         return attend(*operands)
 
     def _value_of(self, operand: Operand, operands: Sequence[Any]) -> Any:
+        """Returns the array among `operands` that an `Operand` refers to, or its literal value."""
         variable = operand.variable
         is_literal = isinstance(variable, Literal)
         return variable.val if is_literal else operands[self.invars.index(variable)]
 
 
 class _Terms(NamedTuple):
-    """What the kernel makes scores of, each ``[..., queries, keys]`` or broadcast from size 1."""
+    """The terms of the scores ``where(visible, scale * query @ key.T + bias, fill)``.
+
+    Each has the shape ``[..., queries, keys]``, or size 1 on an axis along which it is broadcast.
+    """
 
     visible: Any
     scale: Any
@@ -132,7 +140,7 @@ class _KernelCall:
     value_of: Callable[[Operand], Any]
 
     def run(self) -> jax.Array:
-        """Returns the result in float32, in the layout that the function gave it."""
+        """Calls the kernel; returns its float32 result in the original function's layout."""
         attention = self.attention
         # The search for broadcasts splits the label of repeated heads, so it comes before all else.
         terms = [term for each in attention.adjustments for term in (each.operand, each.fill)]
@@ -152,7 +160,7 @@ class _KernelCall:
         layout = (*axes, attention.value_labels)
         result = jax.ShapeDtypeStruct(tuple(map(labels.count, layout)), jnp.float32)
         query_axis = axes.index(query_labels) - len(layout)
-        mixed = jax.ffi.ffi_call(calls.ATTENTION, result, vmap_method="expand_dims")(
+        output = jax.ffi.ffi_call(calls.ATTENTION, result, vmap_method="expand_dims")(
             query,
             key,
             value,
@@ -164,27 +172,31 @@ class _KernelCall:
         )
         if attention.zeroes_hidden:
             sees_keys = jnp.any(last_mask, axis=-1, keepdims=True)
-            mixed = jnp.where(jnp.moveaxis(sees_keys, -2, query_axis), mixed, 0)
+            output = jnp.where(jnp.moveaxis(sees_keys, -2, query_axis), output, 0)
         if attention.zeroes_nan:
             # Weights of NaN spoil a whole row, so its first element shows them, at little cost.
             # NaN that comes from the values must stay.
             has_values = jnp.isfinite(value[..., :1]).all(value_axis)
-            is_guarded = jnp.isnan(mixed[..., :1]) & jnp.expand_dims(has_values, query_axis)
-            mixed = jnp.where(is_guarded, 0, mixed)
-        return labels.rearrange(mixed, layout, finest(*layout), attention.layout)
+            is_guarded = jnp.isnan(output[..., :1]) & jnp.expand_dims(has_values, query_axis)
+            output = jnp.where(is_guarded, 0, output)
+        return labels.rearrange(output, layout, finest(*layout), attention.layout)
 
     def _axes_of_queries(self) -> tuple[list[Labels], Labels]:
-        """Orders the queries' axes but the last, and chooses the one that is the kernel's rows."""
+        """Returns the query's leading axes in order, and the one that is the kernel's row axis.
+
+        The order follows the query's memory layout, to avoid a copy. The row axis is the longest
+        one along which keys and values do not vary.
+        """
         attention = self.attention
-        of_values = finest(attention.value_labels)
-        wanted = [label for label in finest(*attention.layout) if label not in of_values]
+        value_labels = finest(attention.value_labels)
+        wanted = [label for label in finest(*attention.layout) if label not in value_labels]
         in_memory = self._memory_order(attention.query)
         order = [label for label in wanted if label not in in_memory]
         order += [label for label in in_memory if label in wanted]
         axes: list[Labels] = [(label,) for label in order]
         # Rows share their keys and values. In a step of decoding they are the heads of a group.
-        of_heads = {*self._varying(attention.key), *self._varying(attention.value)}
-        sharing = [(label,) for label in order if label not in of_heads]
+        head_labels = {*self._varying(attention.key), *self._varying(attention.value)}
+        sharing = [(label,) for label in order if label not in head_labels]
         return (axes, max(sharing, key=labels.count)) if sharing else ([*axes, ()], ())
 
     def _arrange_sequence(
@@ -199,7 +211,7 @@ class _KernelCall:
         return self._arrange(operand, layout, kept), position - len(layout)
 
     def _fold(self, layout: Layout) -> tuple[_Terms, Any]:
-        """Folds the adjustments of scores into the kernel's terms; also returns the last mask."""
+        """Folds the scores' scales, biases and masks into `_Terms`; also returns the last mask."""
 
         def arrange(operand: Operand) -> Any:
             varying, key_labels = self._varying(operand), finest(self.attention.key_labels)
@@ -236,15 +248,17 @@ class _KernelCall:
         return x if x.dtype == jnp.bool_ else jax.lax.convert_element_type(x, jnp.float32)
 
     def _varying(self, operand: Operand) -> Labels:
+        """Returns the axis labels along which an operand varies, rather than being broadcast."""
         producers = self.attention.producers
         return finest(labels.find_varying(operand.variable, operand.layout, producers))
 
     def _memory_order(self, operand: Operand) -> Labels:
+        """Returns an operand's axis labels in their order before any transposes."""
         return labels.find_memory_order(operand.variable, operand.layout, self.attention.producers)
 
 
 def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequence[Any]) -> Any:
-    """Differentiates only by operands that have tangents: zero times an infinite mask is NaN."""
+    """Like `jax.jvp`, but skips symbolic zero tangents: zero times an infinite mask is NaN."""
     moving = [n for n, tangent in enumerate(tangents) if not isinstance(tangent, SymbolicZero)]
 
     def of_moving(*arrays: Any) -> Any:

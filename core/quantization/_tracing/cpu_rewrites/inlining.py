@@ -14,7 +14,7 @@ from . import recurrence
 
 
 class FlatProgram(NamedTuple):
-    """Equations with their ends; the fields have the names that they have in a closed jaxpr."""
+    """A flat list of equations with its inputs and outputs, under a closed jaxpr's field names."""
 
     constvars: list[Any]
     consts: list[Any]
@@ -24,7 +24,7 @@ class FlatProgram(NamedTuple):
 
 
 def is_plain_call(equation: JaxprEqn) -> bool:
-    """Tells whether an equation is a call that means no more than its body: it places no array."""
+    """Whether a call can be inlined without losing a sharding or a needed custom derivative."""
     options = equation.params
     if equation.primitive.name == "custom_jvp_call":
         return _is_softmax(options["call_jaxpr"])
@@ -36,6 +36,7 @@ def is_plain_call(equation: JaxprEqn) -> bool:
 
 
 def _find_plain_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
+    """Returns the jaxpr and the arguments of a call that can be inlined; else None."""
     if not is_plain_call(equation):
         return None
     return called_jaxpr(equation), equation.invars
@@ -58,6 +59,7 @@ def inline_calls(
         return variable
 
     def add(equation: JaxprEqn, operands: list[Any]) -> list[Any]:
+        """Appends an equation with fresh result variables, or inlines it if it is a call."""
         if call := find_body(equation.replace(invars=operands)):
             return interpret(*call, add, keep_constant)
         # All calls of a function share its jaxpr, so each gets variables of its own.

@@ -46,7 +46,7 @@ def new_labels(size: int) -> Labels:
 
 
 def finest(*axes: Iterable[Label]) -> Labels:
-    """Lists the labels of some axes in order, with split ones replaced by their parts."""
+    """Concatenates the labels of some axes, replacing each split label with its parts."""
     found: list[Label] = []
     for label in itertools.chain(*axes):
         found += finest(label.parts) if label.parts else [label]
@@ -59,7 +59,10 @@ def count(labels: Iterable[Label]) -> int:
 
 
 def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
-    """Returns the layout after a reshape, which may split labels; None if it cuts across them."""
+    """Returns the axis labels after a reshape to `shape`, splitting labels where necessary.
+
+    Returns None if an axis would end inside a label without dividing its size.
+    """
     waiting, axes = list(finest(*layout)), []
     if count(waiting) != math.prod(shape):
         return None
@@ -108,7 +111,7 @@ def find_source(variable: Any, layout: Layout, producers: Producers) -> tuple[An
 
 
 def find_constant(variable: Any, producers: Producers) -> float | None:
-    """Returns the number that fills a variable, if the program states it."""
+    """Returns the value of a variable that is a broadcast or cast scalar literal; else None."""
     while equation := _producer(variable, producers):
         if equation.primitive.name not in ("broadcast_in_dim", "convert_element_type"):
             return None
@@ -160,7 +163,10 @@ def find_memory_order(variable: Any, layout: Layout, producers: Producers) -> La
 
 
 def rearrange(x: jax.Array, layout: Layout, varying: Collection[Label], to: Layout) -> jax.Array:
-    """Brings an array into another layout, with size 1 along labels that are not `varying`."""
+    """Reshapes and transposes `x` from `layout` to `to`, keeping only the `varying` labels.
+
+    Along the other labels, `x` only repeats its values, so they shrink to size 1.
+    """
     labels, varying = finest(*layout), set(finest(varying))
     x = jax.lax.reshape(x, [label.size for label in labels])
     kept = [label for label in labels if label in varying]
