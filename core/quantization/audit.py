@@ -161,13 +161,13 @@ def _products(
     count: int = 1,
     open_ended: bool = False,
 ) -> Iterator[Product]:
-    """Products and lookups of a jaxpr that runs `count` times, and of its sub-jaxprs."""
+    """Yields the matmuls and lookups of a jaxpr that runs `count` times, recursively."""
     for equation in program.eqns:
         # The scopes of a sub-jaxpr are relative to the equation that calls it.
-        inner = "/".join(filter(None, (scopes, str(equation.source_info.name_stack))))
-        name, bits_w, bits_x = _read_mark(inner, paths)
+        scope_path = "/".join(filter(None, (scopes, str(equation.source_info.name_stack))))
+        name, bits_w, bits_x = _read_mark(scope_path, paths)
         primitive = equation.primitive.name
-        is_tap = primitive == "mul" and inner.endswith(TAPS)
+        is_tap = primitive == "mul" and scope_path.endswith(TAPS)
         if primitive in ("dot_general", *depthwise.CONVOLUTIONS) or is_tap:
             left, right = map(_shape, equation.invars[:2])
             macs = count * _macs(equation)
@@ -176,16 +176,16 @@ def _products(
             rows, indices = (*map(_shape, equation.invars[:2]), ())[:2]
             yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
         trips = equation.params["length"] if primitive == "scan" else 1
-        unknown = open_ended or primitive == "while"
+        in_while_loop = open_ended or primitive == "while"
         programs = list(jaxprs_in_params(equation.params))
         if equation.params.get("branches_platforms"):  # one product for each platform
             programs = programs[-1:]
-        for within in programs:
-            yield from _products(within, paths, inner, count * trips, unknown)
+        for body in programs:
+            yield from _products(body, paths, scope_path, count * trips, in_while_loop)
 
 
 def _read_mark(scopes: str, paths: dict[str, str]) -> tuple[str, int, int]:
-    """The path of the weight and the bits of both operands, from the innermost mark."""
+    """Parses a weight's path and both operands' bit widths from the innermost `tensor.mark`."""
     marks = _MARK.findall(scopes)
     if not marks or "transpose(" in scopes:  # the transposed product meets a cotangent in float
         return scopes, FLOAT, FLOAT
@@ -194,6 +194,7 @@ def _read_mark(scopes: str, paths: dict[str, str]) -> tuple[str, int, int]:
 
 
 def _macs(equation: JaxprEqn) -> int:
+    """Counts the multiply-accumulates of one execution of a matmul or convolution."""
     left, right = map(_shape, equation.invars[:2])
     dimensions = equation.params.get("dimension_numbers")
     if dimensions is None:  # one tap of a depthwise convolution
@@ -210,6 +211,7 @@ def _shape(variable: Any) -> Shape:
 
 
 def _merge(products: Iterable[Product]) -> list[Product]:
+    """Merges entries that differ only in their counts, by summing executions and MACs."""
     totals: dict[Product, tuple[int, int]] = {}
     for product in products:
         alike = replace(product, count=0, macs=0)
@@ -221,6 +223,7 @@ def _merge(products: Iterable[Product]) -> list[Product]:
 def _check_weights(
     products: list[Product], quantizers: dict[str, Quantizer], allow_unused: Collection[str]
 ) -> None:
+    """Raises if a weight that the policy quantizes is unused, or used at another bit width."""
     wrong = []
     for path, quantizer in quantizers.items():
         widths = {product.weight_bits for product in products if product.name == path}
@@ -240,6 +243,7 @@ def _check_weights(
 def _check_activations(
     products: list[Product], policy: Policy, sites: Callable[[str], str]
 ) -> None:
+    """Raises if a quantized weight multiplies float activations that the policy quantizes."""
     wrong = [
         f"{sites(product.name)} (at {product.name})"
         for product in products
@@ -255,6 +259,7 @@ def _check_activations(
 
 
 def _describe(quantizer: Quantizer | None) -> str:
+    """Formats a quantizer for the audit table, such as "sawb+ 4 bit, channel"."""
     if quantizer is None:
         return ""
     plus = "+" if getattr(quantizer, "straight_through", False) else ""

@@ -28,7 +28,7 @@ def as_floats(weight: Any) -> jax.Array:
 
 
 def warn_of_split_groups(params: Any) -> None:
-    """Warns where `q4_0` has rounded parts of a weight that do not end with a group of 32."""
+    """Warns if `q4_0` quantized a weight in slices that do not end on a group boundary."""
     names = [
         name
         for name, leaf in named_leaves(params, is_trainable)
@@ -45,6 +45,7 @@ def warn_of_split_groups(params: Any) -> None:
 
 
 def _splits_group(recipe: Recipe) -> bool:
+    """Whether a `q4_0` weight is quantized in input slices that are no multiple of 32 long."""
     if not isinstance(recipe.quantizer, Q4Zero):
         return False
     shape, axes = recipe.layout.shape, recipe.layout.axes
@@ -58,6 +59,7 @@ def _splits_group(recipe: Recipe) -> bool:
 
 
 def _dequantize(weight: Any) -> jax.Array:
+    """Quantizes a weight if it is trainable, and returns its values as floats."""
     if is_trainable(weight) and isinstance(weight.rounding, Recipe):
         stored = weight.rounding.round(weight.weight, weight.weight_clips, for_products=False)
     else:

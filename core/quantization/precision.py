@@ -22,7 +22,7 @@ def choose_by_dtype(dtype: Any, *, precise: Bilinear, fast: Bilinear) -> Bilinea
 
 
 def in_model_dtype(product: Bilinear, dtype: Any) -> Bilinear:
-    """Makes a product and its gradients take operands of `dtype`; the result keeps its own."""
+    """Casts a matmul's operands to `dtype` where that is faster; the result keeps its dtype."""
 
     def narrow(x: jax.Array, weight: jax.Array) -> jax.Array:
         y = product(x.astype(dtype), weight.astype(dtype))

@@ -182,7 +182,7 @@ class Rounding:
         )
 
     def round(self, floats: optax.Params) -> Any:
-        """Returns the values that the model's parameters get for some float parameters."""
+        """Returns fake-quantized parameters: Q(w) for selected weights, the others unchanged."""
         weights, structure = jax.tree.flatten(self.attach(floats), is_trainable)
         by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
         values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
@@ -254,12 +254,14 @@ class Rounding:
             )
 
     def _may_be_params(self, tree: Any) -> bool:
+        """Whether a pytree could be the parameters: by its leaf count if known, else its dtypes."""
         arrays = jax.tree.leaves(tree)
         if self._like is not None:
             return len(arrays) == len(jax.tree.leaves(self._like))
         return bool(arrays) and all(jnp.issubdtype(jnp.result_type(x), jnp.inexact) for x in arrays)
 
     def _find_recipes(self, params: optax.Params) -> list[Recipe | Grid | None]:
+        """Traces the model; returns how each parameter array is quantized, or None for float."""
         # If only some parameters are complex, those stay unquantized.
         if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):
             trees.refuse_complex(params, "`straight_through`")
@@ -291,6 +293,7 @@ class Rounding:
         return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
 
     def _check_shapes(self, params: optax.Params) -> None:
+        """Raises if the parameters' number or quantized shapes differ from those first seen."""
         arrays = trees.named_leaves(params)
         shapes = [like.shape for like in jax.tree.leaves(self._like)]
         if len(arrays) != len(shapes):
@@ -324,6 +327,7 @@ class _Transform(NamedTuple):
     rounding: Rounding
 
     def init(self, params: optax.Params) -> StraightThroughState:
+        """Stores a float32 copy of the parameters, and initializes the inner optimizer on it."""
         if trees.is_placeholder(params):
             return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
         params = jax.tree.map(jnp.asarray, trees.materialize(params))
@@ -335,6 +339,7 @@ class _Transform(NamedTuple):
     def update(
         self, updates: Any, state: Any, params: Any = None, **extra_args: Any
     ) -> tuple[Any, StraightThroughState]:
+        """Steps the float weights w, and returns the updates that take `params` to Q(w)."""
         if params is None:
             raise ValueError(
                 "`params` must be given when using `straight_through`: call "
@@ -397,11 +402,12 @@ def _widen(array: jax.Array) -> jax.Array:
 
 
 def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others: Any) -> list[Any]:
-    """Maps a function over weights. Those that are rounded alike share a trace, or a stack."""
+    """Maps a function over weights; those quantized alike share one trace, or one stack."""
 
     def without_name(weight: Trainable) -> Trainable:
         if not isinstance(weight.rounding, Recipe):
             return weight
+        # The site name would make otherwise equal recipes differ.
         return dataclasses.replace(weight, rounding=dataclasses.replace(weight.rounding, site=""))
 
     return stacks.map_alike(function, [without_name(weight) for weight in weights], *others)
@@ -412,17 +418,17 @@ def _choose_floats(
 ) -> optax.Params:
     """Returns the state's floats, except for those that the user has replaced in `params`."""
     leaves, structure = jax.tree.flatten(weights, is_trainable)
-    given, by_leaf = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
-    places = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
+    given, leaf_gradients = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
+    quantized_indices = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
     chosen = _choose_quantized(
         is_first_step,
-        [leaves[i] for i in places],
-        [given[i] for i in places],
-        [by_leaf[i] for i in places],
+        [leaves[i] for i in quantized_indices],
+        [given[i] for i in quantized_indices],
+        [leaf_gradients[i] for i in quantized_indices],
     )
-    by_place = dict(zip(places, chosen, strict=True))
+    chosen_by_index = dict(zip(quantized_indices, chosen, strict=True))
     return structure.unflatten(
-        by_place[i] if i in by_place else _choose_unquantized(leaf, given[i])
+        chosen_by_index[i] if i in chosen_by_index else _choose_unquantized(leaf, given[i])
         for i, leaf in enumerate(leaves)
     )
 
@@ -441,8 +447,8 @@ def _choose_quantized(
     # These have the derivatives of the result, and vary over the same `shard_map` axes.
     pairs = zip(weights, params, strict=True)
     sources = [jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs]
-    kept, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
-    kept = branches.vary_like(kept, sources)
+    stored, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
+    stored = branches.vary_like(stored, sources)
 
     def choose(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
         pairs = zip(weights[part], floats, strict=True)
@@ -450,16 +456,16 @@ def _choose_quantized(
         return _map_weights(functools.partial(_adopt, is_first_step), current, given[part])
 
     # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
-    is_small = sum(x.size for x in kept) <= _MOST_AT_ONCE and all(map(stacks.is_whole, kept))
+    is_small = sum(x.size for x in stored) <= _MOST_AT_ONCE and all(map(stacks.is_whole, stored))
     if is_small and accelerators.find_platform() == "gpu":
-        chosen = choose(slice(None), kept)
+        chosen = choose(slice(None), stored)
     else:
         # Before the backward pass, the branches would add a copy of the floats to its peak memory.
-        kept, given = _wait_for(jax.lax.stop_gradient(gradients), (kept, given))
+        stored, given = _wait_for(jax.lax.stop_gradient(gradients), (stored, given))
         # A branch needs all its operands in memory at once, so a large model takes several.
         chosen = []
-        for part in _divide([x.size for x in kept], _MOST_AT_ONCE):
-            chosen += in_place.only_if(is_first_step, functools.partial(choose, part), kept[part])
+        for part in _divide([x.size for x in stored], _MOST_AT_ONCE):
+            chosen += in_place.only_if(is_first_step, functools.partial(choose, part), stored[part])
     return list(map(with_gradients_of, chosen, sources))
 
 
@@ -484,7 +490,10 @@ def _divide(sizes: list[int], limit: int) -> Iterator[slice]:
 
 @jax.jit
 def _adopt(is_first_step: jax.Array, kept: Trainable, parameter: jax.Array) -> jax.Array:
-    """In the first step, takes the elements of a parameter that are not the floats' rounding."""
+    """In the first step, replaces the stored floats wherever the parameter is not their Q(w).
+
+    Such elements were set by the user after `init`, for example by loading pretrained weights.
+    """
     given = parameter.astype(kept.weight.dtype)
     rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
     is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
@@ -492,7 +501,11 @@ def _adopt(is_first_step: jax.Array, kept: Trainable, parameter: jax.Array) -> j
 
 
 def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
-    """Returns the parameter, with the state's further digits unless the user has changed it."""
+    """Returns the float32 master copy of an unquantized parameter.
+
+    A half-precision parameter keeps the state's extra digits, unless it differs by more than its
+    own precision, which means that the user has changed it.
+    """
     if not _is_narrow(parameter):
         return parameter
     given, last_place = _widen(parameter), float(jnp.finfo(parameter.dtype).eps) * jnp.abs(kept)
@@ -525,6 +538,8 @@ def _find_update(
 
 
 def _check_is_last() -> None:
+    """Raises if an enclosing chain or outer step would modify this transform's updates."""
+
     def changes_updates(frame: FrameType) -> bool:
         takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
         return takes_outer_steps or bool(chain_order.list_later_links(frame))

@@ -56,6 +56,7 @@ def round_clip(
 
 @round_clip.defjvp
 def _round_clip_jvp(passes, residual, primals, tangents):
+    """Implements the straight-through derivatives in the module docstring, for q = x_hat / s."""
     x, scale, low, high = primals
     dx, dscale, dlow, dhigh = map(_dense, tangents)
     u = _quotient(x, scale)
@@ -67,8 +68,8 @@ def _round_clip_jvp(passes, residual, primals, tangents):
     inside = (u > low) & (u < high)
     # Since x_hat = s q, dq/ds = -u / s gives dx_hat/ds = q - u, and dq/ds = -q / s gives 0.
     by_scale = jnp.where(inside, -(u if residual else codes) / scale, 0) * dscale
-    by_ends = jnp.where(u >= high, dhigh, jnp.where(u <= low, dlow, 0))
-    return codes, by_x + by_scale + by_ends
+    by_bounds = jnp.where(u >= high, dhigh, jnp.where(u <= low, dlow, 0))
+    return codes, by_x + by_scale + by_bounds
 
 
 @lasting_jvp
@@ -272,16 +273,20 @@ class Quantizer:
         return positive(threshold * (1 / self.levels)), -self.levels, self.levels
 
     def _passes(self) -> bool:
+        """Whether clipped elements still get gradients; see `passes` of `round_clip`."""
         return False
 
     def _residual(self) -> bool:
+        """Whether rounding errors contribute to the scale's gradient; see `round_clip`."""
         return True
 
     def _split(self, x: jax.Array) -> jax.Array:
+        """Reshapes an array into blocks that each share a scale, in at least float32."""
         # Statistics, thresholds and quotients need more precision than bfloat16 has.
         return self.blocks.split(x).astype(jnp.promote_types(x.dtype, jnp.float32))
 
     def _axes(self, blocked: jax.Array):
+        """Returns the axes of a `_split` array that lie within one block."""
         return self.blocks.axes(blocked.ndim)
 
 

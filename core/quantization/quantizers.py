@@ -134,6 +134,7 @@ class LearnedStepSize(RangeFromData):
         return {"step_size": jnp.where(step_size == 0, limit / self.levels, step_size)}
 
     def _range(self, params, blocked):
+        """Returns the learned scale, with LSQ's gradient factor, and the integer bounds."""
         scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)
         per_block = blocked.size / max(scale.size, 1)
         factor = 1 / math.sqrt(per_block * self.levels)

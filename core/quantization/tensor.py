@@ -124,7 +124,7 @@ def take(weight: Tensor, indices: jax.Array, *, name: str = "") -> Tensor:
 
 
 def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
-    """The product x . weight, in integers where both are quantized.
+    """Computes ``x @ weight``, in integers if both operands are quantized.
 
     Args:
         x: [..., in]; leading axes as for ``jnp.matmul``.
@@ -147,7 +147,7 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
 
 
 def unmarked_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
-    """The product of `matmul`, without the name that marks it in a trace.
+    """Like `matmul`, without the named scope that `audit` reads.
 
     `dtype` is the one in which the float model multiplies, see `precision`.
     """
@@ -159,7 +159,7 @@ def unmarked_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
 
 
 def product_of_numbers(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
-    """`unmarked_matmul` of the dequantized operands."""
+    """Dequantizes both operands, and multiplies them in float."""
     x, weight = dequantize(x), dequantize(weight)
     product = in_model_dtype(_product, dtype)
     if weight.ndim == 2 < x.ndim:  # XLA takes twice as long to sum a gradient over several axes
@@ -169,6 +169,7 @@ def product_of_numbers(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Arra
 
 
 def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
+    """Multiplies float arrays, choosing the variant with the fastest gradient."""
     if weight.dtype == jnp.bfloat16 and x.dtype == jnp.float32:
         return _half_product(x, weight)
     if x.ndim == weight.ndim == 2:
@@ -178,6 +179,7 @@ def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 @jax.custom_jvp
 def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+    """``x @ weight``, with a derivative that is laid out for speed on CPUs."""
     return x @ weight
 
 
@@ -194,6 +196,7 @@ def _matrix_product_jvp(primals, tangents):
 
 
 def _cpu_barrier(x: jax.Array) -> jax.Array:
+    """Keeps XLA for CPUs from fusing a transpose away; the identity on other platforms."""
     return jax.lax.platform_dependent(x, cpu=jax.lax.optimization_barrier, default=jnp.asarray)
 
 
@@ -203,6 +206,8 @@ def _is_packed_matrix(weight: Quantized) -> bool:
 
 @functools.partial(lasting_jvp, nondiff_argnums=(2,))
 def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
+    """Multiplies float inputs by a packed weight, in the native kernel where it can run."""
+
     def plain(weight: Quantized, x: jax.Array) -> jax.Array:
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
             return product_of_numbers(x, weight, dtype)
@@ -216,12 +221,14 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
 
 @_packed_product.defjvp
 def _packed_product_jvp(dtype, primals, tangents):
+    """Differentiates `_packed_product` as the matmul with the dequantized weight."""
     in_floats = functools.partial(product_of_numbers, dtype=dtype)
     return _packed_product(*primals, dtype), jax.jvp(in_floats, primals, tangents)[1]
 
 
 @jax.custom_vjp
 def _half_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+    """Multiplies in bfloat16 with float32 accumulation; the backward pass also uses bfloat16."""
     return jnp.matmul(x.astype(weight.dtype), weight, preferred_element_type=jnp.float32)
 
 
@@ -241,6 +248,7 @@ _half_product.defvjp(
 # multiply group by group once more.
 @functools.partial(lasting_vjp, nondiff_argnums=(2,))
 def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
+    """Multiplies two quantized tensors as integers, and applies their scales to the sums."""
     del dtype  # of the gradients
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1
     groups = max(groups_x, _groups(weight))
@@ -288,7 +296,7 @@ def _groups(weight: Quantized) -> int:
 
 
 def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array:
-    """Sum over groups of the inputs, each an exact product with scales of its own."""
+    """Multiplies with group-wise scales: sums one exact, scaled matmul per group of inputs."""
     if weight.ndim != 2:
         raise ValueError(
             "`weight` must be one matrix (2-D) in a matmul with group-wise scales, got shape "
@@ -317,7 +325,7 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
 
 
 def _per_output(scale: jax.Array, ndim: int) -> jax.Array:
-    """A scale as an array of `ndim` axes, broadcastable against [..., rows, out]."""
+    """Prepends axes of size 1 until a scale has `ndim` axes, for explicit broadcasting."""
     return scale.reshape((1,) * (ndim - scale.ndim) + scale.shape)
 
 
@@ -347,10 +355,13 @@ def pack_leaf(leaf: Any) -> Any:
 
 
 def mark(name: str, weight: Tensor, x: Tensor | None) -> AbstractContextManager[Any]:
-    """The named scope of a product, for the audit; `x` is None for a lookup."""
-    bits_w, bits_x = (
-        0 if tensor is None else tensor.bits if isinstance(tensor, Quantized) else FLOAT
-        for tensor in (weight, x)
-    )
+    """Returns the named scope that labels a matmul for `audit`; `x` is None for a lookup."""
+
+    def bits_of(tensor: Tensor | None) -> int:
+        if tensor is None:
+            return 0
+        return tensor.bits if isinstance(tensor, Quantized) else FLOAT
+
+    bits_w, bits_x = bits_of(weight), bits_of(x)
     # Slashes separate scopes in the name stack.
     return jax.named_scope(f"{MARK}[{name.replace('/', '.')}|w{bits_w}|x{bits_x}]")

@@ -49,7 +49,10 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
 
 
 def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[str, Any]) -> None:
-    """Writes weights with the clips that they carry or that are given, and plain `notes`."""
+    """Writes parameters, clipping thresholds and the JSON metadata `notes` to one file.
+
+    Thresholds come from `clips`, and from the weights that carry their own.
+    """
     params = jax.tree.map(as_stored, params, is_leaf=is_weight)
     params, clips = processes.gather_missing((params, clips))
     leaves = dict(named_leaves(params, is_stored))
@@ -129,6 +132,7 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 
 
 def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
+    """Reads a file in the current format or in the first one."""
     remedy = "check the path, or create the file with `save`"
     if packing.read_format(path) != _FIRST:
         return weight_file.read(path, remedy)
@@ -150,7 +154,7 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
 
 
 def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
-    """Returns the leaves of a file in the tree of their parameters."""
+    """Arranges a file's leaves in the pytree structure of `like`; raises if the shapes differ."""
     wanted = named_leaves(like, is_weight)
     # Files of linen leave out the boxes that `like` may have around its arrays.
     boxed = {name.removesuffix("/value"): name for name, _ in wanted if name not in leaves}

@@ -52,7 +52,7 @@ def read_tensors(
 
 
 def _read_in_parts(path: str | os.PathLike) -> tuple[dict[str, str], Tensors]:
-    """Reads a file, and closes it after each part: until then its mapped pages take memory."""
+    """Reads a file's header and tensors, reopening it every 64 MB to release its mapped pages."""
     with safe_open(path, framework="numpy") as file:
         header, names = file.metadata() or {}, list(file.keys())
     tensors: Tensors = {}
@@ -153,8 +153,10 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
             f"{bits}-bit values of shape {shape}, got {packed.dtype} {packed.shape}."
         )
     if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
-        tops = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
-        return tops.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (8 - bits)
+        high_aligned = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
+        return high_aligned.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (
+            8 - bits
+        )
     stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
     words = stream.reshape(*leading, inputs, bits, outputs)
     codes = np.packbits(words, axis=-2, bitorder="little").reshape(shape)

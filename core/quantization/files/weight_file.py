@@ -58,7 +58,7 @@ def write(path: str | os.PathLike[str], contents: Contents) -> None:
     tensors, weights = {}, {}
     for name, leaf in contents.leaves.items():
         if is_stored(leaf):
-            weights[name], arrays = _take_apart(leaf)
+            weights[name], arrays = _serialize_weight(leaf)
             tensors |= {f"weights/{name}.{suffix}": array for suffix, array in arrays.items()}
         else:
             tensors[f"params/{name}"] = leaf
@@ -76,7 +76,7 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
 
     def below(prefix: str) -> dict[str, jax.Array]:
         names = [name for name in tensors if name.startswith(prefix)]
-        return {name.removeprefix(prefix): _take_out(tensors, name) for name in names}
+        return {name.removeprefix(prefix): _pop_to_device(tensors, name) for name in names}
 
     with packed_file.refuse_damage(path, KIND):
         if "sha256" not in header:
@@ -84,19 +84,19 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
         contents = json.loads(header["contents"])
         leaves: dict[str, Any] = below("params/")
         for name, fields in contents["weights"].items():
-            leaves[name] = _put_together(fields, tensors, f"weights/{name}.")
+            leaves[name] = _deserialize_weight(fields, tensors, f"weights/{name}.")
         clips = {site: below(f"clips/{n}/") for n, site in enumerate(contents["sites"])}
         return Contents(leaves, clips, contents["notes"])
 
 
 def _is_narrow(codes: Quantized) -> bool:
-    """Tells whether codes with steps have fewer bits than their lines give them in memory."""
+    """Whether 2- or 3-bit values take 4 bits in memory, and so are repacked for the file."""
     packed = codes.codes
     return isinstance(packed, PackedCodes) and packed.steps is not None and codes.bits < packed.bits
 
 
-def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The metadata of a weight, for JSON, and its tensors by their suffixes."""
+def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Serializes a quantized weight into JSON metadata, and tensors keyed by their suffixes."""
     codes, packed = stored.codes, stored.codes.codes
     arrays = {"scale": codes.scale, "smoothing": stored.smoothing}
     if isinstance(packed, PackedCodes) and _is_narrow(codes):
@@ -139,11 +139,11 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
 
-def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stored:
-    """The weight that `_take_apart` described, from the tensors whose names have a prefix."""
+def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stored:
+    """Undoes `_serialize_weight`, reading the tensors whose names begin with `prefix`."""
 
     def array(suffix: str) -> Any:
-        return _take_out(tensors, prefix + suffix) if prefix + suffix in tensors else None
+        return _pop_to_device(tensors, prefix + suffix) if prefix + suffix in tensors else None
 
     (*shape,), bits, max_abs_code, width = fields["codes"]
     if f"{prefix}lines" in tensors:
@@ -177,17 +177,18 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
     return stored
 
 
-def _take_out(tensors: Tensors, name: str) -> jax.Array:
-    """Moves a tensor to the device, so that a file is never held twice."""
+def _pop_to_device(tensors: Tensors, name: str) -> jax.Array:
+    """Pops a tensor and moves it to the device, so that a file is never in memory twice."""
     return jax.block_until_ready(jax.device_put(tensors.pop(name)))
 
 
-def _lowest(codes: np.ndarray, scales: tuple[int, ...]) -> np.ndarray:
-    """The lowest code of each block that shares a scale."""
-    scales = (1,) * (codes.ndim - len(scales)) + scales
+def _lowest(codes: np.ndarray, scale_shape: tuple[int, ...]) -> np.ndarray:
+    """Returns the minimum of each block of `codes` that shares a scale."""
+    scale_shape = (1,) * (codes.ndim - len(scale_shape)) + scale_shape
+    # Split each axis into (blocks, elements per block), and reduce over the latter.
     split = [
         n
-        for size, blocks in zip(codes.shape, scales, strict=True)
+        for size, blocks in zip(codes.shape, scale_shape, strict=True)
         for n in (blocks, size // blocks)
     ]
     return codes.reshape(split).min(axis=tuple(range(1, len(split), 2)))

@@ -54,7 +54,7 @@ class Stepped(Quantizer):
         return codes.reshape(weight.shape), steps[..., 0, :], scale[..., 0, :]
 
     def _round_groups(self, groups: jax.Array, axis: int) -> tuple[jax.Array, jax.Array, jax.Array]:
-        """Returns codes, steps and the channels' scales; rows.h does the same.
+        """Quantizes groups; returns values, per-group steps and per-channel scales, as rows.h does.
 
         A group lies along `axis`, and the groups of a channel along the axis before it.
         """
@@ -71,6 +71,7 @@ class Stepped(Quantizer):
         return jnp.clip(jnp.round(groups * (1 / steps)), low, high), steps, scale
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
+        """See `Quantizer._range`."""
         del params
         clip = calibration.max_clip(jax.lax.stop_gradient(blocked).mT, (-1,)).mT
         return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels

@@ -1,4 +1,4 @@
-"""Gives each native product or convolution the epilogue that its program spells out.
+"""Fuses elementwise operations into the native matmul or convolution that precedes them.
 
     activation((product + bias) * factor + residual)
 
@@ -43,7 +43,10 @@ def fuse_epilogues(program: FlatProgram) -> FlatProgram:
 
 
 def _fuse(position: int, steps: dict[int, Any], only_user: Mapping[Any, int]) -> None:
-    """Replaces the call at a position, and all that it absorbs, among the steps."""
+    """Fuses the kernel call at `position` with its following operations, editing `steps`.
+
+    `only_user` maps each variable with a single use to the position of that use.
+    """
     call = _FusedCall(steps[position])
     # A sum of two products belongs to the first of them, so the second may find its user gone.
     while (following := only_user.get(call.result, -1)) in steps and call.absorb(steps[following]):
@@ -66,7 +69,7 @@ class _FusedCall:
         self._activation = library.NO_ACTIVATION
 
     def absorb(self, user: JaxprEqn | Step) -> bool:
-        """Takes over the user of the result, if the kernel can compute it."""
+        """Fuses the operation that consumes the result, if possible; returns whether it did."""
         if self._activation != library.NO_ACTIVATION:
             return False
         if isinstance(user, Step):
@@ -89,12 +92,13 @@ class _FusedCall:
         return Step(self._run, [*self._call.invars, *terms], [self.result])
 
     def _add_term(self, equation: JaxprEqn) -> bool:
-        """Takes the other operand of a sum or product as bias, factor or residual, if it is one."""
+        """Fuses an `add` or `mul` as the bias, factor or residual; returns whether it fits one."""
         if shape_of(equation.outvars[0]) != shape_of(self.result):
             return False  # the product is broadcast
         (other,) = (x for x in equation.invars if x is not self.result)
         layout = labels.layout_of_operand(other, self._layout)
         rows, outputs = self._kernel_layout
+        # Each kind of term is known by its primitive, and by the axes along which it varies.
         kinds = {
             _BIAS: ("add", set(finest(outputs))),
             _FACTOR: ("mul", set()),
@@ -107,10 +111,13 @@ class _FusedCall:
         return False
 
     def _run(self, *operands: jax.Array) -> jax.Array:
-        own = len(self._call.invars)
+        """Calls the kernel with its epilogue; `operands` are the kernel's, then the fused terms."""
+        num_kernel_operands = len(self._call.invars)
         absent = np.zeros(0, np.float32)
         terms: dict[int, Any] = {_BIAS: absent, _FACTOR: np.ones(1, np.float32), _RESIDUAL: absent}
-        for (kind, (_, layout)), x in zip(self._terms.items(), operands[own:], strict=True):
+        for (kind, (_, layout)), x in zip(
+            self._terms.items(), operands[num_kernel_operands:], strict=True
+        ):
             arranged = labels.rearrange(x, layout, finest(*layout), self._kernel_layout)
             terms[kind] = jax.lax.reshape(arranged, [arranged.size])
         epilogue = []  # see `read_epilogue` of epilogue_call.h
@@ -119,7 +126,7 @@ class _FusedCall:
             epilogue = [terms[_BIAS], terms[_RESIDUAL], terms[_FACTOR], activation]
         layouts = (*self._call.params["input_layouts"], *[(0,)] * len(epilogue))
         call = self._call.replace(params=self._call.params | {"input_layouts": layouts})
-        (y,) = bind(call, [*operands[:own], *epilogue])
+        (y,) = bind(call, [*operands[:num_kernel_operands], *epilogue])
         return labels.rearrange(y, self._kernel_layout, finest(*self._layout), self._layout)
 
 

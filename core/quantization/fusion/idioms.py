@@ -74,14 +74,17 @@ _ENDING_IN = {
 
 
 def replace_idioms(program: FlatProgram) -> FlatProgram:
-    """Returns the program with steps; a part of an idiom stays if something else uses it."""
+    """Replaces each recognized activation or layer norm with one `Step`.
+
+    An intermediate result is still computed if another equation uses it.
+    """
     producers = _producers_of(program)
     steps = [next(_recognize(equation, producers), equation) for equation in program.eqns]
     return program._replace(eqns=drop_unused(steps, program.outvars))
 
 
 def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
-    """Yields the idioms that end in an equation."""
+    """Yields a `Step` for each activation or layer norm whose last operation is `equation`."""
     for idiom in _ENDING_IN.get(equation.primitive.name, ()):
         result: Any = equation.outvars[0]
         if result.aval.dtype != jnp.float32 or result.aval.ndim < 2 or not result.aval.size:
@@ -92,6 +95,7 @@ def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
 
 @functools.lru_cache(maxsize=256)
 def _trace(idiom: Callable[..., jax.Array], shape: tuple[int, ...]) -> FlatProgram:
+    """Traces an activation or layer norm for an input shape, as the pattern to match."""
     along_last = (*[1] * (len(shape) - 1), shape[-1])
     shapes = [shape, along_last, along_last, ()] if idiom in _LAYER_NORMS else [shape]
     arguments = (jax.ShapeDtypeStruct(each, jnp.float32) for each in shapes)
@@ -99,19 +103,19 @@ def _trace(idiom: Callable[..., jax.Array], shape: tuple[int, ...]) -> FlatProgr
 
 
 def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any] | None:
-    """Finds the arguments from which a pattern's very equations compute a result."""
-    of_pattern, arguments = _producers_of(pattern), {}
+    """Matches a pattern backward from `result`; returns its input variables, or None."""
+    pattern_producers, arguments = _producers_of(pattern), {}
 
     def agree(wanted: Any, found: Any) -> bool:
         if (wanted.aval.shape, wanted.aval.dtype) != (found.aval.shape, found.aval.dtype):
             return False
         if isinstance(wanted, Literal):
             return isinstance(found, Literal) and np.array_equal(wanted.val, found.val)
-        if wanted not in of_pattern:  # an argument, which must be the same in all its places
+        if wanted not in pattern_producers:  # an argument, which must be the same in all its places
             return arguments.setdefault(wanted, found) is found
         if isinstance(found, Literal) or found not in producers:
             return False
-        first, second = of_pattern[wanted], producers[found]
+        first, second = pattern_producers[wanted], producers[found]
         is_same = first.primitive is second.primitive and first.params == second.params
         return is_same and all(map(agree, first.invars, second.invars))
 

@@ -39,7 +39,10 @@ class Inference:
         return self._function(params, *inputs, **keywords, **dict(flags))
 
     def _bind(self, params: Any) -> Callable[[Flags, Any], Any]:
-        """Returns the fastest function of flags and arguments for these parameters."""
+        """Returns a function of flags and arguments with these parameters bound.
+
+        On one device it runs the fused kernels, with small arrays embedded as constants.
+        """
         if _is_on_several_devices(params):
             return lambda flags, arguments: self._unfused(flags, params, arguments)
         weights = Weights(params, embeds_small=True)

@@ -1,4 +1,4 @@
-"""A quantized network as a program that is only run, and so can be fused for its device."""
+"""Fuses a quantized network's operations into native CPU kernels, for inference only."""
 
 from collections.abc import Callable, Sequence
 from typing import Any

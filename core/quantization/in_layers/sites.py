@@ -61,7 +61,10 @@ def site_name(layer: Layer, name: str) -> str:
 def site_quantizer(
     layer: Layer, policy: Policy | None, name: str, x: jax.Array
 ) -> tuple[Quantizer | None, Params]:
-    """A site's quantizer and clips, initialized from `x`; None where it stays in float."""
+    """Returns a site's quantizer and clipping thresholds; (None, {}) if it stays in float.
+
+    Missing thresholds are initialized from `x`.
+    """
     quantizer = policy.activation(site_name(layer, name)) if policy else None
     if quantizer is None or _calibrates(layer):
         return None, {}
@@ -84,6 +87,7 @@ def calibrate_site(layer: Layer, policy: Policy | None, name: str, x: jax.Array)
 
 
 def _calibrates(layer: Layer) -> bool:
+    """Whether this is a calibration pass, which records thresholds and quantizes nothing."""
     # Every collection is mutable at initialization, which must see codes as training does.
     return layer.is_mutable_collection(CALIBRATION) and not layer.is_initializing()
 
@@ -98,7 +102,7 @@ def quantize_site(layer: Layer, policy: Policy | None, name: str, x: Tensor) -> 
 
 
 def check_weight(layer: Layer, policy: Policy | None, name: str, weight: Tensor) -> None:
-    """Refuses a float weight that the policy selects, which the layer would silently leave so."""
+    """Raises if a weight that the policy quantizes reaches its layer in float."""
     if policy is None or is_quantized(weight) or layer.is_mutable_collection(CALIBRATION):
         return
     if not layer.is_initializing() and policy.weight(path := site_name(layer, name)) is not None:
@@ -112,7 +116,7 @@ WEIGHTS = "weights"  # key of the weights' clips beside those of the sites
 
 
 def choose_clips(model: Any, params: Any, *inputs: Any, **keywords: Any) -> dict[str, Any]:
-    """Returns the collection "clips" as one batch calls for it, from a pass in float.
+    """Calibrates the "clips" collection of clipping thresholds, by a float pass over one batch.
 
     Args:
         model: a flax module with a `policy`, and a method `survey` that runs all of its layers.
@@ -131,7 +135,7 @@ def choose_clips(model: Any, params: Any, *inputs: Any, **keywords: Any) -> dict
 
 
 def _select_visits(noted: Any, needed: Mapping[str, Any]) -> Any:
-    """Returns the clips that a calibration pass noted at the sites in `needed`, at any depth."""
+    """Returns the thresholds that a calibration pass recorded, for the sites in `needed` only."""
     if isinstance(noted, tuple):  # `sow` collects the visits of a site; each site is visited once.
         return noted[0]
     return {name: _select_visits(noted[name], branch) for name, branch in needed.items()}
@@ -161,7 +165,7 @@ def is_deployed_by_layers(variables: Any) -> bool:
 
 
 def find_float_weights(policy: Policy, params: Any) -> dict[str, Quantizer]:
-    """Returns, by path, the quantizer of each weight that a policy selects and that is no codes."""
+    """Returns, by path, the quantizer of each selected weight that is not quantized yet."""
     leaves = dict(named_leaves(params, is_quantized))
     selected = weight_paths(policy, dict.fromkeys(leaves, 0))
     return {

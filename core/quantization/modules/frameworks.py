@@ -1,4 +1,4 @@
-"""Tells the modules of the three libraries apart, without importing one that is not in use."""
+"""Recognizes Linen, NNX and Equinox modules, without importing a library that is not in use."""
 
 import dataclasses
 import inspect
@@ -89,7 +89,7 @@ def find_linen(model: Any) -> Any:
 
 
 def attach_roundings(model: Any, variables: Any) -> Any:
-    """Returns the variables of linen with a `Trainable` for each weight that a model rounds."""
+    """Returns Linen variables with each weight that the model quantizes as a `Trainable`."""
     if has_weights(variables) or not isinstance(variables, Mapping):
         return variables
     module = find_linen(model)
@@ -112,7 +112,7 @@ def attach_roundings(model: Any, variables: Any) -> Any:
 
 
 def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callable[..., Any], Any]:
-    """Returns a float module as a function, and all its arrays, given those that were optimized."""
+    """Returns a float module as a function, and its arrays with the trained `params` put in."""
     function = as_function(module)
     if find_linen(module) is not None:
         trained = params if "params" in params else {"params": params}

@@ -1,4 +1,4 @@
-"""Quantized modules of flax linen: subclasses whose `apply` runs the float module's, rounded."""
+"""Quantized Linen modules: subclasses whose `apply` runs the float module's, quantized."""
 
 import copy
 import dataclasses
@@ -29,7 +29,7 @@ _NO_SUBMODULE = (
 
 
 def quantize(module: Any, plan: Plan) -> Any:
-    """Returns a module like a float one, whose calls follow a plan."""
+    """Returns a copy of a float Linen module whose calls are quantized according to `plan`."""
     if find_plan(module) is not None:
         raise ValueError(
             "the module is quantized already. Pass the original float module to `quantize`."
@@ -51,6 +51,7 @@ def in_float(module: Any) -> Any:
 
 
 def _recast(module: Any, kind: type, further: Mapping[str, Any]) -> Any:
+    """Shallow-copies a module into the class `kind`, without its plan, adding `further` fields."""
     new = object.__new__(kind)
     vars(new).update({key: x for key, x in vars(module).items() if key != MARK}, **further)
     vars(new)["_state"] = copy.copy(module._state)
@@ -59,6 +60,7 @@ def _recast(module: Any, kind: type, further: Mapping[str, Any]) -> Any:
 
 @functools.cache
 def _subclass(kind: type) -> type:
+    """Creates the quantized subclass of a Linen module class, with the methods of `_Overrides`."""
     namespace: dict[str, Any] = {
         name: nn.nowrap(x) for name, x in vars(_Overrides).items() if callable(x)
     }
@@ -70,7 +72,7 @@ def _subclass(kind: type) -> type:
 
 
 def _refuse_subclass(kind: type, **options: Any) -> None:
-    """Instances of a subclass would have no plan, which `quantize` gives to an instance."""
+    """Raises on subclassing a quantized class: only `quantize` can give an instance its plan."""
     del options
     raise TypeError(
         f"{kind.__name__} cannot subclass a quantized Linen module. Make it inherit from the float "
@@ -99,14 +101,15 @@ class _Overrides:
         return _repeat_init(in_float(self), rngs, keywords, use)
 
     def init_with_output(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
-        """Returns the quantized outputs for the variables of `init`, and these."""
+        """Like Linen's `init_with_output`, with the outputs of the quantized model."""
+        # The model runs twice, so undo what the first run changes in its arguments.
         effects = Effects(inputs, keywords)
         variables = self.init(rngs, *inputs, **keywords)
         effects.undo()
 
-        def use(again: Callable[..., Any], keywords: Any) -> Any:
+        def use(rerun_init: Callable[..., Any], keywords: Any) -> Any:
             plan, reachable = getattr(self, MARK), (inputs, keywords)
-            return _run(plan, lambda x: again(x, *inputs, **keywords), variables, reachable)
+            return _run(plan, lambda x: rerun_init(x, *inputs, **keywords), variables, reachable)
 
         return _repeat_init(in_float(self), rngs, keywords, use), variables
 
@@ -141,7 +144,11 @@ class _Overrides:
 
 
 class _Bound:
-    """A quantized module with variables, or one of its submodules or methods."""
+    """A proxy for a bound quantized module, or for one of its submodules or methods.
+
+    `select` leads from the bound float module to the part that the proxy stands for. Each call
+    binds the float module anew, to quantized weights.
+    """
 
     def __init__(self, model: Any, scope: Any, select: Callable[[Any], Any] = lambda root: root):
         self._model, self._scope, self._select = model, scope, select
@@ -152,6 +159,7 @@ class _Bound:
         return self._descend(lambda part: getattr(part, name))
 
     def __call__(self, *inputs: Any, **keywords: Any) -> Any:
+        """Calls the selected part with quantized weights, and writes back changed variables."""
         scope, plan = self._scope, getattr(self._model, MARK)
 
         def run(variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
@@ -189,7 +197,7 @@ class _Bound:
         return in_float(self._model).clone(parent=inner, _deep_clone=True)
 
     def _find(self) -> Any:
-        """Returns what this stands for, in float."""
+        """Returns the submodule, method or attribute of the float module that this stands for."""
         variables, plan = self._scope.variables(), getattr(self._model, MARK)
         # Kept, since submodules refer to their parents weakly.
         self._root = self._bind(variables, dict.fromkeys(self._scope.rngs, 0))
@@ -201,6 +209,7 @@ class _Bound:
             return self._select(self._root)
 
     def _descend(self, step: Callable[[Any], Any]) -> Any:
+        """Follows an attribute or item access, and wraps any modules and methods in proxies."""
         part = _Bound(self._model, self._scope, lambda root: step(self._select(root)))
         value = part._find()
         if _is_module_or_method(value):
@@ -223,7 +232,7 @@ def _run(
     reachable: Any,
     returns_variables: bool = False,
 ) -> Any:
-    """Calls a function of the float module's variables, with rounded weights.
+    """Calls a function of the float module's variables, with their weights quantized.
 
     With `returns_variables` it returns a pair, whose second part has the mutable collections.
     """
@@ -231,6 +240,8 @@ def _run(
     weights = linen_variables.find_weights(floats, clips, plan)
 
     def review(call: Call) -> None:
+        """Puts the original weights and their thresholds back into the returned variables."""
+
         def restore(name: str, leaf: Any) -> Any:
             if call.find_origin(leaf) == name:
                 return getattr(weights[name], "value", weights[name])
@@ -250,10 +261,11 @@ def _run(
 def _repeat_init(
     module: Any, rngs: Any, keywords: Mapping[str, Any], use: Callable[..., Any]
 ) -> Any:
-    """Calls `use` with `init` as a function of given variables and inputs, and with its keywords.
+    """Reruns a module's `init` pass on existing variables, through the callback `use`.
 
-    `apply` would differ: it fills caches, and averages batch statistics over axes that only the
-    training step has.
+    ``use(rerun, keywords=...)`` receives ``rerun(variables, *inputs, **keywords) -> outputs``.
+    Linen's `apply` would differ: it fills caches, and averages batch statistics over axes that only
+    the training step has.
     """
     method = keywords.get("method") or "__call__"
 
@@ -263,24 +275,24 @@ def _repeat_init(
             return getattr(bound, method)(*inputs, **keywords)
         return getattr(method, "__func__", method)(bound, *inputs, **keywords)
 
-    def again(is_initializing: bool, variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
+    def rerun(is_initializing: bool, variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
         flags = {"initializing": is_initializing}
         given = {"params": variables["params"]} if is_initializing else variables
         apply = flax.core.apply(run, flax.core.DenyList("params"), flags=flags)
         return apply(given, *inputs, rngs=rngs, **keywords)[0]
 
-    own = {name: x for name, x in keywords.items() if name not in _OPTIONS_OF_INIT}
+    call_keywords = {name: x for name, x in keywords.items() if name not in _OPTIONS_OF_INIT}
     try:
-        return use(functools.partial(again, True), keywords=own)
+        return use(functools.partial(rerun, True), keywords=call_keywords)
     except flax.errors.FlaxError:
         # A layer such as `nn.WeightNorm` must write parameters while it is initialized.
-        return use(functools.partial(again, False), keywords=own)
+        return use(functools.partial(rerun, False), keywords=call_keywords)
 
 
 def _calibrate(
     plan: Plan, function: Callable[..., Any], variables: Any, inputs: Any, keywords: Any
 ) -> Any:
-    """Shows a plan a call of a function of variables, and returns these with their clips."""
+    """Traces one call so that the plan decides, and adds calibrated thresholds to `variables`."""
 
     def call(arrays: Any, others: Any, /, *inputs: Any, **keywords: Any) -> Any:
         given = linen_variables.replace({**variables, **others}, arrays)

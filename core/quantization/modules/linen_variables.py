@@ -22,7 +22,7 @@ _CLIP = re.compile(r"(.+?)_((?:weight|input)_\w+)")
 
 
 def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
-    """Returns the variables of the float module, and the clips of each weight."""
+    """Separates the float module's variables from the clipping thresholds of each weight."""
     clips: dict[str, Params] = {}
 
     def remove_clips(path: str, layer: dict[str, Any]) -> dict[str, Any]:
@@ -39,8 +39,12 @@ def add_clips(variables: Any, clips: Mapping[str, Params]) -> Any:
     """Undoes `split`."""
 
     def add(path: str, layer: dict[str, Any]) -> dict[str, Any]:
-        of_weights = {key: clips.get(f"{path}/{key}", {}) for key in layer}
-        return layer | {f"{w}_{key}": x for w, own in of_weights.items() for key, x in own.items()}
+        added = {
+            f"{weight}_{clip_name}": clip
+            for weight in layer
+            for clip_name, clip in clips.get(f"{path}/{weight}", {}).items()
+        }
+        return layer | added
 
     return _map_layers(add, variables)
 
@@ -52,7 +56,11 @@ def take_params(variables: Any) -> dict[str, Any]:
 
 
 def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dict[str, Any]:
-    """Returns the weights of a call; if some are packed, these and their adapters."""
+    """Returns, by path, the weights that a call must track.
+
+    These are the float parameters that the plan selects. If any weight is already quantized, they
+    are the quantized weights and their merged LoRA matrices instead.
+    """
     leaves = _name_leaves(variables)
     if quantized := {name: x for name, x in leaves.items() if is_weight(x)}:
         factors = sorted(list_merged_factors(quantized) & leaves.keys())
@@ -90,6 +98,7 @@ def map_leaves(change: Callable[[str, Any], Any], variables: Any) -> Any:
 
 
 def _name_leaves(variables: Any) -> dict[str, Any]:
+    """Returns all arrays and quantized weights of the variables, by path."""
     leaves: dict[str, Any] = {}
     map_leaves(leaves.setdefault, variables)
     return leaves

@@ -61,9 +61,10 @@ class PackedCodes:
         return len(self.shape)
 
     def __getitem__(self, index: Any) -> Any:
-        """Of a stack, one packed matrix; of a single matrix, the codes ``[..., out]`` of rows."""
+        """Indexes the first axis: a stack gives a packed matrix, and a matrix unpacked rows."""
         if self.ndim > 2:
             return jax.tree.map(lambda stack: stack[index], replace(self, shape=self.shape[1:]))
+        # A line of 64 bytes holds four consecutive inputs for each of 16 outputs.
         lines = jnp.moveaxis(self.lines, 1, 0)[index // 4]  # [..., blocks, 64]
         lines = lines.reshape(*lines.shape[:-1], WIDE, 4)
         place = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
@@ -73,7 +74,7 @@ class PackedCodes:
         return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
 
     def take_blocks(self, blocks: slice, columns: slice) -> "PackedCodes":
-        """Some blocks of outputs, which consist of these `columns`."""
+        """Slices a range of output `blocks`; `columns` is the same range, counted in outputs."""
         lines, steps = jax.tree.map(lambda x: x[..., blocks, :, :], (self.lines, self.steps))
         shape = (*self.shape[:-1], columns.stop - columns.start)
         return PackedCodes(lines, shape, self.bits, steps)
@@ -90,11 +91,12 @@ class PackedCodes:
         return by_group.reshape(*by_group.shape[:-2], -1)[..., : self.shape[-1]]
 
     def astype(self, dtype: DTypeLike) -> jax.Array:
-        """The codes, unpacked."""
+        """Unpacks the values to an array ``[..., in, out]`` of `dtype`, times their steps."""
         *leading, inputs, outputs = self.shape
         # As words of four inputs, which XLA moves several times as fast as bytes.
         fours = self.lines.reshape(-1, *self.lines.shape[-3:-1], WIDE, 4)
         words = jax.lax.bitcast_convert_type(fours, jnp.uint32).swapaxes(1, 2)
+        # The bit offset of each value in its word: 8 per input, and 4 more for the high nibble.
         shifts = 8 * np.arange(4)[:, None, None, None] + np.arange(0, 8, self.bits)[:, None]
         fields = words[:, :, None, :, None] >> shifts.astype(np.uint32)[None, None]
         codes = (fields & 2**self.bits - 1).astype(jnp.int32) - 2 ** (self.bits - 1)
@@ -170,7 +172,7 @@ class PackedCodes:
         stepped_bits: int = 0,
         **branches: Callable[[], jax.Array],
     ) -> jax.Array:
-        """The native product of `x` ``[..., in]`` with one matrix; else ``plain(x)``, in XLA.
+        """Multiplies `x` ``[..., in]`` by one matrix in the native kernel, or else by ``plain(x)``.
 
         `scale` is the weight's; for `kind`, `smoothing` ``[in]``, `rotation` and `stepped_bits` see
         calls.h. `branches` compute the product on other platforms, by their names.
@@ -181,9 +183,15 @@ class PackedCodes:
                 f"`x` must have {inputs} features on its last axis, got shape {x.shape}."
             )
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
-        suits = groups == 1 or inputs % (4 * groups) == 0
-        is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
-        if not (calls.register() and suits and is_single and x.size and inputs <= MAX_INPUTS):
+        groups_fit = groups == 1 or inputs % (4 * groups) == 0
+        is_single_precision = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
+        if not (
+            calls.register()
+            and groups_fit
+            and is_single_precision
+            and x.size
+            and inputs <= MAX_INPUTS
+        ):
             in_xla = functools.partial(plain, x)
             return jax.lax.platform_dependent(**branches, default=in_xla) if branches else in_xla()
 
@@ -203,7 +211,7 @@ class PackedCodes:
         return native_on_cpu(in_kernel, plain, x, batch_rank=x.ndim - 1, **branches)
 
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
-        """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""
+        """Unpacks selected columns, ``[..., in]``; `matrices` are flat stack indices."""
         blocks, lines, _ = self.lines.shape[-3:]
         width = 8 // self.bits * WIDE
         block = matrices * blocks + columns // width
@@ -256,7 +264,7 @@ _lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
 def _call(
     outputs: int, bits: int, kind: int, rotation: int, stepped_bits: int
 ) -> Callable[..., jax.Array]:
-    """``(x [rows, in], arrays of a weight) -> x W``; both may be mapped over."""
+    """Returns the FFI matmul ``(x [rows, in], weight arrays) -> x W``, with a `vmap` rule."""
     options = {"bits": bits, "kind": kind, "rotation": rotation, "stepped_bits": stepped_bits}
 
     @jax.custom_batching.custom_vmap
@@ -271,12 +279,12 @@ def _call(
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
 
-        def one(index: jax.Array) -> jax.Array:
-            operands = jax.tree.map(
-                lambda a, has: a[index] if has else a, [x, weight], list(batched)
-            )
-            return multiply(*operands)
+        def multiply_one(index: jax.Array) -> jax.Array:
+            def take(array: jax.Array, is_batched: bool) -> jax.Array:
+                return array[index] if is_batched else array
 
-        return jax.lax.map(one, jnp.arange(size)), True
+            return multiply(*jax.tree.map(take, [x, weight], list(batched)))
+
+        return jax.lax.map(multiply_one, jnp.arange(size)), True
 
     return multiply

@@ -1,4 +1,4 @@
-"""A deployed network, however it came to its codes, and its file."""
+"""A deployed network and its file, after post-training or quantization-aware training."""
 
 import dataclasses
 import functools
@@ -208,7 +208,7 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
 
 
 def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Is `deployed` with fused kernels, for a program that is only run; see `fuse`."""
+    """Like `deployed`, with fused kernels, for a function that is never transformed; see `fuse`."""
     return fuse(deployed(function))
 
 
@@ -236,7 +236,7 @@ def load_pretrained(
 
 
 def describe(function: Callable[..., Any], params: Any) -> PretrainedNetwork:
-    """A network of packed weights whose divergence from a float one is not known."""
+    """Wraps packed weights in a `PretrainedNetwork`, with a report whose divergence is NaN."""
     leaves = jax.tree.leaves(params, is_stored)
     float_bytes = sum(math.prod(x.shape) * jnp.dtype(x.dtype).itemsize for x in leaves)
     report = make_report(params, float_bytes, math.nan, logits=True)
@@ -283,5 +283,5 @@ def _name_float_convolutions(params: Any) -> tuple[str, ...]:
 
 
 def _in_megabytes(size: int) -> str:
-    """Three digits, but never an exponent."""
+    """Formats bytes as megabytes: three significant digits, but never an exponent."""
     return f"{size / 1e6:.3g}" if size < 1e8 else f"{size / 1e6:,.0f}"

@@ -1,4 +1,4 @@
-"""Between packed codes and weights that an optimizer trains, in both directions."""
+"""Converts between packed weights and the float weights that an optimizer trains."""
 
 import dataclasses
 from typing import Any, overload
@@ -273,7 +273,7 @@ def _check_is_finite(weight: Any, name: str) -> None:
 
 
 def _restore_dtypes(model: Any, params: Any) -> Any:
-    """Undoes that `straight_through` keeps parameters of half precision in float32."""
+    """Restores the half-precision dtypes that `straight_through` had widened to float32."""
     rounding = qat_transform.find_rounding(model)
     return params if rounding is None else rounding.restore_dtypes(params)
 
@@ -287,7 +287,7 @@ def _check_has_weights(params: Any) -> None:
 
 
 def _check_is_one_replica(params: Any) -> None:
-    """Refuses stacked results of `trainable`; other weights' shapes are checked by their plan."""
+    """Raises if results of `trainable` have a replica axis; their plan checks other weights."""
     for weight in filter(is_trainable, jax.tree.leaves(params, is_trainable)):
         if isinstance(weight.rounding, Grid) and weight.weight_clips["scale"].ndim > 1:
             raise ValueError(
@@ -297,14 +297,17 @@ def _check_is_one_replica(params: Any) -> None:
 
 
 def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
-    """Returns a model's float function, and the replicas' mean weights with their rounding."""
+    """Like `attach_roundings`, and averages weights whose copies differ between devices."""
     function, params = attach_roundings(model, params, clips)
     _check_is_one_replica(params)
     return function, average_copies(params)
 
 
 def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
-    """Returns a model's float function, and its parameters with LoRA merged and roundings known."""
+    """Returns a model's float function, and its parameters with `Trainable` weights.
+
+    LoRA adapters are merged into these weights. `model` is anything that `pack_model` accepts.
+    """
     if isinstance(model, QuantizedNetwork):
         quantized = find_function(model)
         return quantized.function, quantized.attach_roundings(params, clips)

@@ -160,6 +160,7 @@ class StandaloneModel(PretrainedNetwork):
         PretrainedNetwork(self.function, params, self.report).save(path)
 
     def _answer(self, batch: Batch) -> np.ndarray:
+        """Runs the graph and its head on one batch; if a validity check fails, finds out which."""
         function = self._graph_function
         named = function.name_inputs(self.params, {x.name: batch[x.name] for x in function.inputs})
 
@@ -176,6 +177,7 @@ class StandaloneModel(PretrainedNetwork):
         return np.asarray(answers)
 
     def _run_graph(self, *inputs: Any) -> Any:
+        """Runs the graph on raw arrays; a concrete call verifies the graph's checks."""
         function = self._graph_function
         named = function.name_inputs(self.params, *inputs)
         outputs, is_valid = self._run_with_validity(self.params, named)
@@ -196,7 +198,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _run_with_checks(self) -> Callable[..., Any]:
-        """The program that tells which check failed; it is compiled only once one has."""
+        """The jitted graph that reports which check failed; it is compiled only after a failure."""
         return jax.jit(network.deployed(self._graph_function.run_with_checks))
 
     @functools.cached_property
@@ -211,6 +213,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _description(self) -> bytes:
+        """The JSON of the graph, the preprocessing and the head, which `save` stores."""
         description = {"format": FORMAT, "graph": storage.encode(self._graph_function)}
         if self.reader is not None and self.head is not None:
             key = next(key for key, kind in _READERS.items() if isinstance(self.reader, kind))
@@ -308,7 +311,7 @@ def _make_reader(
 
 
 def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
-    """Decompresses it within the limit of all compressed files."""
+    """Decompresses a file's description; raises if it exceeds the decompression limit."""
     base_bytes, ratio = limits.UNPACKED
     largest = base_bytes + ratio * len(packed)
     with packed_file.refuse_damage(path, weight_file.KIND):
@@ -322,4 +325,4 @@ def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
 
 
 def _no_function(*_: Any) -> None:
-    """Stands in while a file is read."""
+    """A placeholder for the model function, until the file's own graph has been decoded."""
