@@ -1,4 +1,4 @@
-"""Learners on a named axis: one per-learner function under `vmap`, `shard_map` or `pmap`.
+"""Runs a per-replica function over a named axis, under `vmap`, `shard_map` or `pmap`.
 
 A learner is one data-parallel replica, and all n of them run the same program.  Outside, every
 array of parameters, optimizer state and batch carries a leading axis of learners; inside, the
@@ -123,8 +123,8 @@ def parallelize(
 
         def per_learner(*arrays):
             rest = iter(arrays)
-            mine = [x if i in static else next(rest) for i, x in enumerate(arguments)]
-            return _call_and_keep_changes(function, mine)
+            local_arguments = [x if i in static else next(rest) for i, x in enumerate(arguments)]
+            return _call_and_keep_changes(function, local_arguments)
 
         def simulate() -> Any:
             return _on_any_mesh(vmap(per_learner), arrays)
@@ -136,7 +136,9 @@ def parallelize(
             of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
             return _share_or_simulate(lambda: over_all(of_device)(*arrays), simulate)
         if placement is not None:
-            return over_all(_on_slices(per_learner))(*_lay_on_axis(arrays, placement))
+            return over_all(_without_leading_axis(per_learner))(
+                *_shard_leading_axis(arrays, placement)
+            )
         return over_all(per_learner)(*arrays)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
@@ -157,7 +159,7 @@ def place(
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
 ) -> Any:
-    """Puts arrays [num_learners, ...] where `parallelize` with the same options leaves its results.
+    """Shards arrays [num_learners, ...] as `parallelize` with these options shards its results.
 
     A state placed elsewhere makes a multi-device step compile twice.  With several processes, all
     pass the same arrays, and each transfers the shards of its own devices.  An array that is
@@ -191,7 +193,7 @@ def learner_sharding(
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
 ) -> jax.sharding.NamedSharding:
-    """Where the engine "shard_map" keeps arrays with a leading axis of learners.
+    """Returns the sharding that the "shard_map" engine uses for a leading replica axis.
 
     Data put there beforehand need not move when the function is called; under ``jax.distributed``,
     where no process holds all learners, arguments must be built with this sharding.
@@ -238,7 +240,10 @@ def _find_current_mesh() -> jax.sharding.Mesh | None:
 def _find_mesh_of_axes(
     axis_name: AxisName, mesh: jax.sharding.Mesh | None, engine: Engine
 ) -> jax.sharding.Mesh | None:
-    """Returns `mesh`; for a tuple of axes, whose sizes only a mesh knows, it must find one."""
+    """Returns `mesh`; if `axis_name` is a tuple, falls back to the current mesh or raises.
+
+    Only a mesh knows the sizes of several axes.
+    """
     if not isinstance(axis_name, tuple):
         return mesh
     mesh = _find_current_mesh() if mesh is None else mesh
@@ -251,7 +256,7 @@ def _find_mesh_of_axes(
 
 
 def _count_along(mesh: Any, axis_name: AxisName) -> int:
-    """Returns the number of learners on some axes of a mesh; 0 if it lacks one of them."""
+    """Returns the product of the sizes of some mesh axes; 0 if the mesh lacks one of them."""
     return math.prod(mesh.shape.get(axis, 0) for axis in annotations.as_axes(axis_name))
 
 
@@ -327,6 +332,7 @@ def _is_key(leaf: Any) -> bool:
 
 
 def _check_is_array(leaf: Any) -> None:
+    """Raises if a leaf is a function, as in an unpartitioned Equinox module."""
     if callable(leaf):
         raise TypeError(
             f"`tree` must contain only arrays, got the function {getattr(leaf, '__name__', leaf)}. "
@@ -369,26 +375,28 @@ def average(params: Any) -> Any:
         return jnp.mean(x, axis=0, dtype=wide).astype(x.dtype)
 
     means = functools.partial(jax.tree.map, mean)
-    spread = [x for x in jax.tree.leaves(params) if _is_on_devices(x)]
-    if not spread:
+    multi_device = [x for x in jax.tree.leaves(params) if _is_on_devices(x)]
+    if not multi_device:
         return means(params)
-    if spread[0].is_fully_addressable:
+    if multi_device[0].is_fully_addressable:
         # Via the host: many separate cross-device means can starve the threads of a CPU.
         return means(jax.device_get(params))
-    everywhere = jax.sharding.NamedSharding(spread[0].sharding.mesh, jax.sharding.PartitionSpec())
-    return jax.device_get(jax.jit(means, out_shardings=everywhere)(params))
+    replicated = jax.sharding.NamedSharding(
+        multi_device[0].sharding.mesh, jax.sharding.PartitionSpec()
+    )
+    return jax.device_get(jax.jit(means, out_shardings=replicated)(params))
 
 
 def copy_to_learners(
     array: jax.Array, mesh: jax.sharding.Mesh, axis_name: AxisName, spec: Any
 ) -> jax.Array:
-    """An array as [learners, ...] on a mesh, of which no device ever holds more than its shard.
+    """Broadcasts an array to [replicas, ...] on a mesh; no device holds more than its shard.
 
     Args:
-        array: the same for all learners.
-        mesh: has the axis of learners.
-        axis_name: the name of that axis.
-        spec: how each learner's devices share the array.
+        array: the value that every replica gets.
+        mesh: a mesh that has the replica axis.
+        axis_name: the name of the replica axis.
+        spec: the partition spec of the array within one replica.
     """
     inside = annotations.restrict(spec, _list_other_axes(mesh, axis_name))
     if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_on_devices(array):
@@ -399,6 +407,7 @@ def copy_to_learners(
 
 @functools.partial(jax.jit, static_argnames="sharding")
 def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
+    """Adds a leading replica axis, sized by the mesh axes in the first entry of `sharding`."""
     copies = jnp.broadcast_to(array, (_count_along(sharding.mesh, sharding.spec[0]), *array.shape))
     if sharding.mesh.explicit_axes:
         return jax.reshard(copies, sharding)
@@ -406,7 +415,10 @@ def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
 
 
 def _check_has_learners(arrays: list[Any]) -> None:
-    """Refuses the weights of a single model, of which a mean would drop the first dimensions."""
+    """Raises if the arrays lack a common leading replica axis; warns if that is doubtful.
+
+    Averaging the weights of a single model would silently drop their first dimension.
+    """
     remedy = (
         "If the parameters were trained with `across_nodes`, call `mean_model(params, opt_state)` "
         "instead. If they come from `jax.shard_map`, return each replica's arrays with a leading "
@@ -418,7 +430,7 @@ def _check_has_learners(arrays: list[Any]) -> None:
             "`average` needs a leading replica axis of the same size on all arrays in `params`, "
             f"got the first dimensions {sorted(map(list, leading))}. {remedy}."
         )
-    # Square matrices pass that. Simulated learners may lie on any mesh too, so this only warns.
+    # Square matrices pass that check. Simulated replicas may be on any mesh, so this only warns.
     placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
     are_learners = _spec_of(placed)[:1] == ("learner",)  # several to a device
     if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
@@ -442,7 +454,7 @@ def _is_on_devices(leaf: Any) -> bool:
 
 
 def _share_or_simulate(share: Callable[[], Any], simulate: Callable[[], Any]) -> Any:
-    """Traces learners that share devices, or else logs and falls back to ``jax.vmap``."""
+    """Traces with several replicas per device; if that fails, logs it and uses ``jax.vmap``."""
     try:
         return share()
     except (NotImplementedError, KeyError, TypeError, ValueError) as error:
@@ -484,6 +496,7 @@ class _MovingArguments:
         return getattr(object.__getattribute__(self, "_jitted"), name)
 
     def _call(self, function: Callable[..., Any], arguments: Sequence[Any], keywords: Any) -> Any:
+        """Calls `function`; on an "incompatible devices" error, moves arguments and retries."""
         try:
             return function(*arguments, **keywords)
         except ValueError as error:
@@ -501,8 +514,8 @@ class _MovingArguments:
         return processes.put(leaf, self._placement) if isinstance(leaf, jax.Array) else leaf
 
 
-def _on_slices(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Strips the leading axis, of size one on each device, and restores it on results."""
+def _without_leading_axis(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a function for `shard_map`: squeezes the leading axis of size 1, then restores it."""
 
     def call(*arguments):
         arguments = jax.tree.map(lambda x: jax.lax.squeeze(x, [0]), arguments)
@@ -533,8 +546,8 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
     return result
 
 
-def _lay_on_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
-    """Shards the first axis of arrays over the learners, where a mesh has explicit axes."""
+def _shard_leading_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
+    """Reshards the leading axis of arrays over the replica axis, if that mesh axis is explicit."""
     (axis,) = placement.spec
     if not set(annotations.as_axes(axis)) <= set(placement.mesh.explicit_axes):
         return tree
@@ -547,7 +560,7 @@ def _lay_on_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
 
 
 def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
-    """Calls a mesh-unaware function with arrays that may be sharded over explicit axes."""
+    """Calls a vmapped function, under ``auto_axes`` if its arguments are explicitly sharded."""
     leaves = jax.tree.leaves(arguments)
     shardings = [x for x in (jax.typeof(leaf).sharding for leaf in leaves) if any(x.spec)]
     if not shardings or not shardings[0].mesh.explicit_axes:
@@ -558,6 +571,7 @@ def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
 
 
 def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence[Any]:
+    """Returns one device per replica, from `devices` or all devices; raises if too few."""
     available = jax.devices() if devices is None else devices
     if len(available) < num_learners:
         raise ValueError(

@@ -202,7 +202,10 @@ def _confine_to_loopback(address: str) -> dict[str, str]:
 
 
 def _find_kubernetes() -> None:
-    """Names JAX's class for Kubernetes, which it looks up by a name that the class lacks."""
+    """Sets the `name` of JAX's Kubernetes cluster class, which JAX looks up but never defines.
+
+    Raises a KeyError outside Kubernetes.
+    """
     from jax._src.clusters import K8sCluster
 
     K8sCluster.name = "k8s"
@@ -291,7 +294,7 @@ def collect(value: Any) -> list[Any]:
 
 
 def largest(value: int) -> int:
-    """The largest of the processes' values, to all of them; all must call it."""
+    """Returns the maximum of an integer over all processes; every process must call it."""
     if not are_several():
         return value
     return int(np.max(multihost_utils.process_allgather(np.int32(value))))
@@ -310,6 +313,7 @@ def gather_missing(tree: Any) -> Any:
 
 
 def _lacks_shards(leaf: Any) -> bool:
+    """Whether some shard of an array has no copy on this process's devices."""
     if not isinstance(leaf, jax.Array) or leaf.is_fully_addressable:
         return False
     own = [shard.index for shard in leaf.addressable_shards]
@@ -324,7 +328,7 @@ def local(leaf: Any) -> Any:
 
 
 def global_means(leaves: list[Any]) -> list[float]:
-    """The mean of each array, whose shards may lie with several processes, by one message."""
+    """Returns each array's mean over the shards of all processes, with a single all-gather."""
     if not are_several() or not leaves:
         return [float(np.mean(x, dtype=np.float64)) for x in jax.device_get(leaves)]
     shards = [
@@ -353,7 +357,7 @@ def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
 
 
 def check_learners(number: int, engine: str) -> None:
-    """Refuses learners that the devices of all processes cannot share evenly."""
+    """Raises unless `number` replicas can be spread evenly over the devices of all processes."""
     devices = jax.device_count()
     fits = number % devices == 0 if engine == "auto" else (engine, number) == ("shard_map", devices)
     if are_several() and not fits:

@@ -164,6 +164,7 @@ def mix_by(
         return frozen.put_back(mixed, updates), next_state
 
     def exchange(updates, params, step, known_specs, axis):
+        """Adds the gossip correction to the updates, in chunks where that saves memory."""
         operands = updates, params, step
         num_chunks = _count_chunks(params, axis) if elementwise else 1
         if num_chunks == 1:
@@ -176,6 +177,8 @@ def mix_by(
         return jax.lax.platform_dependent(*operands, cpu=in_chunks, default=add_pull)
 
     def add_pull(updates, params, step, packed=False):
+        """Returns u + (W - I) y; with `packed`, all arrays of a dtype share one message."""
+
         def pull_now(y):
             return buckets.map_packed(lambda x: pull(x, step), y) if packed else pull(y, step)
 
@@ -203,16 +206,16 @@ def _in_chunks(
 ) -> optax.Updates:
     """Computes ``add_pull(updates, params, step)`` chunk by chunk, overwriting the updates."""
 
-    def of_device(pairs, step):
-        def of_chunk(pairs):
+    def per_device(pairs, step):
+        def per_chunk(pairs):
             changes, weights = zip(*pairs, strict=True)
             # Packing makes each chunk a single message, however many layers there are.
             return list(zip(add_pull(changes, weights, step, packed=True), weights, strict=True))
 
-        return pieces.as_rows(functools.partial(pieces.on_all_pieces, of_chunk, num_chunks), pairs)
+        return pieces.as_rows(functools.partial(pieces.on_all_pieces, per_chunk, num_chunks), pairs)
 
     pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
-    pairs = pieces.on_devices(of_device, specs, axis_name, pairs, step)
+    pairs = pieces.on_devices(per_device, specs, axis_name, pairs, step)
     return jax.tree.structure(updates).unflatten(change for change, _ in pairs)
 
 

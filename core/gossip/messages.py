@@ -1,9 +1,9 @@
-"""The messages of a mixing matrix: as few as the most neighbors that a learner has.
+"""Decomposes a mixing matrix into as few messages as the largest number of neighbors.
 
-As a sum of permutations of one weight each, a matrix for a graph of irregular degrees takes many
-more.  If every learner weighs what it receives by itself, any matching of senders and receivers can
-be one message, and a bipartite graph of largest degree d falls into d matchings (König).  They are
-found by adding edges of weight zero until all degrees are d, and taking out perfect matchings.
+As a sum of permutations with one weight each, the matrix of an irregular graph needs many more. If
+each receiver applies its own weight, any matching of senders and receivers can be one message, and
+a bipartite graph of maximum degree d splits into d matchings (König). They are found by adding
+edges of weight zero until all degrees are d, and then removing perfect matchings.
 """
 
 import functools
@@ -16,7 +16,7 @@ from .mixing_matrix import Exchange
 
 
 class Message(NamedTuple):
-    """What every learner receives at once."""
+    """One `ppermute`, and the mixing weight that each replica gives to what it receives."""
 
     sources: tuple[int, ...]  # [num_learners]: learner i receives from sources[i]; a permutation
     weights: tuple[float, ...]  # [num_learners], by receiver
@@ -24,7 +24,7 @@ class Message(NamedTuple):
 
 @functools.cache
 def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
-    """Messages that make up a mixing matrix, without what learners keep.
+    """Decomposes the off-diagonal part of a mixing matrix into as few messages as possible.
 
     Args:
         mixing: a step of a `Topology`.
@@ -36,9 +36,11 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
     np.fill_diagonal(matrix, 0.0)
     edges = (matrix > 0.0).astype(int)
     degree = int(max(edges.sum(axis=0).max(), edges.sum(axis=1).max()))
-    moving = [exchange for exchange in mixing if exchange.sources != tuple(learners.tolist())]
-    if len(moving) <= degree:
-        return tuple(Message(sources, (weight,) * len(learners)) for sources, weight in moving)
+    non_identity = [exchange for exchange in mixing if exchange.sources != tuple(learners.tolist())]
+    if len(non_identity) <= degree:
+        return tuple(
+            Message(sources, (weight,) * len(learners)) for sources, weight in non_identity
+        )
     edges += _fill(degree - edges.sum(axis=1), degree - edges.sum(axis=0))
     messages = []
     for _ in range(degree):
@@ -51,7 +53,7 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
 
 
 def _fill(rows: np.ndarray, columns: np.ndarray) -> np.ndarray:
-    """A matrix [n, n] of integers >= 0 with the given sums of rows and of columns."""
+    """Returns a non-negative integer matrix [n, n] with the given row and column sums."""
     rows, columns, filled = rows.copy(), columns.copy(), np.zeros((len(rows), len(rows)), int)
     # The north-west corner rule: each entry takes all it can, which uses up a row or a column.
     i = j = 0

@@ -65,6 +65,7 @@ def pull(
     """
 
     def branch(mixing):
+        """Returns the function that computes (W - I) x for one matrix, with suitable packing."""
         is_uniform = _is_uniform(mixing, topology.num_learners)
         if is_uniform and _prefers_all_reduce(tree, axis_name):
             return functools.partial(_pull_by_all_reduce, axis_name=axis_name)

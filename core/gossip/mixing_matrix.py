@@ -59,7 +59,10 @@ def decompose(matrix: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
 
 
 def _find_bottleneck_permutation(matrix: np.ndarray) -> np.ndarray | None:
-    """The columns [n] of a permutation whose smallest entry is largest; None if that is zero."""
+    """Finds the permutation whose smallest matrix entry is largest, by binary search.
+
+    Returns each row's column, shape [n], or None if every permutation contains a zero.
+    """
     thresholds = np.unique(matrix[matrix > 0.0])
     best, low, high = None, 0, len(thresholds)
     while low < high:  # A permutation of entries >= thresholds[i] exists below some i, not above.
@@ -172,7 +175,7 @@ class Topology:
 
 
 def check_positive(value: int, name: str) -> int:
-    """The value as an int; refuses what is below 1, by the name of the argument."""
+    """Returns `value` as an int; raises an error that names the argument if it is below 1."""
     value = operator.index(value)
     if value < 1:
         raise ValueError(f"`{name}` must be at least 1, got {value}.")

@@ -309,6 +309,7 @@ def hierarchical(across: Topology, learners_per_node: int) -> Topology:
     members = np.arange(size)
 
     def spread(exchange: Exchange) -> list[Exchange]:
+        """Expands an exchange between nodes into one exchange per member of the source node."""
         first = size * np.array(exchange.sources)[:, None]
         shifted = [(first + np.roll(members, -shift)).ravel() for shift in range(size)]
         return [Exchange(tuple(s.tolist()), exchange.weight / size) for s in shifted]
@@ -320,11 +321,12 @@ def hierarchical(across: Topology, learners_per_node: int) -> Topology:
 
 
 def _static(permutations: Iterable[np.ndarray]) -> Topology:
+    """Builds a topology of period 1 that averages uniformly over these permutations."""
     return _sequence([permutations])
 
 
 def _sequence(steps: Iterable[Iterable[np.ndarray]]) -> Topology:
-    """Each step averages with equal weights over its *distinct* permutations [num_learners]."""
+    """Builds a topology whose steps each average uniformly over their *distinct* permutations."""
     mixings = []
     for permutations in steps:
         distinct = dict.fromkeys(tuple(sources.tolist()) for sources in permutations)

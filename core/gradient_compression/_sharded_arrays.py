@@ -56,7 +56,10 @@ def _in_chunks(reduce: Reduce) -> Reduce:
 
         def join(results: list[jax.Array]) -> list[jax.Array]:
             pairs = zip(structure.unflatten(results), arrays, strict=True)
-            return [jnp.concatenate(x).reshape(like.shape) if x[1:] else x[0] for x, like in pairs]
+            return [
+                jnp.concatenate(parts).reshape(like.shape) if len(parts) > 1 else parts[0]
+                for parts, like in pairs
+            ]
 
         return Reduced(join(reduced.mean), join(reduced.rest), reduced.memory)
 

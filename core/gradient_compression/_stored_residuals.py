@@ -8,11 +8,12 @@ import optax
 
 
 def add_residuals(template: optax.OptState, stored: optax.OptState, state_type: type) -> Any:
-    """Adds zeros to each `state_type` in `template`, wherever `stored` has a further residual."""
+    """Adds zero residuals to each `state_type` in `template`, wherever `stored` has one more."""
     stored_leaves = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
 
     def extend(start: jax.tree_util.KeyPath, state: Any) -> Any:
         def as_stored(path: tuple[object, ...], default: object) -> object:
+            """Returns zeros like the checkpoint's leaf at `path`, or `default` without one."""
             stored_leaf = stored_leaves.get(_name((*start, *path)))
             if stored_leaf is None:
                 return default

@@ -203,7 +203,10 @@ def error_feedback(
 
 
 def _check_memory(compressor: Compressor, state: ErrorFeedbackState) -> None:
-    """Raises for a tuple with one state per array, from which no frozen array can be left out."""
+    """Raises if a compressor keeps its per-array states in a tuple while arrays are frozen.
+
+    `_skip_frozen` can remove the entries of frozen arrays only from a list.
+    """
     is_frozen, memory = frozen.find(state.residual), state.memory
     if type(memory) is not tuple or not any(is_frozen) or len(memory) != len(is_frozen):
         return

@@ -266,7 +266,7 @@ def gtop_k() -> Compressor:
         for bit in range(n.bit_length() - 1):
             partners = tuple(i ^ (1 << bit) for i in range(n))
             swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
-            theirs = zip(
+            received = zip(
                 arrays,
                 buckets.map_packed(swap, positions, axis_name),
                 buckets.map_packed(swap, values, axis_name),
@@ -274,18 +274,19 @@ def gtop_k() -> Compressor:
             )
             sums = [
                 _scatter(x, where, value) + _scatter(x, *other)
-                for (x, *other), where, value in zip(theirs, positions, values, strict=True)
+                for (x, *other), where, value in zip(received, positions, values, strict=True)
             ]
             positions = _choose(SORTED, sums, rates)
             values = _values(sums, positions)
         # A replica's element counts as sent only if its index is among the final k.
-        last = _scatter_all(
-            arrays, positions, [jnp.ones(len(where), jnp.int8) for where in positions]
-        )
-        sent = [last.reshape(-1)[where] for last, where in zip(last, own_positions, strict=True)]
+        ones = [jnp.ones(len(where), jnp.int8) for where in positions]
+        final_masks = _scatter_all(arrays, positions, ones)
+        sent_flags = [
+            mask.reshape(-1)[where] for mask, where in zip(final_masks, own_positions, strict=True)
+        ]
         rest = [
-            x.reshape(-1).at[where].multiply(1 - sent).reshape(x.shape)
-            for x, where, sent in zip(arrays, own_positions, sent, strict=True)
+            x.reshape(-1).at[where].multiply(1 - is_sent).reshape(x.shape)
+            for x, where, is_sent in zip(arrays, own_positions, sent_flags, strict=True)
         ]
         return Reduced([x / n for x in _scatter_all(arrays, positions, values)], rest, memory)
 

@@ -25,7 +25,7 @@ _KEEP_VALUES = ("squeeze", "pvary", "convert_element_type", "stop_gradient")
 
 
 class Given(NamedTuple):
-    """What a program has passed to its outermost ``jax.jit``."""
+    """The concrete arguments of the outermost ``jax.jit`` call."""
 
     values: dict[Path, Any]  # arrays, or whatever stands for them, such as `jax.ShapeDtypeStruct`
     is_call: bool  # whether the function will run on them, and is not only traced or lowered
@@ -41,7 +41,7 @@ class _Argument(NamedTuple):
 
 @diagnostics.optional(Given({}, is_call=False))
 def find_given(arrays: Mapping[Path, Any]) -> Given:
-    """Finds the values of those arrays that have come through all ``jax.jit`` unchanged."""
+    """Finds the concrete values of the tracers that are unmodified ``jax.jit`` arguments."""
     value_of: dict[int, Any] = {}  # by the identity of a tracer, which its frame keeps alive
     for tracer, value, _ in _list_arguments():
         value_of[id(tracer)] = value_of.get(id(value), value)
@@ -69,9 +69,9 @@ def find_shardings(arrays: Mapping[Path, Any]) -> dict[Path, jax.NamedSharding]:
 
 @diagnostics.optional({})
 def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
-    """Finds the concrete arrays that some have come from, also through mapping and autodiff.
+    """Traces arrays back to concrete ones, through `jit`, `vmap`, `shard_map` and autodiff.
 
-    A source may have another dtype, and is the whole of which a mapped array is a part.
+    A source may have another dtype. For a mapped array, it is the full array before mapping.
     """
     passed = {id(x.tracer): x.value for x in _list_arguments(with_shard_maps=True)}
 

@@ -83,14 +83,18 @@ def make_mesh(
 
 
 def find_slow_axis(mesh: jax.sharding.Mesh) -> str:
-    """Returns the axis that joins machines; on one machine that of the data, or else the first."""
+    """Returns the inter-node axis of a mesh.
+
+    That is "learner" if it exists. Otherwise, among the axes that span machines (or all axes, on
+    one machine), a name such as "data" is preferred, and else the first.
+    """
     if DEFAULT_AXIS in mesh.axis_names:
         return DEFAULT_AXIS
     machines = number_machines(list(mesh.devices.flat)).reshape(mesh.devices.shape)
-    joining = [name for i, name in enumerate(mesh.axis_names) if np.diff(machines, axis=i).any()]
-    candidates = joining or mesh.axis_names
-    of_data = [name for name in candidates if name in _DATA_AXES]
-    return next((name for name in of_data if mesh.shape[name] > 1), (of_data or candidates)[0])
+    spanning = [name for i, name in enumerate(mesh.axis_names) if np.diff(machines, axis=i).any()]
+    candidates = spanning or mesh.axis_names
+    data_axes = [name for name in candidates if name in _DATA_AXES]
+    return next((name for name in data_axes if mesh.shape[name] > 1), (data_axes or candidates)[0])
 
 
 def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
@@ -132,7 +136,10 @@ def _lay_out(shape: Sequence[int], devices: Sequence[Any]) -> np.ndarray:
 
 
 def _tile(shape: Sequence[int], by_machine: Sequence[Sequence[Any]]) -> np.ndarray:
-    """Gives equal machines a block each. The earliest axes join them, since the last send most."""
+    """Arranges equal machines as blocks of a device array of `shape`.
+
+    Machines are spread over the earliest axes, because the last axes carry the most traffic.
+    """
     grid: list[int] = []  # the machines along each axis
     for size in shape:
         grid.append(math.gcd(size, len(by_machine) // math.prod(grid)))

@@ -29,7 +29,7 @@ def flatten(tree: Any) -> dict[Path, Any]:
 
 
 def as_path(keys: Iterable[Any]) -> Path:
-    """Returns a key path of JAX as strings, whatever holds each key."""
+    """Converts a JAX key path to strings, the same for dictionary keys, attributes and indices."""
     return tuple(jax.tree_util.keystr((key,), simple=True) for key in keys)
 
 
@@ -56,7 +56,7 @@ def ends_with(path: Path, end: Path) -> bool:
 
 
 def find_counterpart(path: Path, array: Any, candidates: Mapping[Path, Any]) -> Path | None:
-    """Finds the candidate of an array's shape whose path is the longest end of its own, if any."""
+    """Returns the longest suffix of `path` that names a candidate of the same shape, or None."""
     ends = (path[start:] for start in range(len(path) + 1))  # the longest first
     return next((x for x in ends if x in candidates and candidates[x].shape == array.shape), None)
 
@@ -67,9 +67,10 @@ def show(path: Path) -> str:
 
 
 def show_all(paths: Iterable[Path]) -> str:
-    """Lists paths for a message. Numbered layers appear once, or they would fill a screen."""
+    """Joins paths for a message, with ``*`` for layer numbers so that similar paths appear once."""
     groups: dict[Path, list[Path]] = {}
     for path in paths:
-        pattern = *path[:2], *(re.sub(r"\d+", "*", key) for key in path[2:-1]), *path[2:][-1:]
+        middle = (re.sub(r"\d+", "*", key) for key in path[2:-1])
+        pattern = *path[:2], *middle, *path[2:][-1:]
         groups.setdefault(pattern, []).append(path)
     return ", ".join(show(pattern if alike[1:] else alike[0]) for pattern, alike in groups.items())

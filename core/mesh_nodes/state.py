@@ -29,7 +29,7 @@ SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"
 
 @dataclasses.dataclass(frozen=True)
 class Placement:
-    """How a weight lay inside its node when the state was made; None if that was not known.
+    """A weight's partition spec within its node when the state was created; None if unknown.
 
     A traced program cannot see this on automatic axes. It changes no result, so it is no part of a
     tree's structure: a state matches the one that ``jax.eval_shape`` gives.
@@ -45,7 +45,7 @@ class Placement:
 )
 @dataclasses.dataclass(frozen=True)
 class Stacked:
-    """An array of each node. Its methods are those by which linen asks for a sharding."""
+    """An array with a leading node axis; its methods implement Linen's sharding interface."""
 
     value: Any  # [nodes, ...]; for nnx and haliax in an annotated box
     spec: jax.P  # the axis of nodes, then the annotation of its weight
@@ -71,7 +71,7 @@ class Stacked:
 
 @jax.tree_util.register_pytree_with_keys_class
 class _Marked(dict[str, Any]):
-    """``{PER_NODE: array}``, in which a partition spec in place of the array names the nodes.
+    """The dictionary ``{PER_NODE: array}``, which restores the node axis in a tree of specs.
 
     linen's ``logical_to_mesh`` drops every name for which the program has no rule, as it has none
     for the axis of nodes. Each step would then gather the residuals of all nodes. So that name is
@@ -95,7 +95,7 @@ class _Marked(dict[str, Any]):
 
 
 class State(NamedTuple):
-    """State of `across_nodes`. It also answers to the fields of the state inside."""
+    """State of `across_nodes`. Other attributes are forwarded to the wrapped optimizer's state."""
 
     node_optimizer: Any  # the state of the optimizer
     node_steps: jax.Array  # [] int32: number of updates so far
@@ -116,12 +116,12 @@ def is_per_node(path: Path) -> bool:
 
 
 def without_mark(path: Path) -> Path:
-    """Returns the path that an array would have in the optimizer's own state."""
+    """Cuts a path at the `PER_NODE` key, giving its path in the wrapped optimizer's state."""
     return path[: path.index(PER_NODE)] if is_per_node(path) else path
 
 
 def plain_name(path: Path) -> Path:
-    """Returns a path without the keys of boxes, the same whether or not the nodes share it."""
+    """Strips `PER_NODE` and "value" keys, so shared and per-node arrays have equal paths."""
     # A named array of haliax has a key of its own, which release 0.6.0 stored before the mark.
     after_mark = path[len(without_mark(path)) + 1 :]
     path = *without_mark(path), *(key for key in after_mark if key != "value")
@@ -141,7 +141,7 @@ def find_roots(arrays: Iterable[Path]) -> list[Path]:
 
 
 def went_apart(what: str) -> str:
-    """Returns the message for a step in which the nodes treat what they share differently."""
+    """Returns the error message for a step that makes shared state differ between nodes."""
     return (
         f"{what} must stay the same on all nodes, but the step makes it depend on a per-node "
         "value, for example by skipping the update when a node's loss is not finite. Apply the "
@@ -150,7 +150,7 @@ def went_apart(what: str) -> str:
 
 
 def actual_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
-    """Tells how an array or a box is sharded over some axes; when traced, as far as is known."""
+    """Returns the partition spec of an array or box over `axis_names`; if traced, as is known."""
     (array,) = jax.tree.leaves(node)
     sharding = None if isinstance(array, Tracer) else getattr(array, "sharding", None)
     if isinstance(sharding, jax.NamedSharding):
@@ -159,14 +159,14 @@ def actual_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
 
 
 def find_placement(node: Any, inner_axes: tuple[str, ...]) -> Placement:
-    """Tells how an array or a box lies inside a node."""
+    """Returns how an array or box is sharded within a node; unknown for a tracer without spec."""
     (array,) = jax.tree.leaves(node)
     actual = actual_spec(node, inner_axes)
     return Placement(None if isinstance(array, Tracer) and not any(actual) else actual)
 
 
 def find_placements(params: Any, inner_axes: tuple[str, ...]) -> dict[Path, Placement]:
-    """Tells how each weight lies inside a node, by its name."""
+    """Returns how each weight is sharded within a node, by its path."""
     return {
         as_path(keys): find_placement(node, inner_axes)
         for keys, node in jax.tree.leaves_with_path(params, is_leaf=annotations.is_box)
@@ -175,8 +175,8 @@ def find_placements(params: Any, inner_axes: tuple[str, ...]) -> dict[Path, Plac
 
 
 def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stacked]:
-    """Gives each node a copy of an array or of a box, sharded inside the node as the array is."""
-    _introduce_to_flax()
+    """Copies an array or box to every node, as [nodes, ...], keeping its sharding in the node."""
+    _register_with_flax()
     (array,) = jax.tree.leaves(node)
     inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
     actual = actual_spec(node, inner_axes)
@@ -196,7 +196,7 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
 
 
 def _annotate(variable: Any, axis_name: str, inside: annotations.Names) -> Any:
-    """Puts the axis of nodes in front of each annotation that a variable has from its weight."""
+    """Prepends the node axis to each sharding annotation of an NNX variable."""
 
     def prepend_nodes(names: annotations.Names) -> annotations.Names:
         # An optimizer's state may be annotated for the slow axis, as in ZeRO; a node has all of it.
@@ -213,9 +213,10 @@ def _annotate(variable: Any, axis_name: str, inside: annotations.Names) -> Any:
 
 
 def _fit_names(named: Any, spec: jax.P) -> Any:
-    """Names the axis of nodes in a ``NamedArray`` that has it; a step sees one node's array.
+    """Adds or drops the node axis's name in a haliax ``NamedArray``, to match the array's rank.
 
-    haliax shards, saves and restores an array by its names, and needs one for each dimension.
+    The state has the node axis, but a step sees one node's array. haliax shards, saves and restores
+    an array by its names, and needs one for each dimension.
     """
     num_dimensions = getattr(named.array, "ndim", None)  # a tree of flags or specs keeps its names
     fitting = {len(spec): tuple(spec), len(spec) - 1: tuple(spec[1:])}
@@ -247,8 +248,8 @@ def _unmark(tree: Any) -> Any:
     return jax.tree.map(unmark, tree, is_leaf=lambda node: is_marked(node) or is_shared(node))
 
 
-def _introduce_to_flax() -> None:
-    """Lets linen shard and save a `Stacked`, if the program uses flax."""
+def _register_with_flax() -> None:
+    """Registers `Stacked` with Linen's sharding and serialization, if Flax is imported."""
     meta, serialization = (sys.modules.get(f"flax.{x}") for x in ("core.meta", "serialization"))
     if meta is None or serialization is None or issubclass(Stacked, meta.AxisMetadata):
         return

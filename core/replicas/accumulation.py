@@ -68,7 +68,7 @@ class _Together:
 
 @diagnostics.optional(None)
 def share_skips(axis_name: str, may_differ: Callable[[ShouldSkip], bool]) -> None:
-    """Makes each ``MultiSteps`` whose `init` is running decide together over an axis.
+    """Makes the enclosing ``MultiSteps``, during `init`, agree on skips across replicas.
 
     An update would be too late for this, since ``MultiSteps`` decides before it calls a transform.
 
@@ -122,6 +122,7 @@ def _decides_alone(should_skip: ShouldSkip, gradients: Any, step: Any, params: A
 
 
 def _is_bound(axis_name: str) -> bool:
+    """Whether an enclosing ``vmap``, ``pmap`` or ``shard_map`` defines this axis name."""
     try:
         jax.lax.axis_size(axis_name)
     except NameError:

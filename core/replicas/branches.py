@@ -18,7 +18,7 @@ _CONDITIONALS = "conditionally_mask", "conditionally_transform"
 
 
 def match_types(means: Any, gradients: Any) -> Any:
-    """Returns means with the gradients' types, if the other branch of a wrapper has those."""
+    """Marks `means` as varying like `gradients`, if a wrapper's `cond` needs equal types."""
     if not _is_in_varying_branch():
         return means
     return vary_like(means, gradients)
@@ -33,6 +33,7 @@ def vary_like(tree: Any, model: Any) -> Any:
 
 @diagnostics.optional(False)
 def _is_in_varying_branch() -> bool:
+    """Whether an optax wrapper selects between our updates and ones that vary by replica."""
     frames = list(chain_order.callers())
     if any(chain_order.is_in(frame, wrapper) for frame in frames for wrapper in _CONDITIONALS):
         return True

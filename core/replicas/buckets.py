@@ -18,10 +18,11 @@ _FEWEST_REPEATS = 6  # of shapes, from which sharing their kernels saves compile
 
 
 def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) -> Any:
-    """``jax.tree.map`` of an elementwise exchange, for which each element leaves a node once.
+    """Maps an elementwise collective `move` over a pytree, sending each element only once.
 
-    `across_nodes` divides most arrays among the devices of a node. Those that are too small for
-    that, or of odd shapes, are joined here into one vector, of which each device moves a part.
+    `across_nodes` shards most arrays over a node's devices. Small or oddly shaped arrays stay
+    replicated, and every device would send a full copy. They are therefore concatenated into one
+    vector, of which each device sends a part.
     """
     axes = shards.inner_axes(axis_name)
     if not axes or not surroundings.are_nodes():
@@ -37,16 +38,17 @@ def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) 
 def map_packed(
     move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str | None = None
 ) -> Any:
-    """``jax.tree.map`` of an elementwise function over vectors, one for all arrays of a dtype.
+    """Maps an elementwise collective `move` over a pytree, with one message per dtype.
 
     Messages have latency, and compilers allow only a few in flight, XLA for TPU five: sent one by
-    one, most arrays of a model would leave after the gradient is done.  Simulated learners send
-    nothing, so their arrays are not packed, which would cost a copy and compile time.
+    one, most arrays of a model would leave after the gradient is done. Replicas simulated by
+    ``jax.vmap`` send nothing, so their arrays are not packed, which would cost a copy and compile
+    time.
 
     Args:
-        move: function of a vector; what it gives may have further axes before that of the vector.
-        tree: pytree of arrays.
-        axis_name: the axis of learners; None packs in any case.
+        move: a function of a vector. Its result may have additional leading axes.
+        tree: a pytree of arrays.
+        axis_name: the name of the replica axis; None always packs.
 
     Returns:
         A pytree like `tree`; axes that `move` has added stand first in each array.
@@ -57,7 +59,7 @@ def map_packed(
 
 
 def map_small_packed(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
-    """``jax.tree.map`` of an elementwise exchange; small or equal arrays share a message."""
+    """Maps an elementwise collective over a pytree; small or stackable arrays share a message."""
     leaves, structure = jax.tree.flatten(tree)
     groups = stacks.Groups(leaves)
     arrays = groups.stack(leaves)

@@ -39,7 +39,7 @@ Link = tuple[Callable[..., Any], Any]  # a transform in a chain: its update func
 
 @dataclasses.dataclass(frozen=True)
 class Averaging:
-    """A kind of parameter averaging, by what it tolerates."""
+    """A kind of parameter averaging, and which later optax transforms it tolerates."""
 
     # Whether the replicas must end at one point. Gossip only draws them together, so a positive
     # factor on its updates merely changes how fast.
@@ -77,6 +77,7 @@ def check_average(params: Any, averaging: Averaging = GOSSIP) -> Any:
 
 
 def _check_rescaling(wrapper: str, averaging: Averaging) -> None:
+    """Raises or logs if an optax wrapper rescales the updates of the averaging transform."""
     remedy = (
         f"Wrap the inner optimizer instead, as in `local_steps(optax.contrib.{wrapper}(...), 100)`."
     )
@@ -94,6 +95,7 @@ def _check_rescaling(wrapper: str, averaging: Averaging) -> None:
 
 
 def _check_rule(name: str, averaging: Averaging) -> None:
+    """Raises if the optax transform `name` may not follow the averaging; logs if tolerated."""
     # `MultiSteps` applies the mean of several gossip steps from the same weights, which is one too.
     if name == "MultiSteps" and not averaging.is_exact:
         return
@@ -145,7 +147,7 @@ def is_in(frame: FrameType, transform: str) -> bool:
 
 @diagnostics.optional(())
 def _list_later_rules(frame: FrameType, averaged: set[Any]) -> Sequence[str]:
-    """Names the transforms that change the updates later in the chain that a frame runs."""
+    """Names the update-changing transforms after the running one, in a frame's optax chain."""
     names = []
     for link in list_later_links(frame):
         names.extend(_find_rules(*link, frame.f_locals["updates"], averaged))
@@ -174,7 +176,10 @@ def list_earlier_states() -> list[Any]:
 
 @diagnostics.optional(((), 0))
 def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
-    """Returns the transforms of the chain that a frame runs, if any, and the running position."""
+    """Returns the transforms of the optax chain that a frame runs, and the running one's index.
+
+    Returns no transforms for a frame that is not the update of ``chain`` or ``named_chain``.
+    """
     if is_in(frame, "chain") and frame.f_code.co_name != "init_fn":
         updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
         return list(zip(updates, states, strict=True)), updates.index(running)
@@ -186,17 +191,18 @@ def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
 
 
 def _name_links(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
+    """Pairs the update function of each transform in a ``named_chain`` with its state."""
     return [(transform.update, states[name]) for name, transform in transforms]
 
 
 def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> Iterator[str]:
-    """Names the transforms of optax that change the updates inside an update function.
+    """Yields the names of the update-changing optax transforms nested in an update function.
 
     Args:
-        update: the function.
-        state: its state.
-        updates: a tree like those that it takes.
-        averaged: the paths of the weights that gossip averages; masks may keep a rule off them.
+        update: the update function, whose closure reveals the transforms that it wraps.
+        state: the state that `update` receives.
+        updates: a pytree like the updates that it receives.
+        averaged: the paths of the averaged weights. Transforms masked off all of them are skipped.
     """
     if isinstance(wrapper := getattr(update, "__self__", None), optax.MultiSteps):
         yield "MultiSteps"
@@ -204,36 +210,36 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
     if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
         return
     name, _, _ = update.__qualname__.partition(".")
-    inside = inspect.getclosurevars(update).nonlocals
+    closure = inspect.getclosurevars(update).nonlocals
     if name == "with_extra_args_support":
-        links = [(inside["tx"].update, state)]
+        children = [(closure["tx"].update, state)]
     elif name == "chain":
-        links = list(zip(inside["update_fns"], state, strict=True))
+        children = list(zip(closure["update_fns"], state, strict=True))
     elif name == "named_chain":
-        links = _name_links(inside["transforms"], state)
+        children = _name_links(closure["transforms"], state)
     elif name == "inject_hyperparams":  # which builds its transform anew in every update
-        inner = inside["inner_factory"](**inside["other_hps"], **state.hyperparams)
-        links = [(inner.update, state.inner_state)]
+        inner = closure["inner_factory"](**closure["other_hps"], **state.hyperparams)
+        children = [(inner.update, state.inner_state)]
     elif name == "masked":
-        updates = _apply_mask(inside["mask"], updates)
+        updates = _apply_mask(closure["mask"], updates)
         is_harmless = averaged.isdisjoint(_list_paths(updates))
-        links = [] if is_harmless else [(inside["inner"].update, state.inner_state)]
+        children = [] if is_harmless else [(closure["inner"].update, state.inner_state)]
     elif name == "partition":
-        labels = inside["param_labels"]
+        labels = closure["param_labels"]
         labels = labels(updates) if callable(labels) else labels
-        links = []
-        for group, transform in inside["transforms"].items():
+        children = []
+        for group, transform in closure["transforms"].items():
             mask = jax.tree.map(functools.partial(operator.eq, group), labels)
-            links.append((optax.masked(transform, mask).update, state.inner_states[group]))
+            children.append((optax.masked(transform, mask).update, state.inner_states[group]))
     elif name in _WRAPPERS:
-        links = [(inside["inner"].update, state if name == "flatten" else state.inner_state)]
-    elif not name.startswith(RULES) or _is_neutral(name, inside):
+        children = [(closure["inner"].update, state if name == "flatten" else state.inner_state)]
+    elif not name.startswith(RULES) or _is_neutral(name, closure):
         return
     else:
         yield f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
         return
-    for link in links:
-        yield from _find_rules(*link, updates, averaged)
+    for child in children:
+        yield from _find_rules(*child, updates, averaged)
 
 
 def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
@@ -246,7 +252,7 @@ def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
 
 
 def _apply_mask(mask: Any, updates: Any) -> Any:
-    """Returns what the transform inside ``optax.masked`` gets of a tree."""
+    """Returns the pytree that the transform inside ``optax.masked`` receives."""
     # A mask that is a module of equinox can be called too, but its leaves cannot.
     leaves = jax.tree.leaves(mask)
     flags = mask(updates) if leaves and all(map(callable, leaves)) else mask

@@ -24,17 +24,17 @@ ROUND_TRIP_BYTES = 2**19
 
 
 def use_gloo(axis_name: str) -> bool:
-    """Tells whether the learners of the traced program are CPUs in a run of several processes."""
+    """Whether the replicas are CPU devices of a multi-process run, which JAX connects by gloo."""
     if not surroundings.have_devices(axis_name) or jax.process_count() == 1:
         return False
     return jax.default_backend() == "cpu"
 
 
 def psum(x: jax.Array, axis_name: str) -> jax.Array:
-    """Sums one array as ``jax.lax.psum`` does; all learners get the same bits."""
+    """Like ``jax.lax.psum``, in fewer round trips over gloo; all replicas get identical bits."""
     n = jax.lax.axis_size(axis_name)
     num_bytes = x.size * x.dtype.itemsize
-    if not _may_go_direct(axis_name) or not num_bytes:
+    if not _may_replace_collectives(axis_name) or not num_bytes:
         return jax.lax.psum(x, axis_name)
     # Outside an all-reduce two learners may send in turn, so bytes count twice.
     if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
@@ -63,18 +63,23 @@ def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
 
 
 def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array:
-    """Gives learner i the array of learner ``sources[i]``; `sources` is a permutation."""
+    """Returns, on replica i, the `x` of replica ``sources[i]``; `sources` is a permutation."""
     are_pairs = all(sources[source] == i for i, source in enumerate(sources))
-    if are_pairs and x.size * x.dtype.itemsize > ROUND_TRIP_BYTES and _may_go_direct(axis_name):
+    if (
+        are_pairs
+        and x.size * x.dtype.itemsize > ROUND_TRIP_BYTES
+        and _may_replace_collectives(axis_name)
+    ):
         return _swap(x, sources, axis_name)
     return jax.lax.ppermute(x, axis_name, [(source, i) for i, source in enumerate(sources)])
 
 
-def _may_go_direct(axis_name: str) -> bool:
-    """Returns whether gloo is used, and ``jax.shard_map`` does not check types.
+def _may_replace_collectives(axis_name: str) -> bool:
+    """Whether our own gloo exchanges may replace ``psum`` and ``ppermute``.
 
-    Its checks know that the result of ``psum`` is the same everywhere, but not that ours is.
-    Learners that share a device send least by ``psum``, which first adds up their arrays.
+    They may not if ``jax.shard_map`` checks types: it knows that ``psum`` gives a replicated
+    result, but not that ours does. Replicas that share a device send least by ``psum``, which first
+    adds up their arrays.
     """
     if not use_gloo(axis_name) or shared_devices.are_shared():
         return False
@@ -82,13 +87,16 @@ def _may_go_direct(axis_name: str) -> bool:
 
 
 def _send_to_all(x: jax.Array, axis_name: str) -> jax.Array:
-    """Gathers the arrays of all learners in one round."""
+    """All-gathers in a single round trip, as an all-to-all of one copy per replica."""
     copies = jnp.broadcast_to(x, (jax.lax.axis_size(axis_name), *x.shape))
     return jax.lax.all_to_all(copies, axis_name, 0, 0)
 
 
 def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
-    """Gets the partner's array: the sum of both as integers, which wrap around, less one's own."""
+    """Swaps arrays within pairs of replicas, by an all-reduce, which sends both ways at once.
+
+    Each pair sums its bit patterns as wrapping integers, and each replica subtracts its own.
+    """
     groups = [sorted({i, partner}) for i, partner in enumerate(partners) if i <= partner]
     # A sum of floats would round; a sum of integers can be undone exactly.
     bits = jax.lax.bitcast_convert_type(x, jnp.dtype(f"uint{8 * x.dtype.itemsize}"))
@@ -99,10 +107,10 @@ def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
 
 
 def share_step(step: jax.Array, axis_name: str) -> jax.Array:
-    """The step counter, known to be the same for all learners; it sends nothing.
+    """Returns the step counter in a form that is unbatched under ``jax.vmap``; sends nothing.
 
-    All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
-    otherwise compute every step-dependent branch for every learner.
+    All replicas have the same step, so their maximum equals it. With a batched step, ``jax.vmap``
+    would compute every step-dependent branch for every replica.
     """
     if shared_devices.are_shared():
         step = jax.lax.pmax(step, shared_devices.LOCAL_AXIS)

@@ -30,6 +30,7 @@ def average_copies(tree: Any) -> Any:
 
 
 def _average_leaf(leaf: Any) -> Any:
+    """Averages each shard's copies across this process's devices, if any of them differ."""
     is_array = isinstance(leaf, jax.Array) and not isinstance(leaf, Tracer)
     if not is_array or not jnp.issubdtype(leaf.dtype, jnp.floating) or not leaf.size:
         return leaf
@@ -57,7 +58,7 @@ def _name_position(index: Any) -> tuple[int, ...]:
 
 
 def _differ(copies: list[jax.Array]) -> bool:
-    """Compares each copy with the first; NaN counts as equal."""
+    """Whether any copy differs from the first beyond rounding error; NaN counts as equal."""
     if len(copies) < 2:
         return False
     first = _fetch(copies[0])
@@ -72,6 +73,6 @@ def _compute_mean(copies: list[jax.Array]) -> np.ndarray:
 
 
 def _fetch(copy: jax.Array) -> np.ndarray:
-    """Reads a temporary duplicate, since JAX keeps the host value of any array that it has read."""
+    """Copies a shard to the host through a duplicate, so that JAX caches no host copy of it."""
     duplicate = jax.device_put(copy, copy.sharding, may_alias=False)
     return np.asarray(duplicate, jnp.promote_types(copy.dtype, np.float32))

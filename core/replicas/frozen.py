@@ -20,7 +20,7 @@ _NAMES = contextvars.ContextVar[frozenset[str]]("frozen_arrays", default=frozens
 
 @contextlib.contextmanager
 def declare(names: frozenset[str]) -> Iterator[None]:
-    """Tells the transforms that are traced meanwhile which arrays of `list_names` are frozen."""
+    """Marks arrays as frozen, by their `list_names`, for the transforms traced in this block."""
     token = _NAMES.set(names)
     try:
         yield
@@ -29,7 +29,7 @@ def declare(names: frozenset[str]) -> Iterator[None]:
 
 
 def list_names(tree: Any) -> list[str]:
-    """Names the leaves of a tree, alike with and without the boxes of flax."""
+    """Returns the path of each leaf, the same with or without Flax's metadata wrappers."""
     nodes = trees.named_leaves(tree, annotations.is_box)
     return [name for name, node in nodes for _ in jax.tree.leaves(node)]
 
@@ -52,7 +52,7 @@ def hide(tree: Any) -> Any:
 
 
 def put_back(trained: Any, whole: Any) -> Any:
-    """Undoes `hide`, with the frozen leaves of `whole`."""
+    """Undoes `hide`: takes trainable leaves from `trained`, and frozen ones from `whole`."""
     leaves, structure = jax.tree.flatten(whole)
     return structure.unflatten(merge(find(whole), jax.tree.leaves(trained), leaves))
 
@@ -63,13 +63,16 @@ def select(is_frozen: list[bool], items: list[Any]) -> list[Any]:
 
 
 def merge(is_frozen: list[bool], trained: list[Any], items: list[Any]) -> list[Any]:
-    """Undoes `select`, with the frozen ones of `items`."""
+    """Undoes `select`: takes trainable items from `trained`, and frozen ones from `items`."""
     new = iter(trained)
     return [item if flag else next(new) for flag, item in zip(is_frozen, items, strict=True)]
 
 
 def with_zero_gradients(optimizer: Any) -> optax.GradientTransformationExtraArgs:
-    """Wraps an optimizer whose arrays do not affect each other; frozen ones then cost nothing."""
+    """Wraps an optimizer so that frozen arrays get zero gradients, and thus cost nothing.
+
+    The optimizer must treat each array independently of the others.
+    """
 
     def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
         return optimizer.update(where(jnp.zeros_like, updates), state, params, **extra_args)

@@ -29,7 +29,7 @@ _CHECKED = weakref.WeakSet[Any]()  # the traces of steps, each of which has seve
 
 @diagnostics.optional(None)
 def log_idle_axes(axis_name: str) -> None:
-    """Checks the other axes of the ``shard_map`` in which a transform exchanges over an axis."""
+    """Logs the other `shard_map` axes that shard the step's inputs but have no collective."""
     mesh = jax.sharding.get_abstract_mesh()
     others = [axis for axis in mesh.manual_axes if axis != axis_name and mesh.shape[axis] > 1]
     if axis_name not in mesh.manual_axes or not others:
@@ -73,7 +73,7 @@ def _list_traces(frames: Iterable[FrameType]) -> list[Any]:
 
 
 def _list_exchanged_axes(equations: Iterable[Any]) -> Iterator[str]:
-    """Yields the axes over which arrays are exchanged; a scalar, such as the loss, is no array."""
+    """Yields the mesh axes of all collectives, except those of scalars such as the loss."""
     for outer in equations:
         nested = (x for jaxpr in jaxprs_in_params(outer.params) for x in jaxprs.walk(jaxpr))
         for equation in (outer, *nested):
@@ -84,7 +84,7 @@ def _list_exchanged_axes(equations: Iterable[Any]) -> Iterator[str]:
 
 
 def _find_names_in_optimizer(frames: Iterable[FrameType]) -> set[str]:
-    """Collects the strings that the running transforms hold, among them all their axis names."""
+    """Collects all strings in the running transforms' closures, which include their axis names."""
     pending: list[Any] = []
     for frame in frames:
         module = frame.f_globals.get("__name__", "")
@@ -103,7 +103,7 @@ def _find_names_in_optimizer(frames: Iterable[FrameType]) -> set[str]:
 
 
 def _list_parts(value: Any) -> Sequence[Any]:
-    """Returns what a transform, or a container of transforms, is made of."""
+    """Returns the objects that a closure, partial, method or container refers to directly."""
     if isinstance(value, list | tuple):
         return value
     if isinstance(value, dict):

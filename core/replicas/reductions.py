@@ -12,14 +12,17 @@ from .surroundings import have_devices
 
 
 def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> Any:
-    """The mean over the learners, sent in `dtype`; in float16 a sum would overflow before it."""
+    """Averages a pytree over the replicas, or within each of the `axis_index_groups` `groups`.
+
+    Messages have `dtype`. In float16, values are divided before the sum, which could overflow.
+    """
 
     def mean(x: jax.Array) -> jax.Array:
-        sent = x.dtype if dtype is None else dtype
-        number = len(groups[0]) if groups else jax.lax.axis_size(axis_name)
-        if jnp.dtype(sent) == jnp.float16:
-            return total((x / number).astype(sent)).astype(x.dtype)
-        return (total(x.astype(sent)) / number).astype(x.dtype)
+        message_dtype = x.dtype if dtype is None else dtype
+        num_replicas = len(groups[0]) if groups else jax.lax.axis_size(axis_name)
+        if jnp.dtype(message_dtype) == jnp.float16:
+            return total((x / num_replicas).astype(message_dtype)).astype(x.dtype)
+        return (total(x.astype(message_dtype)) / num_replicas).astype(x.dtype)
 
     def total(x: jax.Array) -> jax.Array:
         if groups is None:
@@ -32,7 +35,7 @@ def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any
 
 
 def packed_mean(tree: Any, axis_name: str) -> Any:
-    """Averages many small arrays as one message, of which each device of a learner sends a part."""
+    """Averages many small arrays in one message, split among the devices of each replica."""
     if shards.inner_axes(axis_name):
         mean = functools.partial(mean_over_learners, axis_name=axis_name)
         return map_vectors(lambda x: shards.map_divided(mean, x, axis_name), tree)
@@ -42,15 +45,15 @@ def packed_mean(tree: Any, axis_name: str) -> Any:
 
 
 def divided_mean(tree: Any, axis_name: str, dtype: Any = None) -> Any:
-    """`mean_over_learners`, of which no two devices of a node send the same element."""
+    """Like `mean_over_learners`, but no two devices of a node send the same element."""
     mean = functools.partial(mean_over_learners, axis_name=axis_name, dtype=dtype)
     return map_once(mean, tree, axis_name) if shards.inner_axes(axis_name) else mean(tree)
 
 
 def rounded(x: jax.Array) -> jax.Array:
-    """The value x, rounded to its dtype.
+    """Returns `x` unchanged, but forces XLA to round it to its dtype at this point.
 
-    XLA may contract a product and a following sum to one operation with a single rounding; whether
-    it does depends on its fusions, which differ between engines.  A selection keeps the two apart.
+    XLA may fuse a multiplication and the following addition, with a single rounding. Whether it
+    does differs between ``vmap``, ``shard_map`` and ``pmap``. The select keeps the two apart.
     """
     return jnp.where(jnp.isnan(x), jnp.nan, x)

@@ -1,4 +1,4 @@
-"""Tells a program why a transform sends as much as dense training, while the step is traced.
+"""Reports, while a step is traced, why a transform sends as much as dense training.
 
 The cause goes into the report of `measure_traffic`. Under `across_nodes` it is a warning too,
 unless the transform was asked to send that much.
@@ -19,12 +19,12 @@ _NOTABLE_BYTES = 2**20
 
 
 def dense_bytes(tree: Any, axis_name: str) -> float:
-    """Counts what a learner sends if these arrays are averaged by an all-reduce."""
+    """Returns the bytes that a replica sends in an uncompressed all-reduce of these arrays."""
     return all_reduce_bytes(trees.count_bytes(tree), jax.lax.axis_size(axis_name))
 
 
 def note_gradients(gradients: Any, axis_name: str) -> None:
-    """Notes what dense training would average under ``pmap`` or ``shard_map``."""
+    """Records the gradients' size under ``pmap`` or ``shard_map``, for `measure_traffic`."""
     if not surroundings.are_simulated(axis_name) and not surroundings.are_nodes():
         names = tuple(name for name, _ in trees.named_leaves(gradients))
         notes.note(notes.Gradients(trees.count_bytes(gradients), names))
@@ -33,7 +33,10 @@ def note_gradients(gradients: Any, axis_name: str) -> None:
 def note_cause(
     cause: str, tree: Any, axis_name: str, *, warns: bool, num_bytes: float | None = None
 ) -> None:
-    """Notes why the exchange of a tree saves nothing, unless only some steps take it."""
+    """Records why sending `tree` saves no traffic; with `warns`, `across_nodes` also warns.
+
+    Does nothing if nothing is sent, or inside a branch that only some steps take.
+    """
     is_sent = not surroundings.are_simulated(axis_name) and jax.lax.axis_size(axis_name) > 1
     if not is_sent or not notes.is_in_every_step():
         return
@@ -46,7 +49,7 @@ def note_cause(
 
 
 def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:
-    """Compares gossip that sends `num_copies` of the weights in a step with dense training."""
+    """Reports gossip that sends at least as much as dense training, at `num_copies` per step."""
     dense_copies = all_reduce_bytes(1, jax.lax.axis_size(axis_name))
     excess = round(num_copies - dense_copies, 6)
     if excess >= 0:

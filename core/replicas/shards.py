@@ -1,7 +1,7 @@
-"""How the devices of one learner divide an array, so that each element leaves the learner once.
+"""Shards arrays over the devices of one replica, so that each element is sent only once.
 
-A learner may be a node of several devices. If all of them held a whole message, all of them would
-send it. So what is exchanged is first divided among them, over their fast links.
+A replica (a "learner" in identifiers) may be a node of several devices. If all of them held a full
+message, all would send it. Messages are therefore first sharded over the node's fast links.
 """
 
 from collections.abc import Callable
@@ -19,9 +19,10 @@ _SMALL = 1000
 
 
 def inner_axes(axis_name: str) -> dict[str, int]:
-    """Returns the sizes of the automatic mesh axes inside a learner.
+    """Returns the sizes of the automatic mesh axes that shard one replica over several devices.
 
-    Simulated learners and single devices have none. On explicit axes arrays stay as they are typed.
+    The result is empty for simulated and single-device replicas, and on a mesh with explicit axes,
+    where arrays keep the sharding of their types.
     """
     mesh = jax.sharding.get_abstract_mesh()
     if axis_name not in mesh.manual_axes or mesh.explicit_axes:
@@ -31,7 +32,7 @@ def inner_axes(axis_name: str) -> dict[str, int]:
 
 
 def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P:
-    """Extends a sharding by the axes that it leaves out, each on a dimension that it divides.
+    """Adds each unused mesh axis to a partition spec, on the longest dimension that it divides.
 
     Example:
         >>> from gossamer.core.replicas.shards import complete
@@ -56,15 +57,16 @@ def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P
 
 
 def is_divided_alone(array: Any, axes: dict[str, int]) -> bool:
-    """Returns whether an array is worth dividing by itself, and has a dimension that allows it."""
+    """Whether an array is large enough to shard on its own, and has a divisible dimension."""
     return array.size >= _SMALL and any(complete(jax.P(), array.shape, axes))
 
 
 def find_specs(tree: Any, known_specs: dict[str, jax.P | None], axis_name: str) -> list[jax.P]:
-    """How the devices of a learner share each array; `across_nodes` knows some by their names.
+    """Returns the partition spec of each array within a replica.
 
-    On automatic axes a traced program may not know it. Then it chooses: a wrong guess costs
-    messages inside the learner, while an array that is not divided is sent by every device.
+    `known_specs` holds the specs that `across_nodes` knows, by array name. On automatic axes,
+    tracing may not reveal a spec, and this function guesses: a wrong guess costs messages within
+    the replica, whereas an unsharded array would be sent by every device.
     """
     axes = inner_axes(axis_name)
     if not axes:
@@ -78,14 +80,14 @@ def find_specs(tree: Any, known_specs: dict[str, jax.P | None], axis_name: str) 
 
 
 def on_every_device(array: jax.Array) -> jax.Array:
-    """Gives all devices of a learner the whole of a small array, if it has several."""
+    """Replicates a small array over the devices of a replica, if the replica has several."""
     mesh = jax.sharding.get_abstract_mesh()
     has_several = mesh.manual_axes and mesh.auto_axes and not mesh.explicit_axes
     return jax.lax.with_sharding_constraint(array, jax.P()) if has_several else array
 
 
 def on_shards(function: Callable[..., Any], in_specs: Any, out_specs: Any) -> Callable[..., Any]:
-    """Runs a function on each device of a learner, for that device's part of the arrays."""
+    """Wraps a function in a `shard_map` over the remaining mesh axes, those within a replica."""
     mesh = jax.sharding.get_abstract_mesh()
     return jax.shard_map(
         function,
@@ -97,12 +99,12 @@ def on_shards(function: Callable[..., Any], in_specs: Any, out_specs: Any) -> Ca
 
 
 def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name: str) -> Any:
-    """Lets each device of a learner exchange a part of an array's rows.
+    """Applies a collective to an array, with each device of a replica sending some of the rows.
 
     Args:
-        exchange: gives a tree of arrays with a row for each row that it takes.
-        rows: a small array, which every device holds.
-        axis_name: the axis of learners.
+        exchange: a function that returns a pytree of arrays, with one row per input row.
+        rows: a small array that is replicated over the replica's devices.
+        axis_name: the name of the replica axis.
     """
     axes = tuple(inner_axes(axis_name))
     if not axes:

@@ -1,4 +1,4 @@
-"""Several learners on each device, which the learners' function does not notice.
+"""Runs several replicas (learners) on each device, without changing their function.
 
 With k learners on a device, learner i is number i % k on device i // k. The function is traced for
 one axis of all n learners. Each of its collectives is then replaced by one among a device's own
@@ -36,7 +36,7 @@ _REDUCTIONS = ("psum", "pmax", "pmin")
 
 
 def are_shared() -> bool:
-    """Tells whether the learner that is being traced shares its device with others."""
+    """Whether the replica being traced shares its device with other replicas."""
     try:
         jax.lax.axis_size(LOCAL_AXIS)
     except NameError:  # JAX's error for an axis that nothing maps
@@ -47,7 +47,7 @@ def are_shared() -> bool:
 def map_learners(
     function: Callable[..., Any], num_learners: int, axis_name: str
 ) -> Callable[..., Any]:
-    """Maps a learner's function over a device's arrays [k, ...], inside ``jax.shard_map``."""
+    """Maps a per-replica function over one device's arrays [k, ...], inside ``jax.shard_map``."""
 
     def of_device(*arguments: Any) -> Any:
         translator = _Translator(axis_name, num_learners, jax.lax.axis_size(axis_name))
@@ -75,7 +75,10 @@ class _Translator:
         return _evaluate(jaxprs.rewrite(jaxpr, self._translate), arguments, shapes)
 
     def synchronize_loop(self, equation: JaxprEqn) -> JaxprEqn:
-        """Keeps a device from leaving a batched loop while others wait in its collectives."""
+        """Makes a batched `while` with collectives run equally long on all devices.
+
+        Otherwise one device could leave the loop while the others wait in its collectives.
+        """
         is_loop = equation.primitive.name == "while"
         is_batched = is_loop and equation.params["cond_jaxpr"].out_avals[0].shape != ()
         if is_batched and self._communicates(equation):
@@ -83,7 +86,10 @@ class _Translator:
         return equation
 
     def _trace(self, function: Callable[..., Any], axis_size: int, *arguments: Any) -> Any:
-        """Returns a jaxpr and its output shapes; its axis hides the mesh axis of the same name."""
+        """Traces a function with the replica axis bound to `axis_size`, shadowing the mesh axis.
+
+        Returns the jaxpr and its output shapes.
+        """
         axes = [(self.axis_name, axis_size), (LOCAL_AXIS, self.num_learners // self.num_devices)]
         return jax.make_jaxpr(function, axis_env=axes, return_shape=True)(*arguments)
 
@@ -121,6 +127,7 @@ class _Translator:
         return any(self.axis_name in _list_axes(x) for body in bodies for x in jaxprs.walk(body))
 
     def _replace(self, equation: JaxprEqn, rule: Callable[..., Any]) -> JaxprEqn:
+        """Replaces an equation with a call of ``rule(axis_name, params, *operands)``."""
         # Under `jax.jit` a rule is a single equation, which can stand in for this one.
         jitted = jax.jit(functools.partial(rule, self.axis_name, equation.params))
         jaxpr, _ = self._trace(jitted, self.num_devices, *(x.aval for x in equation.invars))
@@ -146,7 +153,7 @@ class _Translator:
         }
 
     def _trace_forward_rule(self, trace_rule: Callable[..., Any], *flags: bool) -> tuple[Any, ...]:
-        """Translates the jaxpr that is the first result of `trace_rule`."""
+        """Traces a custom derivative's forward rule, and translates its collectives."""
         results: list[Any] = []
         self._trace(lambda: results.extend(trace_rule(*flags)), self.num_learners)
         jaxpr, *others = results
@@ -165,6 +172,7 @@ class _Translator:
 
 
 def _evaluate(jaxpr: Any, arguments: Any, output_shapes: Any) -> Any:
+    """Evaluates a jaxpr on a pytree of arguments; returns a pytree like `output_shapes`."""
     results = jaxprs.interpret(jaxpr, jax.tree.leaves(arguments))
     return jax.tree.structure(output_shapes).unflatten(results)
 
@@ -201,6 +209,7 @@ def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
 
 
 def _index(axis: str, options: Any = None) -> jax.Array:
+    """Implements `axis_index`: the device's index times k, plus the index on that device."""
     return jax.lax.axis_index(axis) * jax.lax.axis_size(LOCAL_AXIS) + jax.lax.axis_index(LOCAL_AXIS)
 
 
@@ -210,24 +219,31 @@ def _look_up(table: Sequence[int], index: jax.Array) -> jax.Array:
 
 
 def _permute(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    """Implements `ppermute` over all replicas; only pairs on different devices send messages."""
     num_devices, k = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
-    own = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
-    # A device has its own arrays, then one of each message, and last the zeros of no sender.
-    rows, row_of_learner = [own], [-1] * (num_devices * k)
+    local = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
+    # Each device builds a table: its k local arrays, one row per message, and a last row of zeros
+    # for replicas without a sender. Each replica then reads its row.
+    rows, row_of_learner = [local], [-1] * (num_devices * k)
     for source, target in options["perm"]:
         row_of_learner[target] = source % k
     for number, pairs in enumerate(_list_messages(options["perm"], k)):
-        sent = [0] * num_devices
+        local_sender = [0] * num_devices
         for source, target in pairs:
-            sent[source // k], row_of_learner[target] = source % k, k + number
-        message = own[_look_up(sent, jax.lax.axis_index(axis))]
-        rows.append(jax.lax.ppermute(message, axis, [(a // k, b // k) for a, b in pairs])[None])
-    rows.append(jnp.zeros_like(own[:1]))
+            local_sender[source // k] = source % k
+            row_of_learner[target] = k + number
+        message = local[_look_up(local_sender, jax.lax.axis_index(axis))]
+        device_pairs = [(source // k, target // k) for source, target in pairs]
+        rows.append(jax.lax.ppermute(message, axis, device_pairs)[None])
+    rows.append(jnp.zeros_like(local[:1]))
     return jnp.concatenate(rows)[_look_up(row_of_learner, _index(axis))]
 
 
 def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[int, int]]]:
-    """Groups the pairs that join two devices, so that none sends or receives twice in a group."""
+    """Splits the cross-device (source, target) pairs into groups that each fit one `ppermute`.
+
+    No device, with its k replicas, sends or receives twice within a group.
+    """
     messages: list[list[tuple[int, int]]] = []
     for source, target in pairs:
         if source // k == target // k:
@@ -242,6 +258,7 @@ def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[
 
 
 def _place_in_group(axis: str, groups: Any) -> jax.Array:
+    """Returns this replica's position within its group of `axis_index_groups`."""
     if groups is None:
         return _index(axis)
     places = {learner: place for group in groups for place, learner in enumerate(group)}
@@ -249,7 +266,7 @@ def _place_in_group(axis: str, groups: Any) -> jax.Array:
 
 
 def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
-    """Returns the arrays [members, ...] of a learner's group; None is one group of all."""
+    """All-gathers `x` within this replica's group, as [members, ...]; None is one group of all."""
     if groups is None:
         return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
     if len(set(map(len, groups))) > 1:
@@ -264,6 +281,10 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
 
 
 def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) -> jax.Array:
+    """Implements `psum`, `pmax` or `pmin`: first within each device, then across devices.
+
+    `plain` is the matching array reduction, such as ``jnp.sum``, for `axis_index_groups`.
+    """
     # An inner `jax.vmap` has turned its named axis into a positional one.
     if other_axes := tuple(other for other in options.get("axes", ()) if other != axis):
         x = collective(x, other_axes)
@@ -273,6 +294,7 @@ def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) 
 
 
 def _gather(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    """Implements `all_gather` over all replicas."""
     stacked = _stack_group(axis, options["axis_index_groups"], x)
     dimension = options["all_gather_dimension"]
     stacked = jnp.moveaxis(stacked, 0, dimension)
@@ -280,6 +302,7 @@ def _gather(axis: str, options: Any, x: jax.Array) -> jax.Array:
 
 
 def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    """Implements `psum_scatter`: sums over all replicas, and keeps this replica's slice."""
     total, dimension = _RULES["psum"](axis, options, x), options["scatter_dimension"]
     length = x.shape[dimension] // options["axis_size"]
     start = length * _place_in_group(axis, options["axis_index_groups"])
@@ -288,6 +311,7 @@ def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
 
 
 def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
+    """Implements `all_to_all` over all replicas, with one `all_to_all` between the devices."""
     if options["axis_index_groups"]:
         raise NotImplementedError("`all_to_all` with `axis_index_groups` is not supported")
     split, joined = options["split_axis"], options["concat_axis"]

@@ -91,6 +91,7 @@ def find_groups(items: Sequence[Any], labels: Sequence[Hashable] | None = None) 
             groups[index].append(index)
             continue
         kind = label, structure, *map(jax.typeof, arrays)
+        # Start a new group whenever a stack would exceed `_LARGEST_STACK` elements.
         groups[kind, counts[kind] // (_LARGEST_STACK // size)].append(index)
         counts[kind] += 1
     return list(groups.values())

@@ -36,6 +36,7 @@ def axis_alias(axis_name: str, mesh_axis: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _assign(variable: contextvars.ContextVar[Any], value: Any) -> Iterator[None]:
+    """Sets a context variable for the duration of a block."""
     token = variable.set(value)
     try:
         yield
@@ -44,7 +45,7 @@ def _assign(variable: contextvars.ContextVar[Any], value: Any) -> Iterator[None]
 
 
 def survey() -> contextlib.AbstractContextManager[None]:
-    """Marks a trace by which `across_nodes` only examines an optimizer."""
+    """Marks a trace in which `across_nodes` only inspects an optimizer, without running it."""
     return _assign(_IS_SURVEY, True)
 
 
@@ -59,6 +60,7 @@ def is_guarded() -> bool:
 
 
 def _list_unguarded_callers() -> list[FrameType]:
+    """Returns the stack frames outside the outermost `guarded`, which may see NaN gradients."""
     return _OUTSIDE_GUARD.get() or list(callers())
 
 
@@ -68,17 +70,19 @@ def is_for_nodes() -> bool:
 
 
 def announce(axis_name: str | None) -> None:
-    """Tells the optax wrappers around a transform's `init` that it communicates over an axis."""
+    """Makes an enclosing ``optax.MultiSteps`` agree on skips over this axis; call it in `init`."""
     if axis_name is not None:
         accumulation.share_skips(axis_name, _needs_agreement)
 
 
 def _needs_agreement(should_skip: accumulation.ShouldSkip) -> bool:
+    """Whether replicas must agree on this skip function's decision, by a collective."""
     never_skips = should_skip is optax.skip_not_finite and is_guarded()
     return not never_skips and not is_for_nodes()
 
 
 def _check_skips() -> None:
+    """Raises or logs if ``optax.MultiSteps`` could skip an update on only some replicas."""
     if not accumulation.may_skip_alone(_list_unguarded_callers(), not is_for_nodes()):
         return
     remedy = "Remove `should_skip_update_fn`; non-finite gradients are already ignored."
@@ -101,27 +105,27 @@ def log_outside_nodes(message: str) -> None:
 
 
 def resolve(axis_name: str) -> str:
-    """Returns the name by which JAX knows a transform's axis of learners, see `axis_alias`."""
+    """Returns the mesh axis that `axis_alias` has mapped an axis name to, or the name itself."""
     alias = _ALIAS.get()
     return alias[1] if alias and alias[0] == axis_name else axis_name
 
 
 def are_nodes() -> bool:
-    """Whether the learners are the nodes of `across_nodes`."""
+    """Whether the update is traced inside `across_nodes`, where each replica is a node."""
     return _ALIAS.get() is not None
 
 
 def have_devices(axis_name: str) -> bool:
-    """Whether each learner has a device of its own, and all of its arrays on that one.
+    """Whether each replica has exactly one device, as under ``pmap`` or a full ``shard_map``.
 
-    Simulated learners, of ``jax.vmap``, have not.
+    False for replicas that ``jax.vmap`` simulates, and for those sharded over several devices.
     """
     mesh = jax.sharding.get_abstract_mesh()
     return axis_name in mesh.manual_axes and set(mesh.manual_axes) == set(mesh.axis_names)
 
 
 def are_simulated(axis_name: str) -> bool:
-    """Whether the learners are those of ``jax.vmap``, which send nothing."""
+    """Whether the replica axis belongs to ``jax.vmap``, so that collectives send nothing."""
     return axis_name not in jax.sharding.get_abstract_mesh().manual_axes
 
 

@@ -1,4 +1,4 @@
-"""Refuses a ``pmap`` or ``shard_map`` that declares as shared what each learner has for itself.
+"""Raises if a ``pmap`` or ``shard_map`` declares per-replica state as replicated.
 
 With ``out_axes=None`` JAX believes, unchecked, that all devices have the same result. Each device
 then keeps a residual or weights of its own, while a checkpoint holds only those of the first.
@@ -34,13 +34,13 @@ def check(
     own_weights: Any = None,
     synchronizes: bool = False,
 ) -> None:
-    """Raises a ValueError if what differs between learners goes from step to step unmapped.
+    """Raises a ValueError if per-replica state or weights enter the mapped step as replicated.
 
     Args:
-        axis_name: the axis of learners.
-        state: of the transform that asks.
-        own_state: the arrays in it that differ between learners.
-        own_weights: the weights, if they differ between learners.
+        axis_name: the name of the replica axis.
+        state: the state of the calling transform.
+        own_state: the arrays in `state` that differ between replicas.
+        own_weights: the weights, if they differ between replicas.
         synchronizes: whether some steps make the weights equal again, as after local steps.
     """
     if surroundings.are_simulated(axis_name) or surroundings.are_nodes():
@@ -59,8 +59,8 @@ def check(
     is_state_mapped = not set(map(id, mapped)).isdisjoint(map(id, jax.tree.leaves(states)))
     lacks_state = bool(jax.tree.leaves(own_state)) and not is_state_mapped
     # Weights have no type of their own. They are known by sizes that only unmapped arrays have.
-    sizes = {x.size for x in jax.tree.leaves(call.arguments)} - {x.size for x in mapped}
-    lacks_weights = any(x.size in sizes for x in jax.tree.leaves(own_weights))
+    unmapped_sizes = {x.size for x in jax.tree.leaves(call.arguments)} - {x.size for x in mapped}
+    lacks_weights = any(x.size in unmapped_sizes for x in jax.tree.leaves(own_weights))
     if not lacks_state and not lacks_weights:
         return
     what = "the optimizer's state" if own_weights is None else "the weights and their optimizer"
@@ -84,7 +84,7 @@ def _find_nnx_states(arguments: Any) -> list[Any]:
 
 @diagnostics.optional(None)
 def _find_call(axis_name: str) -> _Call | None:
-    """Finds the innermost ``pmap`` or ``shard_map`` over an axis that is being traced."""
+    """Reads the innermost ``pmap`` or ``shard_map`` over an axis from JAX's stack frames."""
 
     def names_axis(spec: jax.P | None) -> bool:
         return spec is not None and any(annotations.restrict(spec, (axis_name,)))
@@ -93,32 +93,33 @@ def _find_call(axis_name: str) -> _Call | None:
         module = frame.f_globals.get("__name__")
         if module not in ("jax._src.pmap", "jax._src.shard_map"):
             continue
-        names = frame.f_locals
-        if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(names):
-            is_mapped = [axis is not None for axis in names["in_axes_flat"]]
-            out_axes = jax.tree.leaves(names["out_axes"], is_leaf=lambda axis: axis is None)
-            return _Call((names["args"], names["kwargs"]), is_mapped, None not in out_axes)
-        if {"args", "in_specs_flat", "out_specs", "which_dyn", "axis_names"} <= set(names):
-            if axis_name not in names["axis_names"]:
+        variables = frame.f_locals
+        if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(variables):
+            is_mapped = [axis is not None for axis in variables["in_axes_flat"]]
+            out_axes = jax.tree.leaves(variables["out_axes"], is_leaf=lambda axis: axis is None)
+            return _Call((variables["args"], variables["kwargs"]), is_mapped, None not in out_axes)
+        if {"args", "in_specs_flat", "out_specs", "which_dyn", "axis_names"} <= set(variables):
+            if axis_name not in variables["axis_names"]:
                 continue
-            if not all(names["which_dyn"]):  # static arguments have no specs
+            if not all(variables["which_dyn"]):  # static arguments have no specs
                 return None
             # These arguments are the arrays of all devices; each device has a part of them.
-            leaves, structure = jax.tree.flatten(names["args"])
+            leaves, structure = jax.tree.flatten(variables["args"])
             parts = (
                 jax.ShapeDtypeStruct(
-                    jax.NamedSharding(names["mesh"], spec).shard_shape(jnp.shape(x)), jnp.float32
+                    jax.NamedSharding(variables["mesh"], spec).shard_shape(jnp.shape(x)),
+                    jnp.float32,
                 )
-                for x, spec in zip(leaves, names["in_specs_flat"], strict=True)
+                for x, spec in zip(leaves, variables["in_specs_flat"], strict=True)
             )
-            is_mapped = list(map(names_axis, names["in_specs_flat"]))
-            maps_all_results = all(map(names_axis, jax.tree.leaves(names["out_specs"])))
+            is_mapped = list(map(names_axis, variables["in_specs_flat"]))
+            maps_all_results = all(map(names_axis, jax.tree.leaves(variables["out_specs"])))
             return _Call(structure.unflatten(parts), is_mapped, maps_all_results)
     return None
 
 
 def check_own(params: Any, axis_name: str) -> None:
-    """Refuses parameters that the learners share, and missing learners.
+    """Raises if the replica axis is unbound, or if `params` are replicated over it.
 
     Under ``jax.shard_map`` with its type checks, ``check_vma=True``, the gradient with respect to
     parameters that all devices share is silently the sum over the devices.  Those checks' types

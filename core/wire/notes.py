@@ -1,4 +1,4 @@
-"""What the transforms leave in a traced program about their messages; it compiles to nothing.
+"""Annotations about communication that transforms leave in a jaxpr; they compile to nothing.
 
 A compiled program tells how large its messages are, but neither which arrays are packed into them
 nor how often a branch is taken. `measure_traffic` reads that from these notes.
@@ -61,42 +61,41 @@ Fact = Gradients | Miss | Difference | Cause | SlowAxis
 
 
 class _Name(str):
-    """A name that carries facts. It is their text, by which JAX compares and prints it."""
+    """A `checkpoint_name` that carries facts; JAX compares and prints it by their text."""
 
     facts: tuple[Fact, ...]
     is_attached = False  # whether they hold only if the named array is used
 
 
 def note(*facts: Fact) -> None:
-    """Leaves facts in the program that is being traced."""
+    """Records facts in the jaxpr that is being traced, for `read` to find."""
     name = _Name(facts)
     name.facts = facts
     checkpoint_name(jnp.zeros([]), name)  # an operation that does nothing
 
 
 def attach(array: jax.Array, fact: Fact) -> jax.Array:
-    """Returns an array with a fact that holds only if the program uses the array."""
+    """Returns `array`, annotated with a fact that counts only if the array is not dead code."""
     name = _Name(fact)
     name.facts, name.is_attached = (fact,), True
     return checkpoint_name(array, name)
 
 
 def read(jaxpr: Any) -> list[Fact]:
-    """Returns the facts of a traced program, each once; bytes count for every update."""
+    """Collects a jaxpr's facts without duplicates; byte counts are multiplied by scan lengths."""
 
     def walk(jaxpr: Any, times: int, attached: bool) -> Iterator[Fact]:
+        """Yields the attached or the free-standing facts of a jaxpr that runs `times` times."""
         for equation in jaxpr.eqns:
             name = equation.params.get("name")
-            for fact in (
-                name.facts if isinstance(name, _Name) and name.is_attached == attached else ()
-            ):
+            is_wanted = isinstance(name, _Name) and name.is_attached == attached
+            for fact in name.facts if is_wanted else ():
                 if isinstance(fact, Gradients | Miss):
                     fact = fact._replace(num_bytes=fact.num_bytes * times)
                 yield fact
             for inner in jax.extend.core.jaxprs_in_params(equation.params):
-                inside = walk(
-                    inner, times * equation.params.get("length", 1), attached
-                )  # of a scan
+                scan_length = equation.params.get("length", 1)
+                inside = walk(inner, times * scan_length, attached)
                 # One exchange may be traced twice, but two may have arrays of one name and size.
                 is_exchange = equation.primitive.name == "shard_map"
                 yield from dict.fromkeys(inside) if is_exchange else inside
@@ -106,12 +105,16 @@ def read(jaxpr: Any) -> list[Fact]:
         used, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
         facts += walk(used, 1, attached=True)
     # Each call of a step of `per_node` notes its gradients once, without names.
-    of_calls = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
+    unnamed_gradients = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
     others: list[Fact] = [
-        x for x in dict.fromkeys(facts) if x not in of_calls and not isinstance(x, Miss)
+        x for x in dict.fromkeys(facts) if x not in unnamed_gradients and not isinstance(x, Miss)
     ]
     others += [fact for fact in facts if isinstance(fact, Miss)]
-    return [Gradients(sum(fact.num_bytes for fact in of_calls)), *others] if of_calls else others
+    return (
+        [Gradients(sum(fact.num_bytes for fact in unnamed_gradients)), *others]
+        if unnamed_gradients
+        else others
+    )
 
 
 @contextlib.contextmanager
@@ -131,12 +134,12 @@ def is_in_every_step() -> bool:
 
 
 def at_the_start() -> Any:
-    """Marks the operations of a branch that only the first steps of a training take."""
+    """Returns a named scope for a branch that only the first training steps take."""
     return jax.named_scope(_AT_THE_START)
 
 
 def as_a_branch() -> Any:
-    """Marks a loop that takes one turn or none."""
+    """Returns a named scope for a loop that runs at most once, and so acts as a branch."""
     return jax.named_scope(_AS_A_BRANCH)
 
 
@@ -146,6 +149,9 @@ def is_branch(loop: str) -> bool:
 
 
 def find_shares(text: str) -> set[float]:
-    """Returns the shares of a long training's steps with which compiled operations are marked."""
+    """Parses from HLO text the fractions of steps in which marked operations run.
+
+    `once_in(n)` gives 1 / n, and `at_the_start` gives 0.
+    """
     shares = {1 / int(period) for period in re.findall(r"once_in_(\d+)_steps", text)}
     return shares | {0.0} if _AT_THE_START in text else shares

@@ -46,7 +46,7 @@ class Message(NamedTuple):
 def list_messages(
     program: hlo.Program, node_of: np.ndarray, *, with_periodic: bool = True
 ) -> list[Message]:
-    """Lists the collectives that leave a node; of several branches, the one that sends most.
+    """Lists the collectives that cross nodes; of a conditional, its most expensive branch.
 
     Args:
         program: a compiled step.
@@ -54,8 +54,8 @@ def list_messages(
         with_periodic: whether to include branches that run in only a share of the steps.
     """
 
-    def inside(name: str, counted: set[float]) -> list[Message]:
-        """Lists the messages of a computation whose callers have applied the shares `counted`."""
+    def in_computation(name: str, counted: set[float]) -> list[Message]:
+        """Lists an HLO computation's messages; `counted` are the step fractions already applied."""
         messages, computation = [], program.computations[name]
         shapes = computation.shapes
         for instruction in computation.instructions:
@@ -68,25 +68,28 @@ def list_messages(
                 messages += in_branch(instruction.called[0], counted)
             elif instruction.kind == "while":
                 parts = (*instruction.called, *instruction.condition)
-                of_trip = [message for part in parts for message in inside(part, counted)]
+                per_iteration = [
+                    message for part in parts for message in in_computation(part, counted)
+                ]
                 if instruction.trip_count is None:
-                    messages += [x._replace(source=IN_OPEN_LOOP + x.source) for x in of_trip]
+                    messages += [x._replace(source=IN_OPEN_LOOP + x.source) for x in per_iteration]
                 else:
-                    messages += _repeat(of_trip, instruction.trip_count)
+                    messages += _repeat(per_iteration, instruction.trip_count)
             elif is_call(program, instruction):
-                messages += inside(instruction.called[0], counted)
+                messages += in_computation(instruction.called[0], counted)
         return [message for message in messages if message.sent and message.times]
 
     def in_branch(name: str, counted: set[float]) -> list[Message]:
+        """Lists a branch's messages, weighted by the fraction of steps that take the branch."""
         # Compilers merge collectives and drop their names, so any operation may bear the mark.
         text = "".join(x.rest for x in program.computations[name].instructions)
         shares = notes.find_shares(text)
         share = math.prod(shares - counted)
         if share < 1 and not with_periodic:
             return []
-        return _repeat(inside(name, counted | shares), share)
+        return _repeat(in_computation(name, counted | shares), share)
 
-    return inside(program.entry, set())
+    return in_computation(program.entry, set())
 
 
 def total_bytes(messages: list[Message]) -> float:
@@ -105,9 +108,9 @@ def is_collective(instruction: hlo.Instruction) -> bool:
 
 
 def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
-    """Returns whether the collectives that an instruction calls count for it.
+    """Whether an instruction calls a computation whose collectives should be counted here.
 
-    Of the fusions that one collective is spread over on a TPU, the one that starts it counts.
+    On a TPU, one collective is spread over several fusions; only the one that starts it counts.
     """
     if not instruction.called or instruction.kind in ("async-update", "async-done"):
         return False
@@ -126,7 +129,7 @@ def count_trips(loop: hlo.Instruction) -> int:
 
 
 def measure(collective: hlo.Instruction, shapes: dict[str, str], node_of: np.ndarray) -> Message:
-    """Counts one collective; `shapes` are those of the computation that it stands in."""
+    """Computes the inter-node bytes of one collective; `shapes` maps operand names to shapes."""
     kind = collective.kind.removesuffix("-start")
     payload = sum(hlo.num_bytes(shapes[name]) for name in collective.operands)
     groups = hlo.device_groups(collective, len(node_of))
