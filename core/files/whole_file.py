@@ -90,7 +90,7 @@ def check_folder(path: str | os.PathLike[str]) -> None:
 def check_not_input(
     outputs: Iterable[str | os.PathLike[str] | None], inputs: Iterable[object]
 ) -> None:
-    """Refuses outputs that would replace an input, under whichever of its names.
+    """Raises if an output path is the same file as an input, even under another name.
 
     Outputs that are None, and inputs that name no file, are passed over.
     """
@@ -128,7 +128,7 @@ def write_table(
 
 
 def reason(error: Exception) -> str:
-    """Why a file cannot be read, without its name, which the message has already."""
+    """Returns why a file cannot be read, without the file name, which the caller reports."""
     if isinstance(error, FileNotFoundError):
         return "there is no such file"
     return (isinstance(error, OSError) and error.strerror) or str(error)
@@ -142,5 +142,5 @@ def draft_name(path: Path) -> Path:
 def as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
     """Recovers the OSError of a full or read-only disk from a library's error message."""
     codes = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES
-    told = (code for code in codes if os.strerror(code) in str(error))
-    return next((OSError(code, os.strerror(code), os.fspath(path)) for code in told), None)
+    mentioned = (code for code in codes if os.strerror(code) in str(error))
+    return next((OSError(code, os.strerror(code), os.fspath(path)) for code in mentioned), None)

@@ -1,4 +1,4 @@
-"""What the compilers of GPUs and TPUs must be told; a CPU runs the same program without it."""
+"""Workarounds for the GPU and TPU compilers, which change nothing on a CPU."""
 
 import functools
 from collections.abc import Callable

@@ -83,7 +83,7 @@ def with_metadata(variable: Any, changes: dict[str, Any]) -> Any:
 
 
 def unshard_single_elements(tree: Any) -> Any:
-    """Takes dimensions of length 1, which no axis can divide, out of a tree's annotations."""
+    """Replaces the sharding annotation of each dimension of size 1 with None."""
 
     def correct(node: Any) -> Any:
         arrays = jax.tree.leaves(node)
@@ -104,9 +104,10 @@ def _is_annotated(node: Any) -> bool:
 
 
 def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
-    """Tells how an array or a box is sharded over some axes, as far as a traced program knows.
+    """Returns the partition spec of an array or box over `axis_names`, as known while tracing.
 
-    That is its type on explicit axes, and else its annotation, without logical names.
+    On explicit axes it comes from the array's type; otherwise from its annotation, ignoring logical
+    names.
     """
     (array,) = jax.tree.leaves(node)
     names = tuple(jax.typeof(array).sharding.spec)
@@ -114,23 +115,27 @@ def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
 
 
 def apply_rules(names: Names) -> Names:
-    """Turns logical names into mesh axes, by the rules of flax that are active; others stay."""
+    """Maps logical axis names to mesh axes by Flax's active rules; other names are unchanged."""
     spmd = sys.modules.get("flax.core.spmd")
     rules = spmd.get_logical_axis_rules() if spmd else ()
     logical = {name for name, _ in rules or ()}
     entries = [None if name in logical else name for name in names]
-    is_open = [name in logical for name in names]
+    is_unresolved = [name in logical for name in names]
     # As in flax, an earlier rule goes first, and a mesh axis shards only one dimension.
     for name, axes in rules or ():
         for dimension in range(len(names)):
             used = {axis for entry in entries for axis in as_axes(entry)}
-            if is_open[dimension] and names[dimension] == name and used.isdisjoint(as_axes(axes)):
-                entries[dimension], is_open[dimension] = as_axes(axes) or None, False
+            if (
+                is_unresolved[dimension]
+                and names[dimension] == name
+                and used.isdisjoint(as_axes(axes))
+            ):
+                entries[dimension], is_unresolved[dimension] = as_axes(axes) or None, False
     return tuple(entries)
 
 
 def restrict(names: Names | jax.P, axis_names: tuple[str, ...]) -> jax.P:
-    """Returns a sharding without all axes but some."""
+    """Returns a partition spec that keeps only the mesh axes in `axis_names`."""
     kept = (tuple(axis for axis in as_axes(name) if axis in axis_names) for name in names)
     return jax.P(*(axes or None for axes in kept))
 

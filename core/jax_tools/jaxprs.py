@@ -1,4 +1,4 @@
-"""The loop of our interpreters of jaxprs, and what they must know of JAX in all its versions."""
+"""A jaxpr interpreter loop, and helpers that hide the differences between JAX versions."""
 
 import contextlib
 import functools
@@ -33,7 +33,10 @@ WEIGHT_MATRICES = "weight_matrices"  # the scope of the copy that `mark_matrices
 
 
 def mark_matrices(matrices: jax.Array) -> jax.Array:
-    """Shows in a jaxpr that a weight is multiplied as these matrices [..., in, out]; at no cost."""
+    """Returns a copy in a named scope, which marks these as a weight's matrices [..., in, out].
+
+    The copy is visible in the jaxpr, and costs nothing once compiled.
+    """
     with jax.named_scope(WEIGHT_MATRICES):
         return jnp.copy(matrices)
 
@@ -54,10 +57,10 @@ def interpret(
     """Runs the equations of a jaxpr in order, each in its own context, and returns the outputs.
 
     Args:
-        jaxpr: closed or not. Among its equations may be other steps with `invars` and `outvars`.
-        arguments: of any kind that `rule` takes, such as arrays or labels.
-        rule: returns the results of an equation for its operands.
-        of_constant: makes an operand of a constant or a literal, given its variable and its value.
+        jaxpr: a closed or open jaxpr. Its equations may be any objects with `invars` and `outvars`.
+        arguments: one value per input, of any kind that `rule` accepts, such as arrays or labels.
+        rule: a function ``(equation, operands) -> results``.
+        of_constant: a function ``(variable, value) -> operand`` for constants and literals.
     """
     jaxpr, constants = open_jaxpr(jaxpr)
     values = {x: of_constant(x, value) for x, value in zip(jaxpr.constvars, constants, strict=True)}
@@ -127,12 +130,12 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
 
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
-    """Parts the operands of a scan into its constants, its carry and its scanned inputs."""
+    """Splits the operands of a scan into its constants, its carry and its scanned inputs."""
     return [*map(list, options["ft_in"].update(operands).unpack())]
 
 
 def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
-    """Parts the operands of a while loop: constants of its condition and body, and the carry."""
+    """Splits a while loop's operands into condition constants, body constants and the carry."""
     first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
     return [operands[:first], operands[first:last], operands[last:]]
 
@@ -149,7 +152,7 @@ def called_jaxpr(equation: JaxprEqn) -> Any:
 
 
 def identity_jaxpr(equation: JaxprEqn) -> Any:
-    """Returns a body for an equation whose results are its first operands."""
+    """Returns a jaxpr with an equation's signature that returns its first operands unchanged."""
     return _trace_first_operands(len(equation.outvars), *(x.aval for x in equation.invars))
 
 
@@ -184,7 +187,7 @@ def comes_from(equation: JaxprEqn, package: ModuleType) -> bool:
 
 @diagnostics.optional(True)  # An exportable program has no native kernel and no host callback.
 def is_for_export(context: mlir.LoweringRuleContext) -> bool:
-    """Tells a lowering rule whether ``jax.export`` calls it, for which JAX has no public way."""
+    """Whether ``jax.export`` is running this lowering rule; JAX has no public API for that."""
     return context.module_context.lowering_parameters.for_export
 
 

@@ -32,7 +32,7 @@ _Static = tuple[tuple[int, Any], ...]  # arguments that are no arrays, with thei
 
 
 def lasting_jvp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ()) -> Any:
-    """Like `jax.custom_jvp`, for a function whose body does not have the derivative of its rule.
+    """Like `jax.custom_jvp`, but the rule also holds in second derivatives through a scan.
 
     Define the rule with `defjvp`. It must not take its primal result from `body`.
 
@@ -47,17 +47,20 @@ def lasting_jvp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ())
         static = tuple((position, arguments[position]) for position in nondiff_argnums)
         operands = [x for position, x in enumerate(arguments) if position not in nondiff_argnums]
         outputs = body(*_insert(static, jax.lax.stop_gradient(operands)))
-        values, of_values = jax.tree.flatten(outputs)
+        values, output_structure = jax.tree.flatten(outputs)
         arrays, structure = jax.tree.flatten(operands)
         call = _Call(function, static, structure)
         results = _derivative_of.bind(*values, *arrays, call=call, num_values=len(values))
-        return of_values.unflatten(results)
+        return output_structure.unflatten(results)
 
     return function
 
 
 def lasting_vjp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ()) -> Any:
-    """Like `jax.custom_vjp`, for a function whose operands are among its residuals."""
+    """Like `jax.custom_vjp`, but keeps JAX from hoisting constants out of the body.
+
+    Use it if the residuals include the operands, which hoisted constants would displace.
+    """
 
     @functools.partial(jax.custom_vjp, nondiff_argnums=nondiff_argnums)
     @functools.wraps(body)
@@ -91,7 +94,7 @@ class _Call:
 
 
 def _insert(static: _Static, operands: Sequence[Any]) -> list[Any]:
-    """Returns all arguments of a function, in their order."""
+    """Inserts the static arguments among the operands, at their original positions."""
     arguments = [*operands]
     for position, value in sorted(static):
         arguments.insert(position, value)
@@ -101,16 +104,19 @@ def _insert(static: _Static, operands: Sequence[Any]) -> list[Any]:
 def _differentiate(
     primals: Sequence[Any], tangents: Sequence[Any], *, call: _Call, num_values: int
 ) -> tuple[Any, Any]:
-    """Applies the function's own rule; the compiler drops the values that it computes again."""
-    of_operands = [*map(ad.instantiate_zeros, tangents[num_values:])]
-    _, of_values = jax.jvp(call, [*primals[num_values:]], of_operands)
-    return _derivative_of.bind(*primals, call=call, num_values=num_values), of_values
+    """The JVP rule of `derivative_of`: takes the tangents from the function's custom rule.
+
+    That rule recomputes the primal values, which the compiler drops as unused.
+    """
+    operand_tangents = [*map(ad.instantiate_zeros, tangents[num_values:])]
+    _, value_tangents = jax.jvp(call, [*primals[num_values:]], operand_tangents)
+    return _derivative_of.bind(*primals, call=call, num_values=num_values), value_tangents
 
 
 def _map(
     arrays: Sequence[Any], axes: Sequence[int | None], *, call: _Call, num_values: int
 ) -> tuple[Any, Any]:
-    """Notes the mapped axes, along which the derivative must map the function."""
+    """The batching rule of `derivative_of`: records the axes to `vmap` the derivative over."""
     # A value lacks the axis if only operands that serve its derivative have it.
     out_axes = tuple(0 if axis is None else axis for axis in axes[:num_values])
     values = jax.vmap(lambda *arrays: arrays[:num_values], tuple(axes), out_axes)(*arrays)
@@ -120,6 +126,7 @@ def _map(
 
 
 def _take_values(*operands: Any, call: _Call, num_values: int) -> Sequence[Any]:
+    """Evaluates `derivative_of`, which returns its first `num_values` operands."""
     del call
     return operands[:num_values]
 

@@ -34,11 +34,11 @@ def run_once(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 def normal_like(key: jax.Array, tree: Any) -> Any:
-    """Independent standard normal noise with the structure, shapes and dtypes of a tree.
+    """Draws independent standard normal noise with the structure, shapes and dtypes of a tree.
 
-    One draw, cut into pieces: XLA takes up to a second and a half to compile a draw of four
-    dimensions on a CPU, and a network has dozens of them.  It is made in a loop, or XLA would
-    recompute the values at each use, those of a batch norm once for each pixel.
+    All leaves are slices of one flat draw: on a CPU, XLA takes up to 1.5 seconds to compile a 4-D
+    draw, and a network has dozens. The draw runs in a loop, or else XLA would recompute the values
+    at each use, for a batch norm once per pixel.
 
     Example:
         >>> from gossamer.core.jax_tools.trees import normal_like
@@ -70,7 +70,7 @@ def named_leaves(tree: Any, is_leaf: Callable[[Any], bool] | None = None) -> lis
 
 
 def nest(named: Mapping[str, Any]) -> dict[str, Any]:
-    """A tree of dictionaries by the names of its leaves; undoes `named_leaves`."""
+    """Builds nested dictionaries from slash-separated names; undoes `named_leaves`."""
     tree: dict[str, Any] = {}
     for name, leaf in named.items():
         *path, last = name.split("/")
@@ -124,7 +124,7 @@ def is_traced(tree: Any) -> bool:
 
 
 def is_placeholder(params: Any) -> bool:
-    """Tells whether ``optax.tree.map_params`` calls `init`, to see where the parameters go."""
+    """Whether `params` is the placeholder that ``optax.tree.map_params`` passes to `init`."""
     return type(params).__module__.startswith("optax.tree_utils")
 
 

@@ -43,7 +43,7 @@ def make_type(shape: Sequence[int], dtype: Any, axes: Axes) -> jax.ShapeDtypeStr
 
 
 def over[Tree](tree: Tree, axes: Collection[Any]) -> Tree:
-    """Converts all arrays of a pytree to vary over at least `axes`."""
+    """Marks all arrays of a pytree as varying over the mesh `axes`, in `shard_map`'s types."""
 
     def convert(leaf: Any) -> Any:
         missing = tuple(sorted({*axes} - axes_of(leaf)))
@@ -58,7 +58,7 @@ def alike(*trees: Any) -> tuple[Any, ...]:
 
 
 def like_result[Tree](function: Callable[..., Any], point: Tree, *others: Any) -> Tree:
-    """Converts `point` so that a gradient of ``function(point, *others)`` is each device's own.
+    """Marks `point` as varying like ``function(point, *others)``, so its gradient stays local.
 
     Only tracing can tell over which axes the result varies: `function` may close over data that
     differ between devices, or sum over an axis itself, as a tensor-parallel model does.
@@ -87,7 +87,7 @@ def scan[Tree](
 
     def typed_body(carry: Tree, x: Any) -> tuple[Tree, Any]:
         next_carry, outputs = body(carry, x)
-        return _leaf_by_leaf_like(next_carry, carry), outputs
+        return _vary_like(next_carry, carry), outputs
 
     return jax.lax.scan(typed_body, _settle(next_carries, carry), inputs, length, **options)
 
@@ -104,13 +104,13 @@ def while_loop[Tree](
         return over(body(carry), axes_of(condition(carry)))
 
     def typed_body(carry: Tree) -> Tree:
-        return _leaf_by_leaf_like(body(carry), carry)
+        return _vary_like(body(carry), carry)
 
     return jax.lax.while_loop(condition, typed_body, _settle(next_carry, carry))
 
 
 def _settle[Tree](advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
-    """Converts a loop's first carry to vary over all axes over which a later one will."""
+    """Marks a loop's initial carry as varying over every axis that a later carry varies over."""
     while _can_vary_further(carry):  # It ends, since each round adds an axis to a leaf.
         leaves, structure = jax.tree.flatten(carry)
         later_axes = _trace_axes(lambda carry=carry: advance(carry))
@@ -120,11 +120,13 @@ def _settle[Tree](advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
     return carry
 
 
-def _leaf_by_leaf_like[Tree](tree: Tree, model: Tree) -> Tree:
+def _vary_like[Tree](tree: Tree, model: Tree) -> Tree:
+    """Marks each leaf as varying over the axes of its counterpart in `model`."""
     return jax.tree.map(lambda leaf, like: over(leaf, axes_of(like)), tree, model)
 
 
 def _can_vary_further(tree: Any) -> bool:
+    """Whether `shard_map` checks types, and some leaf does not yet vary over all its axes."""
     axes = frozenset(_manual_axes())
     return any(axes - axes_of(leaf) for leaf in jax.tree.leaves(tree)) and _is_checked()
 

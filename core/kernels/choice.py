@@ -29,7 +29,7 @@ Axes = tuple[int | None, ...]  # one of each operand; None for an operand that a
 
 @dataclasses.dataclass(frozen=True)
 class Batch:
-    """How a choice is made for a part of its examples."""
+    """The batch axes and branches of a kernel choice, to rebuild it for fewer examples."""
 
     axes: tuple[Axes, ...]  # for each leading axis of the results, the same one in the operands
     native: Branch = dataclasses.field(repr=False)  # of the operands, for any number of examples
@@ -86,21 +86,22 @@ def can_call_kernels(context: mlir.LoweringRuleContext) -> bool:
 
 
 def native_branch(equation: JaxprEqn) -> Any:
-    """Returns the jaxpr of a choice that calls the kernel; None for any other equation."""
+    """Returns the kernel branch of a `native_on_cpu` equation; None for any other equation."""
     return equation.params["native"] if equation.primitive is _choice else None
 
 
 def batch_of(equation: JaxprEqn) -> Batch | None:
-    """Returns where the examples of a choice are; None if unknown, or for any other equation."""
+    """Returns the `Batch` of a `native_on_cpu` equation; None if it has none, or is another."""
     return equation.params["batch"] if equation.primitive is _choice else None
 
 
 def choose_for_part(batch: Batch, operands: Sequence[Any]) -> list[Any]:
-    """Evaluates a choice for operands that may have fewer examples than it was traced with."""
+    """Evaluates a kernel choice on operands whose batch may be smaller than when it was traced."""
     return jax.tree.leaves(_bind(batch.native, batch.plain, operands, batch.axes))
 
 
 def _bind(native: Branch, plain: Branch, operands: Sequence[Any], axes: tuple[Axes, ...]) -> Any:
+    """Traces both branches, and binds the primitive that chooses between them at lowering."""
     in_kernel = jax.make_jaxpr(native)(*operands)
     in_xla, shapes = jax.make_jaxpr(plain, return_shape=True)(*operands)
     batch = Batch(axes, native, plain) if axes else None
@@ -109,12 +110,14 @@ def _bind(native: Branch, plain: Branch, operands: Sequence[Any], axes: tuple[Ax
 
 
 def _run_eagerly(*operands: Any, native: Any, plain: Any, batch: Batch | None) -> list[Any]:
+    """Runs the native kernel outside `jit`, or the XLA branch if any operand is sharded."""
     del batch
     is_sharded = any(isinstance(x, jax.Array) and not x.is_fully_replicated for x in operands)
     return jaxpr_as_fun(plain if is_sharded else native)(*operands)
 
 
 def _lower(context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
+    """Lowers the native branch if the kernel can be called here, and else the XLA branch."""
     chosen = options["native" if can_call_kernels(context) else "plain"]
     return mlir.lower_fun(jaxpr_as_fun(chosen), multiple_results=True)(context, *values)
 
@@ -122,19 +125,19 @@ def _lower(context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> A
 def _map(
     operands: Any, mapped: Any, *, native: Any, plain: Any, batch: Batch | None
 ) -> tuple[list[Any], list[int]]:
-    """Maps both branches; the mapped axis is one more that counts examples."""
+    """The batching rule: maps both branches, and records the mapped axis as a batch axis."""
     mapped = tuple(mapped)
     if batch is None:
         functions, axes = (jaxpr_as_fun(native), jaxpr_as_fun(plain)), ()
     else:
         functions = batch.native, batch.plain
-        axes = mapped, *(tuple(map(_make_room, each, mapped)) for each in batch.axes)
+        axes = mapped, *(tuple(map(_shift_axis, each, mapped)) for each in batch.axes)
     in_kernel, in_xla = (jax.vmap(function, mapped) for function in functions)
     results = jax.tree.leaves(_bind(in_kernel, in_xla, operands, axes))
     return results, [0] * len(results)
 
 
-def _make_room(axis: int | None, inserted: int | None) -> int | None:
+def _shift_axis(axis: int | None, inserted: int | None) -> int | None:
     """Returns the position of an axis after another one has been inserted."""
     return axis if axis is None or inserted is None or axis < inserted else axis + 1
 

@@ -61,7 +61,10 @@ def _run_specialized(function: Callable[..., jax.Array], *arrays: jax.Array) -> 
 
 
 def _suits(x: Any, kernel: Any, options: Any) -> bool:
-    """Tells whether a convolution of arrays of these abstract types can be a sum over its taps."""
+    """Whether a convolution is depthwise, in float32, and small enough to sum tap by tap.
+
+    A tap is one spatial position of the kernel. `x` and `kernel` are abstract values.
+    """
     _, inputs_axis, *tap_axes = options["dimension_numbers"].rhs_spec
     sizes = *x.shape[1:], *kernel.shape
     return (
@@ -78,7 +81,10 @@ def _suits(x: Any, kernel: Any, options: Any) -> bool:
 def _with_channels_last(
     form: Callable[..., jax.Array], x: jax.Array, kernel: jax.Array, **options: Any
 ) -> jax.Array:
-    """Runs a form that takes ``[batch, ..., in]`` and ``[..., out]``, for any order of axes."""
+    """Runs a channels-last implementation `form` on operands with any `dimension_numbers`.
+
+    `form` takes inputs ``[batch, ..., in]`` and a kernel ``[..., out]``.
+    """
     image_axes, (outputs_axis, inputs_axis, *tap_axes), result_axes = options["dimension_numbers"]
     x = x.transpose(image_axes[0], *image_axes[2:], image_axes[1])
     kernel = kernel.transpose(*tap_axes, inputs_axis, outputs_axis).squeeze(-2)
@@ -89,14 +95,14 @@ def _with_channels_last(
 
 def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
     """Returns the spatial shape of the result, for operands with channels last."""
-    spread = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
-    padded = spread + np.sum(options["padding"], axis=1)
-    reach = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1  # of the dilated kernel
-    return np.maximum((padded - reach) // options["window_strides"] + 1, 0)
+    dilated_input = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
+    padded = dilated_input + np.sum(options["padding"], axis=1)
+    dilated_kernel = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1
+    return np.maximum((padded - dilated_kernel) // options["window_strides"] + 1, 0)
 
 
 def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """Returns the convolution as a sum over its taps."""
+    """Computes the convolution as a sum of shifted inputs, one per kernel position (tap)."""
     sizes = _count_patches(x, kernel, options)
     strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
     edges = zip(options["padding"], options["lhs_dilation"], strict=True)
@@ -132,7 +138,7 @@ def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 
 def _lower_for_cpu(context: mlir.LoweringRuleContext, *operands: Any, **options: Any) -> Any:
-    """Lowers to the native kernel where that can serve, else to the sum."""
+    """Lowers to the native kernel if it can be used, and else to a sum of shifted inputs."""
     arrays: list[Any] = [*context.avals_in, *context.avals_out]
     is_native = (
         can_call_kernels(context)
@@ -160,7 +166,7 @@ def _run_compiled(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 
 def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
-    """Maps as XLA's convolution does, by more images or channels; on a CPU, kernel by kernel."""
+    """The batching rule: like XLA's convolution, but a CPU loops over batched kernels."""
     in_xla = jax.vmap(functools.partial(_in_xla, **options), tuple(axes))
     if axes[1] is None:
         return _run_specialized(in_xla, *operands), 0

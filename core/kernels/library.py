@@ -94,7 +94,7 @@ def pack(codes: np.ndarray, bits: int) -> Packed:
 
 
 def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
-    """The product x W of codes, ``[rows, outputs]`` float32; exact below 2^24.
+    """Multiplies integer inputs by a packed weight; ``[rows, outputs]``, exact below 2^24.
 
     `x` is ``[rows, inputs]`` float32, integers that span at most 255.
     """
@@ -233,7 +233,11 @@ def _project(x: np.ndarray, weight: Projection, kind: int) -> np.ndarray:
 
 
 def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
-    """Packs 4- or 8-bit codes ``[..., inputs, outputs]`` into lines; `arrays` is np or jnp."""
+    """Packs 4- or 8-bit values ``[..., inputs, outputs]`` into ``[..., blocks, lines, 64]``.
+
+    A line has one byte for each of 4 inputs and 16 outputs; at 4 bits, the high nibbles hold 16
+    more outputs. `arrays` is the module np or jnp.
+    """
     *leading, inputs, outputs = codes.shape
     blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
     halves = 8 // bits
@@ -266,11 +270,12 @@ def _align(lines: np.ndarray) -> np.ndarray:
 
 
 def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:
+    """Returns the packed shape (blocks of outputs, lines of 4 inputs, 64 bytes) of a weight."""
     return -(-outputs * bits // (8 * WIDE)), -(-inputs // 4), LINE
 
 
 def _check_lines(weight: Packed) -> None:
-    """Refuses a weight that the kernels would read beyond its end."""
+    """Raises unless a packed weight has the dtype and size that the kernels will read."""
     lines, bits, (inputs, outputs) = weight
     if bits not in (4, 8) or lines.dtype != np.uint8 or not lines.flags.c_contiguous:
         raise ValueError(f"`weight` must be what `pack` gives, got {bits} bits in {lines.dtype}.")

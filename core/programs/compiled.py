@@ -33,7 +33,7 @@ _SMALL_BYTES = 32 * 1024
 
 
 class Weights:
-    """Parameters on the device, as a flat list, which a program is passed faster than a tree.
+    """Parameters on the device as a flat list, which has less call overhead than a pytree.
 
     Args:
         params: a tree of arrays.
@@ -56,8 +56,8 @@ class Weights:
         self.digest = hashlib.sha256(f"{self.tree} {types}".encode() + values).hexdigest()
 
     def unflatten(self, leaves: Sequence[Any]) -> Any:
-        """Returns the whole tree inside a program, which is given `leaves` as arguments."""
-        # Behind the barrier XLA folds none of them, which would round in another order.
+        """Rebuilds the parameter pytree inside a jitted function, from `leaves` and constants."""
+        # The barrier prevents constant folding, which would change floating-point rounding.
         constants, passed = jax.lax.optimization_barrier(self._constants), iter(leaves)
         indices = range(self.tree.num_leaves)
         return self.tree.unflatten(
@@ -66,19 +66,19 @@ class Weights:
 
 
 def _is_small(array: jax.Array) -> bool:
-    """Tells whether an array suits a constant. NumPy has no random keys and no weak types."""
+    """Whether to embed an array as a NumPy constant, which excludes PRNG keys and weak types."""
     is_plain = jnp.issubdtype(array.dtype, jnp.number) and not array.weak_type
     return is_plain and array.nbytes <= _SMALL_BYTES
 
 
 class ProgramCache:
-    """The functions of a model, each compiled for a shape of its inputs when that first comes up.
+    """Compiles a model's functions once per input shape, and caches the executables on disk.
 
     Args:
-        root: keeps the compiled programs for later processes.
-        sources: the folders and files of gossamer with all the code that tracing them runs.
-        transform: is applied to each function, such as `deployed`.
-        variant: anything else that the programs depend on.
+        root: the folder that keeps the executables for later processes.
+        sources: gossamer's folders and files that tracing runs; they are part of the cache key.
+        transform: a wrapper to apply to each function, such as `deployed`.
+        variant: a description of anything else that the executables depend on.
     """
 
     def __init__(
@@ -103,9 +103,9 @@ class ProgramCache:
         """Calls ``function(params, *inputs)``, compiled at the first call with this `size`.
 
         Args:
-            function: its name tells it from the others.
+            function: the function to run. Its name is part of the cache key.
             weights: its parameters.
-            size: determines the shapes of the inputs, and all values that the function closes over.
+            size: a key that determines the input shapes, and all values in the function's closure.
             *inputs: arrays, or lists of them.
             donate: positions of the function's arguments whose memory its results may reuse.
         """
@@ -131,18 +131,19 @@ def load(
     inputs: Sequence[Any],
     donate: Sequence[int] = (),
 ) -> Function:
-    """Compiles a function for the shapes of some inputs and the first device, or loads that.
+    """Compiles a function for the first device, or loads its executable from the disk cache.
 
     A file that is missing, damaged or of another machine or version is made anew.  Where JAX's
     own persistent cache is on, that keeps new programs instead.
 
     Args:
-        root: the cache of programs, with a folder for each user.
-        sources: the folders and files of gossamer with all the code that tracing it runs.
-        name: tells this function from all others of the folder, with everything that it depends on
-            but the shapes of its inputs and the source of gossamer.
-        function: what to compile; it must return arrays in (nested) lists, which JSON can outline.
-        inputs: its arguments, arrays in (nested) lists; only their shapes and types count.
+        root: the cache folder, with a subfolder for each user.
+        sources: gossamer's folders and files that tracing runs; they are part of the cache key.
+        name: the rest of the cache key. It must cover everything that the function depends on,
+            except the input shapes and gossamer's source.
+        function: the function to compile. It must return (nested) lists of arrays, since the
+            structure is stored as JSON.
+        inputs: its arguments, as (nested) lists of arrays; only their shapes and dtypes matter.
         donate: positions of the inputs whose memory it may reuse.
     """
 
@@ -169,12 +170,12 @@ def load(
 def load_lowered(
     root: Path, lowered: jax.stages.Lowered, devices: Sequence[Any]
 ) -> jax.stages.Compiled:
-    """Compiles this process's part of a program for devices of several processes, or loads that.
+    """Compiles this process's part of a multi-process computation, or loads it from the cache.
 
     Args:
-        root: the cache of programs, with a folder for each user.
-        lowered: the traced program.
-        devices: all that it runs on, in the order of its mesh.
+        root: the cache folder, with a subfolder for each user.
+        lowered: the lowered computation.
+        devices: all devices that it runs on, in the order of its mesh.
     """
     text = lowered.as_text()
     folder = caching.open_program_folder(root, _digest_code(()))
@@ -195,10 +196,10 @@ def load_lowered(
 def _read(
     path: Path, key: bytes, inputs: Any, outputs: Any = None, devices: Sequence[Any] = ()
 ) -> jax.stages.Compiled | None:
-    """Returns the program of a file; None unless it can be trusted.
+    """Loads a cached executable; None if the file is missing, damaged or not private.
 
-    `inputs` and `outputs` are their structures; by default the latter is taken from the file, and
-    the program is for the first device.
+    `inputs` and `outputs` are the pytree structures of its arguments and results. By default,
+    `outputs` is read from the file, and the executable runs on the first device.
     """
     with contextlib.suppress(*_FAILURES), path.open("rb") as file:
         # Loading runs code. The open file is checked, since its path could change meanwhile.
@@ -216,14 +217,17 @@ def _read(
 
 
 def _import_serialization() -> Any:
-    """Imports it late, since `mesh_nodes.skips` takes this import for a plan to store a step."""
+    """Imports JAX's serializer of executables on first use.
+
+    `mesh_nodes.skips` takes this import as a sign that the user will serialize a training step.
+    """
     from jax.experimental import serialize_executable
 
     return serialize_executable
 
 
 def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool = True) -> None:
-    """Stores a program, readable by this user only; with `outlines`, its outputs' structure too."""
+    """Writes an executable to a private file; with `outlines`, also its output structure."""
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
         program, _, outputs = _import_serialization().serialize(compiled)
@@ -236,13 +240,13 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool
 
 
 def _sign(key: bytes, content: bytes) -> bytes:
-    """Returns the checksum by which a damaged file, or one of another program, is told."""
+    """Returns the checksum that detects a damaged file, or one written for another key."""
     return hashlib.sha256(key + content).hexdigest().encode()
 
 
 @functools.cache
 def _digest_code(sources: tuple[str, ...]) -> str:
-    """Returns the version of all code in a program, and of its compiler."""
+    """Hashes the source files and the versions of gossamer, JAX and jaxlib, for the cache key."""
     versions = __version__, jax.__version__, jaxlib.version.__version__
     return hashlib.sha256(f"{versions} {caching.digest_sources(sources)}".encode()).hexdigest()
 
