@@ -1,6 +1,6 @@
 """The LSTM recurrence as a native kernel, for training on a CPU.
 
-XLA launches a product and several loops per frame, and copies frames into time-major order. Here
+XLA launches a matmul and several loops per frame, and copies frames into time-major order. Here
 one call processes all frames in place, with a thread for each direction and part of the batch.
 Results match `recurrence` up to the last digits of the gates.
 """
@@ -32,10 +32,12 @@ def suits(recurrent: Tensor, state: LSTMState, clips: Params, quantizer: Quantiz
     if quantizer is None:
         return True
     if isinstance(recurrent, Quantized):
+        # The kernel sums integer products in float32, which is exact only up to this length.
         longest = max_contraction(quantizer.max_abs_code, recurrent.max_abs_code, jnp.float32)
         if recurrent.shape[-2] > longest:
             return False
     scale = jax.eval_shape(quantizer.codes, clips, state[0]).scale
+    # The kernel supports one scale of the hidden state per direction.
     return scale.ndim == 0 or scale.shape[-2:] == (1, 1)
 
 
@@ -72,27 +74,35 @@ def _forward(projected, recurrent, lengths, state, clips, quantizer):
 
 
 def _backward(quantizer, residuals, gradients):
-    """Calls the kernel of the gradients; XLA sums those of weights and clips over frames."""
-    recurrent, lengths, cell, clips, entered, cells, gates = residuals
+    """Calls the backward kernel; XLA then sums the weight and clip gradients over frames."""
+    recurrent, lengths, cell, clips, previous_hidden, cells, gates = residuals
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
-    frames = entered.shape[0] * entered.shape[1], entered.shape[2], 1, entered.shape[3]
-    rounded, slope, clips_vjp = differentiate(quantizer, clips, entered.reshape(frames))
-    saved = cells, gates, None if slope is None else slope.reshape(entered.shape)
-    dz, drounded, first = recurrence_calls.backward(weights, lengths, cell, saved, gradients)
-    rounded = rounded.reshape(entered.shape)
-    dweights = jnp.stack(
-        [_sum_products(rounded[:, :, i], dz[:, :, i]) for i in range(len(weights))]
+    frame_shape = (
+        previous_hidden.shape[0] * previous_hidden.shape[1],
+        previous_hidden.shape[2],
+        1,
+        previous_hidden.shape[3],
     )
-    return dz, *weights_vjp(dweights), None, first, clips_vjp(drounded.reshape(frames))
+    quantized, slope, clips_vjp = differentiate(
+        quantizer, clips, previous_hidden.reshape(frame_shape)
+    )
+    saved = cells, gates, None if slope is None else slope.reshape(previous_hidden.shape)
+    dz, dquantized, dstate = recurrence_calls.backward(weights, lengths, cell, saved, gradients)
+    quantized = quantized.reshape(previous_hidden.shape)
+    dweights = jnp.stack(
+        [_sum_products(quantized[:, :, i], dz[:, :, i]) for i in range(len(weights))]
+    )
+    return dz, *weights_vjp(dweights), None, dstate, clips_vjp(dquantized.reshape(frame_shape))
 
 
 run.defvjp(_forward, _backward)
 
 
 def _operands(recurrent, state, clips, quantizer):
-    """The kernel's weights, product scales, and quantization parameters of the hidden state."""
+    """Returns the fields of `recurrence_calls.Weights`: matrices, scales and quantizer range."""
     if quantizer is None:
         return dequantize(recurrent), jnp.zeros([0]), jnp.zeros([0])
+    # Quantizing -inf and +inf reveals the quantizer's lowest and highest integer, and its scale.
     low, high = (
         quantizer.codes(clips, jnp.full_like(state[0], end)) for end in (-jnp.inf, jnp.inf)
     )
@@ -100,8 +110,10 @@ def _operands(recurrent, state, clips, quantizer):
     if isinstance(recurrent, Quantized):
         weights, scale = recurrent.codes.astype(jnp.float32), scale * recurrent.scale
     directions, _, gates = recurrent.shape
-    ends = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
-    site = jnp.concatenate([jnp.broadcast_to(end, (directions, 1, 1)) for end in ends], axis=-1)
+    quantizer_params = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
+    site = jnp.concatenate(
+        [jnp.broadcast_to(end, (directions, 1, 1)) for end in quantizer_params], axis=-1
+    )
     return weights, jnp.broadcast_to(scale, (directions, 1, gates)), site
 
 

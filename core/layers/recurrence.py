@@ -7,13 +7,13 @@ quantizer of the hidden state (the identity in float),
     c_t = sigmoid(z^f_t) c_{t-1} + sigmoid(z^i_t) tanh(z^g_t)
     h_t = sigmoid(z^o_t) tanh(c_t)
 
-Everything but the product stays in float, as does the carried cell. The backward scan carries
+Everything but the matmul stays in float, as does the carried cell. The backward scan carries
 only ``dh, dc`` and returns ``dz``; what is not recurrent is done once for all frames after it:
 the weight gradient ``dW_h = sum_t Q(h_{t-1})^T dz_t``, where automatic differentiation would read
 and write a matrix of the size of ``W_h`` at every step, and the gradient of the clips of Q.
 
 On an accelerator, a frame takes about as long as launching its kernels. So both scans of training
-are unrolled there, and arranged for two kernels a frame: the product, and everything else.
+are unrolled there, and arranged for two kernels a frame: the matmul, and everything else.
 
 References:
     Hochreiter and Schmidhuber, Long short-term memory, 1997.
@@ -74,11 +74,12 @@ def lstm_scan(
 
 @functools.partial(jax.custom_vjp, nondiff_argnums=(4, 5))
 def _scan(projected, recurrent, state, clips, quantizer, name):
-    widened = _cast_codes(recurrent, jnp.float32)
+    """The recurrence as a plain scan; under differentiation, `_scan_forward` replaces it."""
+    weights = _cast_codes(recurrent, jnp.float32)
 
     def step(state, z):
-        rounded = state[0] if quantizer is None else quantizer.codes(clips, state[0])
-        hidden, cell, *_ = advance_cell(z + matmul(rounded, widened, name=name), state[1])
+        previous = state[0] if quantizer is None else quantizer.codes(clips, state[0])
+        hidden, cell, *_ = advance_cell(z + matmul(previous, weights, name=name), state[1])
         return (hidden, cell), hidden
 
     last, hidden = jax.lax.scan(step, state, projected)
@@ -101,7 +102,7 @@ def flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
 
 @lasting_vjp
 def _flip_second(frames, lengths):
-    """One gather. So is its gradient, for which automatic differentiation would scatter."""
+    """Reverses by one gather; the custom VJP is the same gather, where autodiff would scatter."""
     _, times, directions = jnp.indices((1, *frames.shape[1:3]), sparse=True)
     lengths = lengths[:, None, None]
     sources = jnp.where((directions == 1) & (times < lengths), lengths - 1 - times, times)
@@ -115,7 +116,7 @@ _flip_second.defvjp(
 
 
 def quantize_frames(quantizer: Quantizer, clips: Params, hidden: jax.Array) -> Quantized:
-    """The codes of hidden states ``[time, ..., batch, size]``, as the recurrence used them.
+    """Quantizes hidden states ``[time, ..., batch, size]`` exactly as the recurrence did.
 
     Raises:
         ValueError: if the quantizer's scale depends on the values, which differ between frames.
@@ -143,28 +144,29 @@ def advance_cell(z: jax.Array, cell: jax.Array) -> tuple[jax.Array, jax.Array, j
         jnp.tanh(candidate),
         _sigmoid(output_gate),
     )
-    cell = gates[1] * cell + gates[0] * gates[2]
+    i, f, g, o = gates
+    cell = f * cell + i * g
     tanh_cell = jnp.tanh(cell)
-    return gates[3] * tanh_cell, cell, tanh_cell, gates
+    return o * tanh_cell, cell, tanh_cell, gates
 
 
 def linearize_cell(gates: Gates, tanh_cell: jax.Array, previous_cell: jax.Array) -> list[jax.Array]:
     """The six derivatives of a frame that `backpropagate_cell` needs, each ``[..., size]``."""
     i, f, g, o = gates
     return [
-        g * i * (1 - i),  # of the cell, by each of the first three parts of z
-        previous_cell * f * (1 - f),
-        i * (1 - g * g),
-        tanh_cell * o * (1 - o),  # of the hidden state, by the last part of z
-        o * (1 - tanh_cell * tanh_cell),  # of the hidden state, by the cell
-        f,  # of the cell, by the cell before
+        g * i * (1 - i),  # dc / dz_input
+        previous_cell * f * (1 - f),  # dc / dz_forget
+        i * (1 - g * g),  # dc / dz_candidate
+        tanh_cell * o * (1 - o),  # dh / dz_output
+        o * (1 - tanh_cell * tanh_cell),  # dh / dc
+        f,  # dc / dc_previous
     ]
 
 
 def backpropagate_cell(
     dh: jax.Array, dc: jax.Array, derivatives: Sequence[jax.Array]
 ) -> tuple[Gates, jax.Array]:
-    """Turns the gradients of a hidden state and its cell into those of z and the cell before."""
+    """Backpropagates `dh` and `dc` by one frame; returns dz per gate, and the previous dc."""
     by_input, by_forget, by_candidate, by_output, by_cell, by_previous_cell = derivatives
     dc = dc + dh * by_cell
     return [dc * by_input, dc * by_forget, dc * by_candidate, dh * by_output], dc * by_previous_cell
@@ -176,7 +178,7 @@ def _sigmoid(x: jax.Array) -> jax.Array:
 
 
 def _cast_codes(recurrent: Tensor, dtype: Any) -> Tensor:
-    """Converts codes to floats once, and not at every frame."""
+    """Casts quantized weights' integers to `dtype` before the scan, and not at every frame."""
     if isinstance(recurrent, Quantized) and not isinstance(recurrent.codes, PackedCodes):
         return recurrent.replace(recurrent.codes.astype(dtype))
     return recurrent
@@ -184,26 +186,31 @@ def _cast_codes(recurrent: Tensor, dtype: Any) -> Tensor:
 
 def _scan_forward(projected, recurrent, state, clips, quantizer, name):
     """Runs all frames, and keeps what `_scan_backward` needs."""
-    first = None if quantizer is None else quantizer.codes(clips, state[0])
+    quantized_start = None if quantizer is None else quantizer.codes(clips, state[0])
 
-    # The next frame's codes are carried too, so that the kernel of the cell also rounds.
+    # The quantized hidden state is carried too, so that quantizing fuses into the cell's kernel.
     def step(weights, carry, z):
         hidden, previous_cell, codes = carry
-        product = matmul(hidden if first is None else first.replace(codes), weights, name=name)
+        product = matmul(
+            hidden if quantized_start is None else quantized_start.replace(codes),
+            weights,
+            name=name,
+        )
         hidden, cell, tanh_cell, gates = advance_cell(z + product, previous_cell)
         if quantizer is not None:
             codes = quantizer.codes(clips, hidden).codes.astype(codes.dtype)
         return (hidden, cell, codes), (hidden, linearize_cell(gates, tanh_cell, previous_cell))
 
     def run(scan, dtype):
-        start = *state, None if first is None else first.codes.astype(dtype)
+        start = *state, None if quantized_start is None else quantized_start.codes.astype(dtype)
         last, frames = scan(
             functools.partial(step, _cast_codes(recurrent, dtype)), start, projected
         )
         return last[:2], frames
 
     fits_bfloat16 = all(  # as `exact_sums` multiplies them on an accelerator
-        isinstance(x, Quantized) and x.max_abs_code <= MAX_IN_BFLOAT16 for x in (first, recurrent)
+        isinstance(x, Quantized) and x.max_abs_code <= MAX_IN_BFLOAT16
+        for x in (quantized_start, recurrent)
     )
     last, (hidden, derivatives) = jax.lax.platform_dependent(
         cpu=lambda: run(jax.lax.scan, jnp.float32),
@@ -226,49 +233,49 @@ def _forward_unrolled(step, state, projected):
 
 
 def _scan_backward(quantizer, name, residuals, gradients):
-    """Backpropagates through time; the weight's gradient is one product after the loop."""
+    """Backpropagates through time; the weight's gradient is one matmul after the loop."""
     del name
     recurrent, first_hidden, clips, hidden, derivatives = residuals
-    hidden_gradients, of_last = gradients
+    hidden_gradients, dlast = gradients
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
     previous_hidden = jnp.concatenate([first_hidden[None], hidden[:-1]])
-    rounded, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
-    of_first, (dz, drounded) = jax.lax.platform_dependent(
+    quantized, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
+    dfirst, (dz, dquantized) = jax.lax.platform_dependent(
         jnp.swapaxes(weights, -1, -2),
-        of_last,
+        dlast,
         (hidden_gradients, derivatives, slope),
         cpu=_backward_on_cpu,
         default=_backward_unrolled,
     )
     dweights = jnp.einsum(
         "t...bh,tb...z->...hz",
-        rounded.astype(weights.dtype),
+        quantized.astype(weights.dtype),
         dz.astype(weights.dtype),
         out_sharding=jax.typeof(weights).sharding,  # the batch may be sharded
     )
     (drecurrent,) = weights_vjp(dweights)
-    return jnp.moveaxis(dz, 1, -2), drecurrent, of_first, clips_vjp(drounded)
+    return jnp.moveaxis(dz, 1, -2), drecurrent, dfirst, clips_vjp(dquantized)
 
 
-def _backward_on_cpu(transposed, of_last, frames):
-    """Returns the gradient of the first state, and those of z and the rounded hidden states.
+def _backward_on_cpu(transposed, dlast, frames):
+    """The backward scan; returns the initial state's gradient, and each frame's dz and dQ(h).
 
-    That of z is ``[time, batch, ..., 4 size]``: the weight's gradient sums over its first two axes.
+    dz is ``[time, batch, ..., 4 size]``, since the weight's gradient sums over its first two axes.
     """
 
     def step(carry, frame):
         (dh, dc), (dh_out, derivatives, slope) = carry, frame
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
         dz = jnp.concatenate(by_gate, axis=-1)
-        drounded = product_of_numbers(dz, transposed)
-        dh = drounded if slope is None else drounded * slope
-        return (dh, dc), (jnp.moveaxis(dz, -2, 0), drounded)
+        dquantized = product_of_numbers(dz, transposed)
+        dh = dquantized if slope is None else dquantized * slope
+        return (dh, dc), (jnp.moveaxis(dz, -2, 0), dquantized)
 
-    return jax.lax.scan(step, of_last, frames, reverse=True)
+    return jax.lax.scan(step, dlast, frames, reverse=True)
 
 
-def _backward_unrolled(transposed, of_last, frames):
-    """`_backward_on_cpu` for an accelerator, with one kernel between two frames' products.
+def _backward_unrolled(transposed, dlast, frames):
+    """`_backward_on_cpu` for an accelerator, with one kernel between two frames' matmuls.
 
     A GPU's kernel writes arrays of one shape only, but dz is four times as large as dc. So here
     everything is ``[..., 4, batch, size]``: dc is repeated for each gate, and dh is carried as the
@@ -285,12 +292,12 @@ def _backward_unrolled(transposed, of_last, frames):
         by_gate, dc = backpropagate_cell(_add_up_for_each_gate(terms) + dh_out, dc, derivatives)
         dz, dc = jax.lax.optimization_barrier((_take_own_gate(by_gate), dc))  # as going forward
         terms = product_of_numbers(dz, weights_by_gate)
-        drounded = terms.sum(axis=-3)
+        dquantized = terms.sum(axis=-3)
         dz = jnp.moveaxis(dz, -2, 0)
         dz = dz.reshape(*dz.shape[:-2], 4 * size)
-        return (terms if slope is None else terms * slope, dc), (dz, drounded)
+        return (terms if slope is None else terms * slope, dc), (dz, dquantized)
 
-    dh, dc = (jnp.stack([x] * 4, axis=-3) for x in of_last)
+    dh, dc = (jnp.stack([x] * 4, axis=-3) for x in dlast)
     frames = hidden_gradients, jnp.concatenate(derivatives, axis=-1), slopes
     (terms, dc), gradients = unrolled_scan(step, (dh / 4, dc), frames, reverse=True)
     return (terms.sum(axis=-3), dc[..., 0, :, :]), gradients
@@ -308,7 +315,7 @@ def _add_up_for_each_gate(terms: jax.Array) -> jax.Array:
 
 
 def _take_own_gate(by_gate: Gates) -> jax.Array:
-    """Of four arrays ``[..., 4, batch, size]``, takes the first gate of the first, and so on."""
+    """Merges four arrays ``[..., 4, batch, size]``: gate k of the result comes from array k."""
     taken, *others = by_gate
     gates = jnp.arange(4).reshape(4, 1, 1)
     for gate, other in enumerate(others, start=1):

@@ -30,7 +30,7 @@ class Frames(NamedTuple):
     """What the forward pass computes at each frame, ``[batch, time, directions, ...]``."""
 
     hidden: jax.Array
-    entered: jax.Array  # the hidden state of the step before, not yet rounded
+    entered: jax.Array  # the previous step's hidden state, before quantization
     cells: jax.Array
     gates: jax.Array  # four times as wide
 
@@ -63,19 +63,22 @@ def backward(
         gradients: of the hidden states of all frames, and of the last state.
 
     Returns:
-        The gradients of the gates' inputs, of the rounded hidden states, and of the first state.
+        The gradients of the gates' inputs, of the quantized hidden states, and of the first state.
     """
-    of_hidden, of_last = gradients
-    of_hidden = _refuse_derivative(of_hidden, of_last)
+    dhidden, dlast = gradients
+    dhidden = _refuse_derivative(dhidden, dlast)
     branches = Partial(_backward_in_kernel, matrices), Partial(_backward_in_xla, matrices)
-    arrays = lengths, _swap(first_cell), *saved, of_hidden, _swap(of_last)
-    dz, drounded, of_first = native_on_cpu(*branches, *arrays, batch_rank=1)
-    return dz, drounded, _swap(of_first)
+    arrays = lengths, _swap(first_cell), *saved, dhidden, _swap(dlast)
+    dz, dquantized, dfirst = native_on_cpu(*branches, *arrays, batch_rank=1)
+    return dz, dquantized, _swap(dfirst)
 
 
 @lasting_jvp
 def _refuse_derivative(x: jax.Array, others: Any) -> jax.Array:
-    """Returns `x`. The kernels are the first derivative, so only a second one reaches the rule."""
+    """Returns `x`, and raises if `x` or `others` is differentiated.
+
+    The kernels run inside a custom VJP, so only a second derivative reaches the JVP rule.
+    """
     del others
     return x
 
@@ -89,11 +92,12 @@ def _refuse_derivative_jvp(primals: Any, tangents: Any) -> Any:
 
 
 def _swap(states: Any) -> Any:
-    """Swaps the first two axes. A choice wants the batch first, and XLA cancels the two swaps."""
+    """Swaps the first two axes: `native_on_cpu` needs the batch first. XLA cancels the swaps."""
     return jax.tree.map(lambda x: x.swapaxes(0, 1), states)
 
 
 def _forward_in_kernel(weights, lengths, projected, state):
+    """Calls the native forward kernel; states come and go as ``[batch, directions, size]``."""
     hidden, cell = _swap(state)
     frames = (*projected.shape[:3], hidden.shape[-1])
     shapes = frames, frames, frames, projected.shape, hidden.shape, cell.shape
@@ -101,13 +105,14 @@ def _forward_in_kernel(weights, lengths, projected, state):
     return Frames(*results[:4]), _swap(tuple(results[4:]))
 
 
-def _backward_in_kernel(matrices, lengths, first_cell, cells, gates, slope, of_hidden, of_last):
+def _backward_in_kernel(matrices, lengths, first_cell, cells, gates, slope, dhidden, dlast):
+    """Calls the native backward kernel, to which an empty `slope` means no quantizer."""
     cell = _swap(first_cell)
     slope = jnp.zeros([0]) if slope is None else slope
     shapes = gates.shape, cells.shape, cell.shape, cell.shape
-    operands = lengths, matrices, cell, cells, gates, slope, of_hidden, *_swap(of_last)
-    dz, drounded, *of_first = _call(calls.LSTM_BACKWARD, shapes, *operands)
-    return dz, drounded, _swap(tuple(of_first))
+    operands = lengths, matrices, cell, cells, gates, slope, dhidden, *_swap(dlast)
+    dz, dquantized, *dfirst = _call(calls.LSTM_BACKWARD, shapes, *operands)
+    return dz, dquantized, _swap(tuple(dfirst))
 
 
 def _call(target: str, shapes: Sequence[tuple[int, ...]], *operands: jax.Array) -> Any:
@@ -116,35 +121,41 @@ def _call(target: str, shapes: Sequence[tuple[int, ...]], *operands: jax.Array) 
 
 
 def _forward_in_xla(weights, lengths, projected, state):
+    """Computes the same as `_forward_in_kernel`, with a scan."""
+
     def multiply(hidden):  # [batch, directions, size]
         if not weights.site.size:
             return jnp.einsum("bdh,dhz->bdz", hidden, weights.matrices)
-        inverse, low, high = jnp.split(_swap(weights.site), 3, axis=-1)
-        codes = jnp.clip(jnp.round(hidden * inverse), low, high)
+        inverse_scale, low, high = jnp.split(_swap(weights.site), 3, axis=-1)
+        codes = jnp.clip(jnp.round(hidden * inverse_scale), low, high)
         return jnp.einsum("bdh,dhz->bdz", codes, weights.matrices) * _swap(weights.scales)
 
     def step(state, projected):
-        entered, cell = state
-        hidden, cell, _, gates = advance_cell(projected + multiply(entered), cell)
-        return (hidden, cell), Frames(hidden, entered, cell, jnp.concatenate(gates, axis=-1))
+        previous_hidden, cell = state
+        hidden, cell, _, gates = advance_cell(projected + multiply(previous_hidden), cell)
+        return (hidden, cell), Frames(
+            hidden, previous_hidden, cell, jnp.concatenate(gates, axis=-1)
+        )
 
     last, steps = jax.lax.scan(step, state, _to_steps(projected, lengths))
     return _to_frames(steps, lengths), last
 
 
-def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, of_hidden, of_last):
+def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, dhidden, dlast):
+    """Computes the same as `_backward_in_kernel`, with a reverse scan."""
+
     def step(carry, frame):
         (dh, dc), (cell, previous_cell, gates, slope, dh_out) = carry, frame
         derivatives = linearize_cell(jnp.split(gates, 4, axis=-1), jnp.tanh(cell), previous_cell)
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
         dz = jnp.concatenate(by_gate, axis=-1)
-        drounded = jnp.einsum("bdz,dhz->bdh", dz, matrices)
-        return (drounded if slope is None else drounded * slope, dc), (dz, drounded)
+        dquantized = jnp.einsum("bdz,dhz->bdh", dz, matrices)
+        return (dquantized if slope is None else dquantized * slope, dc), (dz, dquantized)
 
-    cells, *others = _to_steps((cells, gates, slope, of_hidden), lengths)
+    cells, *others = _to_steps((cells, gates, slope, dhidden), lengths)
     previous_cells = jnp.concatenate([first_cell[None], cells])[:-1]
-    of_first, steps = jax.lax.scan(step, of_last, (cells, previous_cells, *others), reverse=True)
-    return *_to_frames(steps, lengths), of_first
+    dfirst, steps = jax.lax.scan(step, dlast, (cells, previous_cells, *others), reverse=True)
+    return *_to_frames(steps, lengths), dfirst
 
 
 def _to_steps(frames: Any, lengths: jax.Array) -> Any:

@@ -64,20 +64,20 @@ def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np
         raise ValueError(f"`tempo` must be positive, got {tempo}.")
     if tempo == 1:
         return waveform
-    hop, reach = round(HOP_SECONDS * sample_rate), round(REACH_SECONDS * sample_rate)
+    hop, radius = round(HOP_SECONDS * sample_rate), round(REACH_SECONDS * sample_rate)
     size, num_samples = 2 * hop, int(len(waveform) / tempo)
     window = (0.5 - 0.5 * np.cos(2 * np.pi * np.arange(size) / size)).astype(np.float32)
     # Frames start a hop early, so that every sample of the result lies under two windows.
-    recording = np.pad(waveform, (hop + reach, 2 * size + hop + reach))
+    recording = np.pad(waveform, (hop + radius, 2 * size + hop + radius))
     num_frames = -(-num_samples // hop) + 1
     result = np.zeros((num_frames + 1) * hop, np.float32)
-    start = reach
+    start = radius
     for frame in range(num_frames):
-        if frame:
-            first = min(round(frame * hop * tempo), len(recording) - size - 2 * reach)
-            near = recording[first : first + size + 2 * reach]
-            follows = recording[start + hop : start + hop + size]
-            start = first + int(np.argmax(np.correlate(near, follows, "valid")))
+        if frame:  # WSOLA: cut where the audio best matches the previous frame's continuation
+            first = min(round(frame * hop * tempo), len(recording) - size - 2 * radius)
+            search_region = recording[first : first + size + 2 * radius]
+            continuation = recording[start + hop : start + hop + size]
+            start = first + int(np.argmax(np.correlate(search_region, continuation, "valid")))
         result[frame * hop : frame * hop + size] += window * recording[start : start + size]
     return result[hop : hop + num_samples]
 

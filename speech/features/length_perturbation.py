@@ -180,7 +180,7 @@ def _keep(
     if not run:  # XLA would not see that empty runs delete nothing, and would sort for them.
         return valid
     starts = _draw(key, valid, is_chosen, fraction, with_replacement)
-    kept = valid & ~_cover(starts, _run_lengths(key, run, valid.shape, drawn_runs))
+    kept = valid & ~_mark_runs(starts, _run_lengths(key, run, valid.shape, drawn_runs))
     least = 1 if min_frames is None else jnp.maximum(min_frames, 1)
     is_long_enough = jnp.sum(kept, axis=1) >= least
     return jnp.where(is_long_enough[:, None], kept, valid)
@@ -244,14 +244,14 @@ def _draw(
 
 
 def _counts(fraction: float, num_frames: int) -> np.ndarray:
-    """Frames to draw by length of the recording, ``[num_frames + 1]``.
+    """Returns the number of frames to draw for each recording length, ``[num_frames + 1]``.
 
     A table, as the same product rounded on the device could exceed the static bound.
     """
     return np.floor(fraction * np.arange(num_frames + 1) + 0.5).astype(np.int32)
 
 
-def _cover(starts: jax.Array, runs: jax.Array) -> jax.Array:
+def _mark_runs(starts: jax.Array, runs: jax.Array) -> jax.Array:
     """Marks the frames in the runs that begin at `starts`; all three are ``[batch, frames]``."""
     frames = jnp.arange(starts.shape[1])[None]
     ends = jnp.where(starts > 0, frames + runs, 0)
@@ -259,24 +259,24 @@ def _cover(starts: jax.Array, runs: jax.Array) -> jax.Array:
 
 
 def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Array, jax.Array]:
-    """Lays out `size` frames and their paddings: frame t takes ``repeats[t]`` places.
+    """Builds `size` output frames and their paddings; input frame t fills ``repeats[t]`` slots.
 
-    The first of these places holds the frame and the others zeros; with no place it is dropped.
+    The first slot holds the frame and the others zeros; a frame with no slot is dropped.
     """
     ends = jnp.cumsum(repeats, axis=1)
-    places = jnp.arange(size)
-    sources = jax.vmap(partial(jnp.searchsorted, v=places, side="right"))(ends)
+    slots = jnp.arange(size)
+    sources = jax.vmap(partial(jnp.searchsorted, v=slots, side="right"))(ends)
     sources = jnp.minimum(sources, features.shape[1] - 1)  # beyond the end: padding
-    first = jnp.take_along_axis(ends - repeats, sources, axis=1) == places[None]
-    valid = places[None] < ends[:, -1:]
+    is_first_slot = jnp.take_along_axis(ends - repeats, sources, axis=1) == slots[None]
+    valid = slots[None] < ends[:, -1:]
     taken = jnp.take_along_axis(features, sources[:, :, None], axis=1)
-    result = jnp.where((first & valid)[:, :, None], taken, 0)
+    result = jnp.where((is_first_slot & valid)[:, :, None], taken, 0)
     # Not in half precision, in which a caller's sum of paddings would miscount the frames.
     return result, (~valid).astype(trees.wide_dtype(features))
 
 
 def _check(fraction: float, run: int, name: str) -> None:
-    """Refuses a fraction or a run out of range; `name` is "drop" or "insert"."""
+    """Raises for a fraction or a run length out of range; `name` is "drop" or "insert"."""
     if not 0 <= fraction <= 1:
         raise ValueError(f"`{name}_fraction` must be in [0, 1], got {fraction}.")
     if run < 0:

@@ -107,7 +107,7 @@ def assemble(
 
 
 def scale_deltas(features: jax.Array) -> jax.Array:
-    """Gives the deltas in ``[..., 3 * size]`` about the spread of the features before them."""
+    """Scales the deltas in ``[..., 3 * size]`` to about the variance of the static features."""
     scales = np.repeat(np.array(DELTA_SCALES, np.float32), features.shape[-1] // 3)
     return features * scales.reshape((1,) * (features.ndim - 1) + (-1,))
 
@@ -198,7 +198,7 @@ def log_mel(
     # Right padding: a frame is valid when its last sample is.
     last_samples = slice(window - 1, window + (num_frames - 1) * hop, hop)
     paddings = jnp.asarray(waveform_paddings[..., last_samples] != 0, features.dtype)
-    return _silence_padding(features, paddings), paddings
+    return _zero_padded_frames(features, paddings), paddings
 
 
 def normalize(
@@ -254,13 +254,13 @@ def add_deltas(features: jax.Array, paddings: jax.Array | None = None) -> jax.Ar
     # `jnp.pad(mode="edge")` slices every axis, which an explicitly sharded batch does not allow.
     before, after = [extended[..., :1, :]] * REACH, [extended[..., -1:, :]] * REACH
     result = deltas_inside(jnp.concatenate([*before, extended, *after], axis=-2))
-    return result if paddings is None else _silence_padding(result, paddings)
+    return result if paddings is None else _zero_padded_frames(result, paddings)
 
 
 def deltas_inside(features: jax.Array) -> jax.Array:
     """Deltas with context, ``[..., REACH + frames + REACH, size] -> [..., frames, 3 * size]``."""
     num_frames = features.shape[-2] - 2 * REACH
-    twice = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
+    second_delta_filter = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
 
     def correlate(taps: np.ndarray) -> jax.Array:
         first = REACH - len(taps) // 2
@@ -269,10 +269,12 @@ def deltas_inside(features: jax.Array) -> jax.Array:
             for offset, tap in enumerate(taps)
             if tap != 0
         )
-        return sum(parts, start=jnp.zeros_like(inside))
+        return sum(parts, start=jnp.zeros_like(static))
 
-    inside = features[..., REACH : REACH + num_frames, :]
-    return jnp.concatenate([inside, correlate(DELTA_FILTER), correlate(twice)], axis=-1)
+    static = features[..., REACH : REACH + num_frames, :]
+    return jnp.concatenate(
+        [static, correlate(DELTA_FILTER), correlate(second_delta_filter)], axis=-1
+    )
 
 
 def stack_frames(
@@ -292,13 +294,13 @@ def stack_frames(
     """
     if stack < 1 or skip < 1:
         raise ValueError(f"`stack` and `skip` must be positive, got {stack} and {skip}.")
-    features = _silence_padding(features, paddings)
+    features = _zero_padded_frames(features, paddings)
     edges = [(0, 0)] * (features.ndim - 2) + [(0, stack - 1), (0, 0)]
     padded = jnp.pad(features, edges)
     num_frames = features.shape[-2]
     parts = [padded[..., offset : offset + num_frames : skip, :] for offset in range(stack)]
     stacked_paddings = paddings[..., ::skip]
-    return _silence_padding(jnp.concatenate(parts, axis=-1), stacked_paddings), stacked_paddings
+    return _zero_padded_frames(jnp.concatenate(parts, axis=-1), stacked_paddings), stacked_paddings
 
 
 def _scale_samples(waveform: jax.Array) -> jax.Array:
@@ -343,5 +345,5 @@ def repeat_last(features: jax.Array, paddings: jax.Array) -> jax.Array:
     return jnp.where(jnp.expand_dims(paddings == 0, -1), features, repeated)
 
 
-def _silence_padding(features: jax.Array, paddings: jax.Array) -> jax.Array:
+def _zero_padded_frames(features: jax.Array, paddings: jax.Array) -> jax.Array:
     return jnp.where(jnp.expand_dims(paddings == 0, -1), features, 0)

@@ -69,17 +69,19 @@ def change_speed(waveform: np.ndarray, sample_rate: int, speed: float) -> np.nda
 def _design_filter(period: int) -> _Filter:
     """Returns the filter that makes 100 outputs of `period` inputs."""
     speed = period / SPEEDS_PER_UNIT
-    slowing = max(1.0, speed)  # Faster playback must remove what would pass the Nyquist frequency.
-    reach = _ZERO_CROSSINGS * slowing  # in inputs
+    filter_stretch = max(
+        1.0, speed
+    )  # Faster playback must remove what would pass the Nyquist frequency.
+    radius = _ZERO_CROSSINGS * filter_stretch  # in inputs
     hop = round(period / _GROUPS)
     # Each output's time, counted from its group's multiple of `hop`.
     times = speed * np.arange(SPEEDS_PER_UNIT).reshape(_GROUPS, 1, -1)
     times -= hop * np.arange(_GROUPS)[:, None, None]
-    inputs = np.arange(math.floor(times.min() - reach) + 1, math.ceil(times.max() + reach))
+    inputs = np.arange(math.floor(times.min() - radius) + 1, math.ceil(times.max() + radius))
     distances = times - inputs[:, None]
 
-    inside = np.maximum(0, 1 - (distances / reach) ** 2)
+    inside = np.maximum(0, 1 - (distances / radius) ** 2)
     window = np.where(inside > 0, np.i0(_KAISER_BETA * np.sqrt(inside)), 0)
-    weights = window * np.sinc(_CUTOFF * distances / slowing)
+    weights = window * np.sinc(_CUTOFF * distances / filter_stretch)
     weights /= weights.sum(axis=1, keepdims=True)  # A constant stays as it is.
     return _Filter(weights.astype(np.float32), int(-inputs[0]), hop)

@@ -95,7 +95,7 @@ class LanguageModel(nn.Module):
         return self.output(hidden)
 
     def survey(self, labels: jax.Array) -> None:
-        """Runs the network on ``[batch, U]`` labels, so that every site can be calibrated."""
+        """Runs every layer on ``[batch, U]`` labels, to calibrate the activation quantizers."""
         self(labels)
 
     def step(self, tokens: jax.Array, state: State) -> tuple[jax.Array, State]:

@@ -17,7 +17,7 @@ from ...core.quantization.tensor import Quantized, Tensor, dequantize, matmul, t
 
 
 class Dense(nn.Module):
-    """``x W + b``, like ``flax.linen.Dense``, with a quantized product where so configured.
+    """``x W + b``, like ``flax.linen.Dense``, with a quantized matmul if the policy asks for it.
 
     Attributes:
         features: size of the outputs.
@@ -40,7 +40,7 @@ class Dense(nn.Module):
 
 
 class Embedding(nn.Module):
-    """A vector for each symbol, like ``flax.linen.Embed``; codes if all share one scale.
+    """An embedding table like ``flax.linen.Embed``; vectors stay quantized if they share a scale.
 
     Attributes:
         number: of symbols.
@@ -133,7 +133,7 @@ def draw_mask(key: jax.Array, probability: float, shape: tuple[int, ...]) -> jax
 def dropout(
     module: nn.Module, x: Tensor, rate: float, *, deterministic: bool, by_vector: bool = False
 ) -> Tensor:
-    """Drops elements, or whole vectors ``[size]``; codes are zeroed and stay integers."""
+    """Drops elements, or whole vectors ``[size]``; a quantized tensor stays quantized."""
     if deterministic or rate == 0:
         return x
     shape = (*x.shape[:-1], 1) if by_vector else x.shape

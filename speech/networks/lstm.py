@@ -99,7 +99,8 @@ class LSTM(nn.Module):
         else:
             native = functools.partial(native_recurrence.run, quantizer=quantizer)
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
-        frames = hidden.reshape(-1, self.directions, 1, self.size)  # as a site sees one row
+        # Quantizers expect [time, directions, batch, size]; every frame counts as a batch of 1.
+        frames = hidden.reshape(-1, self.directions, 1, self.size)
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
         if quantizer is None or not self.returns_codes or not shares_codes(self.policy):
             return zero_padding(_merge(hidden), paddings), last

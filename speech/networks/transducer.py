@@ -195,15 +195,15 @@ class Transducer(nn.Module):
             hidden, paddings = reduce(hidden, paddings)
         next_layers = [*self.encoder_layers[1:], self.encoder_projection]
         for layer, lstm in enumerate(self.encoder_layers):
-            before = None if state is None else state.layers[layer]
-            hidden, last = lstm(hidden, paddings, state=before, deterministic=deterministic)
+            layer_state = None if state is None else state.layers[layer]
+            hidden, last = lstm(hidden, paddings, state=layer_state, deterministic=deterministic)
             last_states.append(last)
             if self.lookaheads:
                 frames = dequantize(hidden)
                 past = frames[:, :0] if state is None else state.waiting[layer]
-                hidden, kept = self.lookaheads[layer](frames, past, is_last=is_last)
+                hidden, buffered = self.lookaheads[layer](frames, past, is_last=is_last)
                 paddings = jnp.pad(paddings, ((0, 0), (past.shape[1], 0)))[:, : hidden.shape[1]]
-                waiting.append(kept)
+                waiting.append(buffered)
             if layer + 1 in self.config.reduce_after:
                 hidden, paddings = reduce(hidden, paddings)
             hidden = quantize_before_dropout(self.policy, next_layers[layer], hidden)
@@ -266,9 +266,10 @@ class Transducer(nn.Module):
 
 
 def _unfused_rows(x: jax.Array) -> jax.Array:
-    """Returns an input of the joiner, whose gradient a GPU then writes to memory row by row.
+    """Returns `x`, but makes a GPU store it and its gradient as a row-major matrix.
 
-    XLA may lay that gradient out with time last, and fails to transpose it inside a product.
+    Otherwise XLA may lay out the gradient of a joiner input with time last, and then fails to
+    transpose it inside a matmul.
     """
     return unfused(x.reshape(-1, x.shape[-1])).reshape(x.shape)
 

@@ -84,13 +84,13 @@ def _band_loss(
     """The loss of ``logits [batch, T, width, vocabulary]`` in bands that begin at `starts`."""
     batch, num_frames, width, _ = logits.shape
     # Each frame is a lattice of its own, with the labels between its nodes.
-    between = _windows(labels, starts, width - 1).reshape(batch * num_frames, width - 1)
-    arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), between, blank_id)
+    band_labels = _windows(labels, starts, width - 1).reshape(batch * num_frames, width - 1)
+    arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), band_labels, blank_id)
     arcs = Arcs(*(x.reshape(batch, num_frames, width) for x in arcs))
     # After its last frame an alignment has emitted all labels.
     is_last = jnp.pad(encoded_paddings[:, 1:], ((0, 0), (0, 1)), constant_values=1) > 0
-    following = jnp.where(is_last, _count(label_paddings), jnp.roll(starts, -1, axis=1))
-    return -_log_likelihood(arcs, following - starts, encoded_paddings)
+    next_starts = jnp.where(is_last, _count(label_paddings), jnp.roll(starts, -1, axis=1))
+    return -_log_likelihood(arcs, next_starts - starts, encoded_paddings)
 
 
 def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.Array:
@@ -99,24 +99,36 @@ def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.A
     An alignment enters a band at position i, emits labels up to position j, and by a blank enters
     the next band, which starts `shifts` ``[batch, T]`` later, at position j - shift.
     """
-    places = jnp.arange(arcs.blank.shape[2])[None, None]
-    written = jnp.cumsum(jnp.pad(arcs.label[:, :, :-1], ((0, 0), (0, 0), (1, 0))), axis=2)
-    exits = places + shifts[:, :, None]
-    leaving = jnp.take_along_axis(written + arcs.blank, exits, 2, mode="fill", fill_value=FLOOR)
+    positions = jnp.arange(arcs.blank.shape[2])[None, None]
+    # Emitting the labels from position i to j has log probability label_sums[j] - label_sums[i].
+    label_sums = jnp.cumsum(jnp.pad(arcs.label[:, :, :-1], ((0, 0), (0, 0), (1, 0))), axis=2)
+    exits = positions + shifts[:, :, None]  # the j that leads to each position of the next band
+    exit_scores = jnp.take_along_axis(
+        label_sums + arcs.blank, exits, 2, mode="fill", fill_value=FLOOR
+    )
 
-    def cross(alpha, frame):
-        written, leaving, exits, padding = frame
-        paths = jnp.where(places <= exits[:, :, None], (alpha - written)[:, None], DEAD)
-        return jnp.where(padding[:, None] > 0, alpha, jax.nn.logsumexp(paths, 2) + leaving), None
+    def advance(alpha, frame):
+        label_sums, exit_scores, exits, padding = frame
+        # [batch, next position, i]: an alignment can enter at any i up to its exit j.
+        paths = jnp.where(positions <= exits[:, :, None], (alpha - label_sums)[:, None], DEAD)
+        return jnp.where(
+            padding[:, None] > 0, alpha, jax.nn.logsumexp(paths, 2) + exit_scores
+        ), None
 
-    start = jnp.full_like(written[:, 0], FLOOR).at[:, 0].set(0)
-    frames = jax.tree.map(lambda x: jnp.swapaxes(x, 0, 1), (written, leaving, exits, paddings))
-    return varying.scan(cross, start, frames)[0][:, 0]
+    start = jnp.full_like(label_sums[:, 0], FLOOR).at[:, 0].set(0)
+    frames = jax.tree.map(
+        lambda x: jnp.swapaxes(x, 0, 1), (label_sums, exit_scores, exits, paddings)
+    )
+    alpha, _ = varying.scan(advance, start, frames)
+    return alpha[:, 0]  # the band after the last frame starts at the complete label sequence
 
 
 @on_automatic_axes
 def _windows(x: jax.Array, starts: jax.Array, size: int) -> jax.Array:
-    """``[batch, U, ...] -> [batch, T, size, ...]``; slices have a faster gradient than indices."""
+    """Slices a window of `size` at each start: ``[batch, U, ...] -> [batch, T, size, ...]``.
+
+    Dynamic slices have a faster gradient than indexing.
+    """
     cut = functools.partial(jax.lax.dynamic_slice_in_dim, slice_size=size)
     return jax.vmap(jax.vmap(cut, (None, 0)))(x, starts)
 
@@ -130,16 +142,19 @@ def _count(paddings: jax.Array) -> jax.Array:
 def band_starts(
     centers: jax.Array, paddings: jax.Array, label_paddings: jax.Array, width: int
 ) -> jax.Array:
-    """The first prefix of each frame's band, ``[batch, T]``, such that an alignment lies in them.
+    """Returns the first label position of each frame's band, ``[batch, T]``.
 
-    Bands begin with the empty prefix, end with the whole, never go back, and overlap.
+    Bands follow `centers` as far as a complete alignment still fits in them: they begin at 0
+    labels, end at all labels, never move back, and overlap.
     """
     num_frames, num_labels = _count(paddings), _count(label_paddings)
-    farthest = (width - 1) * jnp.arange(centers.shape[1])[None]
-    needed = num_labels - (width - 1) * num_frames + farthest  # to reach the end in time
-    starts = jnp.maximum(centers - width // 2, needed)
+    max_start = (width - 1) * jnp.arange(centers.shape[1])[None]  # reachable from the first frame
+    min_start = num_labels - (width - 1) * num_frames + max_start  # to reach the end in time
+    starts = jnp.maximum(centers - width // 2, min_start)
     starts = jnp.clip(starts, 0, jnp.maximum(num_labels + 1 - width, 0)).at[:, 0].set(0)
-    return jax.lax.cummin(jax.lax.cummax(starts, axis=1) - farthest, axis=1) + farthest
+    starts = jax.lax.cummax(starts, axis=1)  # never go back
+    # Advance by at most width - 1 per frame, so that neighboring bands overlap.
+    return jax.lax.cummin(starts - max_start, axis=1) + max_start
 
 
 @on_automatic_axes
@@ -170,21 +185,23 @@ def ctc_centers(
         [[0, 1, 1, 2]]
     """
     blank_id = resolve_blank_id(blank_id, logits.shape[-1])
-    over_blank = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))
-    over_blank -= over_blank[:, :, blank_id, None]
-    gains = jnp.take_along_axis(over_blank, labels[:, None], axis=2)
+    log_odds = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))
+    log_odds -= log_odds[:, :, blank_id, None]
+    # [batch, T, U]: what a path's score gains by emitting label u at frame t instead of a blank.
+    gains = jnp.take_along_axis(log_odds, labels[:, None], axis=2)
     gains = jnp.where(paddings[:, :, None] > 0, DEAD, gains)
 
     def advance(best, gain):
+        # best[:, u] is the score of the best path that has emitted u labels so far.
         moved = jnp.pad(best[:, :-1] + gain, ((0, 0), (1, 0)), constant_values=DEAD)
         return jnp.maximum(best, moved), moved > best
 
-    def trace(written, writes):
-        return written - jnp.take_along_axis(writes, written, axis=1), written[:, 0]
+    def backtrack(num_emitted, emits):
+        return num_emitted - jnp.take_along_axis(emits, num_emitted, axis=1), num_emitted[:, 0]
 
     num_frames, num_labels = _count(paddings), _count(label_paddings)
     start = jnp.full_like(gains, DEAD, shape=(len(labels), labels.shape[1] + 1)).at[:, 0].set(0)
-    _, writes = varying.scan(advance, start, gains.swapaxes(0, 1))
-    _, centers = varying.scan(trace, num_labels, writes, reverse=True)
+    _, emits = varying.scan(advance, start, gains.swapaxes(0, 1))
+    _, centers = varying.scan(backtrack, num_labels, emits, reverse=True)
     evenly = jnp.arange(1, logits.shape[1] + 1)[None] * num_labels // jnp.maximum(num_frames, 1)
     return jnp.where(num_labels > num_frames, evenly, centers.T)

@@ -58,14 +58,16 @@ class Lengths:
     labels: np.ndarray  # [utterances] int64
 
 
-_MOST = JOINED[1]
-_KEPT_EPOCHS = 2  # since readers are on both sides of an epoch's end
+_MAX_JOINED = JOINED[1]  # maximum number of utterances in one row
+_KEPT_EPOCHS = 2  # cached plans; near an epoch's end, readers need it and the next one
 
 
 class _Rows(NamedTuple):
     """Many `Item`s as arrays; an epoch may have millions."""
 
-    indices: np.ndarray  # [rows, _MOST], filled up with -1; [rows, 1] if nothing is ever joined
+    indices: (
+        np.ndarray
+    )  # [rows, _MAX_JOINED], filled up with -1; [rows, 1] if nothing is ever joined
     gaps: np.ndarray  # one column fewer, filled up with 0
     speed: np.ndarray  # [rows]
     tempo: np.ndarray  # [rows]
@@ -183,6 +185,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         self._first_batches.append(self._first_batches[-1] + len(epoch.batches))
 
     def _epoch(self, number: int) -> _Epoch:
+        """Returns an epoch's plan, from a cache of the most recently planned epochs."""
         if number not in self._kept:
             if len(self._kept) == _KEPT_EPOCHS:
                 del self._kept[next(iter(self._kept))]
@@ -205,7 +208,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         return _Epoch(rows, batches)
 
     def _cut_batches(self, rows: _Rows, order: np.ndarray) -> list[tuple[int, np.ndarray]]:
-        """Cuts the rows into batches, which it lists by ascending bucket."""
+        """Splits the rows into full batches; returns (bucket, row indices) by ascending bucket."""
         counts = np.bincount(rows.bucket, minlength=len(self._buckets))
         num_batches = count_batches(counts, self._buckets, every_shape=self._every_shape)
         # The longest bucket is served first, since it can hold the rows that follow its own.
@@ -214,20 +217,21 @@ class BatchPlan(Sequence[PlannedBatch]):
 
         batches = []
         for number, bucket in reversed(list(enumerate(self._buckets))):
-            room = num_batches[number] * bucket.rows
-            chosen, queue = queue[:room], queue[room:]
+            capacity = num_batches[number] * bucket.rows
+            chosen, queue = queue[:capacity], queue[capacity:]
             if not self._shuffle:
                 chosen = np.sort(chosen)
-            if len(chosen) < room:
+            if len(chosen) < capacity:
+                # Fill the last batch with repeats, preferably of rows that it does not contain.
                 fitting = order[rows.bucket[order] <= number]
-                last_rows = chosen[room - bucket.rows :]
+                last_rows = chosen[capacity - bucket.rows :]
                 others = fitting[~np.isin(fitting, last_rows)]
-                filler = np.resize(np.concatenate([others, last_rows]), room - len(chosen))
+                filler = np.resize(np.concatenate([others, last_rows]), capacity - len(chosen))
                 chosen = np.concatenate([chosen, filler])
-            cut = chosen.reshape(-1, bucket.rows)
+            bucket_batches = chosen.reshape(-1, bucket.rows)
             if self._shortest_first:
-                cut = cut[::-1, ::-1]
-            batches = [(number, batch) for batch in cut] + batches
+                bucket_batches = bucket_batches[::-1, ::-1]
+            batches = [(number, batch) for batch in bucket_batches] + batches
         return batches
 
     def _list_passes(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
@@ -262,27 +266,27 @@ class BatchPlan(Sequence[PlannedBatch]):
             tempos = random.uniform(*tempo_range, count)
         tempos = np.maximum(tempos, least_speeds / speeds)
         if not self._join_probability:
-            return self._measure(order[:, None], np.zeros((count, 0)), speeds, tempos)
+            return self._make_rows(order[:, None], np.zeros((count, 0)), speeds, tempos)
 
         # The row that would begin at each position, shortened until it fits.
         sizes = np.minimum(sizes, count - np.arange(count))
-        positions = (np.arange(count)[:, None] + np.arange(_MOST)) % count
+        positions = (np.arange(count)[:, None] + np.arange(_MAX_JOINED)) % count
         while True:
-            is_member = np.arange(_MOST) < sizes[:, None]
+            is_member = np.arange(_MAX_JOINED) < sizes[:, None]
             indices = np.where(is_member, order[positions], -1)
             silences = np.where(is_member[:, 1:], gaps[positions[:, :-1]], 0.0)
-            rows = self._measure(indices, silences, speeds, tempos)
+            rows = self._make_rows(indices, silences, speeds, tempos)
             is_too_long = (rows.bucket == len(self._buckets)) & (sizes > 1)
             if not is_too_long.any():
-                return rows.take(_list_beginnings(sizes.tolist()))
+                return rows.take(_row_starts(sizes.tolist()))
             sizes -= is_too_long
 
-    def _measure(
+    def _make_rows(
         self, indices: np.ndarray, gaps: np.ndarray, speed: np.ndarray, tempo: np.ndarray
     ) -> _Rows:
-        """Completes rows by their seconds, and the first bucket for their audio and labels."""
+        """Builds `_Rows`, computing each row's duration and the first bucket that it fits."""
         seconds = self._seconds[indices].sum(axis=1) / (speed * tempo) + gaps.sum(axis=1)
-        labels = self._labels[indices].sum(axis=1) - 1
+        labels = self._labels[indices].sum(axis=1) - 1  # no space after the last utterance
         first = np.full(len(indices), len(self._buckets), np.int16)
         for number, bucket in reversed(list(enumerate(self._buckets))):
             first[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = number
@@ -292,15 +296,18 @@ class BatchPlan(Sequence[PlannedBatch]):
 def draw_speeds(
     random: np.random.Generator, speed_range: tuple[float, float], least_speeds: np.ndarray
 ) -> np.ndarray:
-    """Draws a speed in hundredths, or an end of the range, for each of `least_speeds`."""
+    """Draws one speed factor per entry of `least_speeds`, and no lower than that entry.
+
+    Speeds are rounded to hundredths and then clipped to `speed_range`.
+    """
     drawn = random.uniform(*speed_range, least_speeds.shape)
     speeds = np.clip(np.round(drawn * SPEEDS_PER_UNIT) / SPEEDS_PER_UNIT, *speed_range)
-    least_of_grid = np.ceil(least_speeds * SPEEDS_PER_UNIT - 1e-9) / SPEEDS_PER_UNIT
-    return np.where(speeds < least_speeds, least_of_grid, speeds)
+    least_rounded_up = np.ceil(least_speeds * SPEEDS_PER_UNIT - 1e-9) / SPEEDS_PER_UNIT
+    return np.where(speeds < least_speeds, least_rounded_up, speeds)
 
 
 def count_batches(counts: np.ndarray, buckets: Sequence[Bucket], *, every_shape: bool) -> list[int]:
-    """Counts each bucket's batches in an epoch, given how many rows each is the first to hold.
+    """Counts each bucket's batches per epoch; `counts[b]` rows have b as their first fit.
 
     A bucket completes its last batch with rows of shorter ones. See `BatchPlan` for `every_shape`.
     """
@@ -333,13 +340,13 @@ def _concatenate(parts: list[_Rows]) -> _Rows:
     return _Rows(*map(np.concatenate, zip(*parts, strict=True)))
 
 
-def _list_beginnings(sizes: list[int]) -> list[int]:
-    """Lists where rows begin, if one that begins at a position takes so many utterances."""
-    beginnings, position = [], 0
+def _row_starts(sizes: list[int]) -> list[int]:
+    """Returns the start of each row, if a row starting at position i has `sizes[i]` utterances."""
+    starts, position = [], 0
     while position < len(sizes):
-        beginnings.append(position)
+        starts.append(position)
         position += sizes[position]
-    return beginnings
+    return starts
 
 
 def make_buckets(

@@ -73,30 +73,38 @@ def read_batch(
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
-    sounds, lengths, texts, others, moments = [], [], [], [], []
+    to_encode, lengths, texts, nbest_lists, moments = [], [], [], [], []
     width = samples if encode is None else 0
     waveforms, paddings = (buffers or BufferPool()).empty((2, num_rows, width))
     positions = [usable[index] for item in planned.items for index in item.indices]
     loaded = iter((read_rows or map)(utterances.read, positions))
     for row, item in enumerate(planned.items):
-        pieces = [next(loaded) for _ in item.indices]
-        sound = _join(item, pieces, sample_rate)[:samples]  # resampling may round up by a sample
-        lengths.append(length := len(sound))
+        row_utterances = [next(loaded) for _ in item.indices]
+        audio = _join(item, row_utterances, sample_rate)[
+            :samples
+        ]  # resampling may round up by a sample
+        lengths.append(length := len(audio))
         if encode is None:
-            waveforms[row, :length], waveforms[row, length:] = sound, 0
+            waveforms[row, :length], waveforms[row, length:] = audio, 0
             paddings[row, :length], paddings[row, length:] = 0, 1
         else:
-            sounds.append(sound)
+            to_encode.append(audio)
         if alternatives is not None:
-            candidates = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
-            others.append(join(candidates, separator))
-        texts.append(separator.join(piece.text for piece in pieces))
-        moments += utterances.moments_of(pieces[:1]) or []
+            candidates = [
+                (utterance.text, alternatives.get(utterance.name, ()))
+                for utterance in row_utterances
+            ]
+            nbest_lists.append(join(candidates, separator))
+        texts.append(separator.join(utterance.text for utterance in row_utterances))
+        moments += utterances.moments_of(row_utterances[:1]) or []
     batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
         batch["waveform"], batch["waveform_paddings"] = waveforms, paddings
     else:
-        frames, shape = [encode(sound) for sound in sounds], (num_rows, num_frames(bucket.seconds))
+        frames, shape = (
+            [encode(audio) for audio in to_encode],
+            (num_rows, num_frames(bucket.seconds)),
+        )
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
     if vocabulary is not None:
         labels, shape = [vocabulary.encode(text) for text in texts], (num_rows, bucket.labels)
@@ -104,7 +112,7 @@ def read_batch(
     if vocabulary is not None and alternatives is not None:
         number = num_alternatives or count_alternatives(alternatives)
         batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
-            others, vocabulary, number=number, length=bucket.labels
+            nbest_lists, vocabulary, number=number, length=bucket.labels
         )
     if with_step:
         batch["step"] = np.full(num_rows, step, np.int32)
@@ -129,7 +137,7 @@ def read_batch(
 
 
 def count_alternatives(alternatives: Alternatives) -> int:
-    """Returns the room that a row needs: for the most that an utterance has, and at least one."""
+    """Returns the size of the n-best axis: the length of the longest list, and at least 1."""
     return max([1, *map(len, alternatives.values())])
 
 

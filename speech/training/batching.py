@@ -190,7 +190,7 @@ def batches(
 
 
 class _Batches(Loader):
-    """A loader that also finds its place by a state of release 0.11.0.
+    """A loader that can also resume from an iterator state saved by release 0.11.0.
 
     Args:
         read: see `Loader`.
@@ -206,14 +206,14 @@ class _Batches(Loader):
         self._plan, self._older_epoch = read.plan, older_epoch
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Goes to a position; for an older state, to the same share of the same epoch."""
+        """Seeks to a saved position; a 0.11.0 state maps to the same fraction of its epoch."""
         if "arguments" not in state:
             state = {"next_index": self._plan.locate(int(state["next_index"]) / self._older_epoch)}
         super().set_state(state)
 
 
 def _find_encoder(name: str | None, corpus: Corpus, *, is_perturbed: bool) -> Encode | None:
-    """Returns a frozen encoder's function, which caches its frames if recordings come again."""
+    """Returns a frozen encoder's encode function; unperturbed audio gets the cached version."""
     if name is None:
         return None
     encoder = trunk.find(name)

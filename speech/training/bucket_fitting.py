@@ -31,11 +31,11 @@ class _Bins:
     """The rows of some sample epochs, by ascending size."""
 
     counts: np.ndarray  # [epochs, bins]
-    sizes: np.ndarray  # [bins] s: the most in this bin
-    seconds: np.ndarray  # [bins]: the most in this bin or an earlier one
-    labels: np.ndarray  # [bins]: likewise
-    speech: float  # s in all these epochs
-    total_size: float  # s in all these epochs
+    sizes: np.ndarray  # [bins]: largest row size in this bin, in seconds
+    seconds: np.ndarray  # [bins]: longest duration in this bin or an earlier one
+    labels: np.ndarray  # [bins]: longest text in this bin or an earlier one
+    speech: float  # seconds of audio in all these epochs
+    total_size: float  # sum of the row sizes in all these epochs, in seconds
 
 
 def fit_buckets(
@@ -79,48 +79,53 @@ def fit_buckets(
 
 
 def _quantile_of_audio(values: np.ndarray, lengths: Lengths, share: float) -> float:
-    """Returns the value at or below which the rows with a share of all seconds lie."""
+    """Returns the `share` quantile of per-utterance `values`, weighted by duration."""
     return float(np.quantile(values, share, weights=lengths.seconds, method="inverted_cdf"))
 
 
 def _sort_into_bins(lengths: Lengths, speed: tuple[float, float]) -> _Bins:
-    rates = lengths.labels / lengths.seconds
+    """Simulates epochs with speed perturbation, and builds a histogram of their row sizes."""
+    label_rates = lengths.labels / lengths.seconds
     fast_rate = min(
-        _quantile_of_audio(rates, lengths, _FITTING_TEXTS),
-        _FASTEST_TEXT * _quantile_of_audio(rates, lengths, 0.5),
+        _quantile_of_audio(label_rates, lengths, _FITTING_TEXTS),
+        _FASTEST_TEXT * _quantile_of_audio(label_rates, lengths, 0.5),
     )
     longest = _round_up(lengths.seconds.max())
 
     # The seed is fixed, so that runs of all seeds share their shapes and compiled steps.
     random = np.random.default_rng(0)
-    num_epochs = min(_MOST_DRAWS, math.ceil(_SAMPLED_ROWS / len(rates)))
+    num_epochs = min(_MOST_DRAWS, math.ceil(_SAMPLED_ROWS / len(label_rates)))
     least_speeds = np.tile(lengths.seconds / longest, (num_epochs, 1))
     seconds = lengths.seconds / draw_speeds(random, speed, least_speeds)  # [epochs, rows]
     sizes = np.maximum(seconds, lengths.labels / max(fast_rate, 1e-9))
 
-    steps = np.ceil(np.log(_round_up(sizes)) / np.log(_BIN_RATIO)).astype(np.intp)
-    steps -= steps.min()
-    is_used = np.bincount(steps.ravel()) > 0
-    numbers, num_bins = (np.cumsum(is_used) - 1)[steps], int(is_used.sum())
+    # Bins are evenly spaced on a log scale; empty ones are dropped, and the rest renumbered.
+    log_bins = np.ceil(np.log(_round_up(sizes)) / np.log(_BIN_RATIO)).astype(np.intp)
+    log_bins -= log_bins.min()
+    is_used = np.bincount(log_bins.ravel()) > 0
+    bin_indices, num_bins = (np.cumsum(is_used) - 1)[log_bins], int(is_used.sum())
 
-    def find_most(values: np.ndarray) -> np.ndarray:
-        most = np.zeros(num_bins, values.dtype)
-        np.maximum.at(most, numbers.ravel(), np.broadcast_to(values, numbers.shape).ravel())
-        return np.maximum.accumulate(most)
+    def running_max(values: np.ndarray) -> np.ndarray:
+        maxima = np.zeros(num_bins, values.dtype)
+        np.maximum.at(
+            maxima, bin_indices.ravel(), np.broadcast_to(values, bin_indices.shape).ravel()
+        )
+        return np.maximum.accumulate(maxima)
 
-    bounds = _round_up(find_most(seconds))
+    bounds = _round_up(running_max(seconds))
     bounds[-1] = longest  # also where all speeds are above 1
     return _Bins(
-        counts=np.stack([np.bincount(epoch, minlength=num_bins) for epoch in numbers]),
-        sizes=np.maximum(find_most(sizes), bounds),
+        counts=np.stack([np.bincount(epoch, minlength=num_bins) for epoch in bin_indices]),
+        sizes=np.maximum(running_max(sizes), bounds),
         seconds=bounds,
-        labels=find_most(lengths.labels),
+        labels=running_max(lengths.labels),
         speech=float(seconds.sum()),
         total_size=float(sizes.sum()),
     )
 
 
 def _round_up(seconds: np.ndarray) -> np.ndarray:
+    """Rounds up to tenths of a second; unlike `ceil`, never past a bound by float error."""
     nearest = np.round(seconds * _BOUNDS_PER_SECOND)
     return (nearest + (nearest / _BOUNDS_PER_SECOND < seconds)) / _BOUNDS_PER_SECOND
 
@@ -143,7 +148,7 @@ def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
 
 
 def _halve_rows(batch_size: int, most_rows: float) -> int:
-    """Halves a batch until it is small enough, so that 2, 4 or 8 devices can still share it."""
+    """Halves the batch size until it is at most `most_rows`; 2, 4 or 8 devices still divide it."""
     rows = batch_size
     while rows > max(1, most_rows):
         rows //= 2
@@ -151,11 +156,14 @@ def _halve_rows(batch_size: int, most_rows: float) -> int:
 
 
 def _measure_padding(bins: _Bins, last_bins: list[int], buckets: tuple[Bucket, ...]) -> float:
-    """Returns the padding and filler per second of speech or, if that is more, of the sizes."""
+    """Returns the padding overhead: padded total / unpadded total - 1, filler rows included.
+
+    It is measured both in seconds of audio and in row sizes; the larger of the two counts.
+    """
     first_bins = [0, *(last + 1 for last in last_bins[:-1])]
     epochs = np.add.reduceat(bins.counts, first_bins, axis=1)
     num_batches = [count_batches(counts, buckets, every_shape=True) for counts in epochs]
     rows = np.sum(num_batches, axis=0) * [bucket.rows for bucket in buckets]
-    of_audio = rows @ bins.seconds[last_bins] / bins.speech
-    of_sizes = rows @ bins.sizes[last_bins] / bins.total_size
-    return float(max(of_audio, of_sizes)) - 1
+    audio_ratio = rows @ bins.seconds[last_bins] / bins.speech
+    size_ratio = rows @ bins.sizes[last_bins] / bins.total_size
+    return float(max(audio_ratio, size_ratio)) - 1

@@ -24,7 +24,7 @@ class BufferPool:
         return BufferPool, ()
 
     def empty(self, shape: tuple[int, ...]) -> np.ndarray:
-        """Returns an array of any values, whose memory returns when it and its views are gone."""
+        """Returns an uninitialized array, whose memory is reused once it and its views are gone."""
         size = math.prod(shape)
         try:
             buffer = self._free.pop()

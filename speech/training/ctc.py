@@ -72,6 +72,7 @@ def ctc_loss(
 def _masked_loss(
     logits: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array, blank_id: int
 ) -> jax.Array:
+    """The CTC loss ``[batch]`` from boolean masks; 0 for sequences with too few frames."""
     dtype = jnp.promote_types(logits.dtype, jnp.float32)
     logits = jnp.where(is_frame[..., None], logits, 0).astype(dtype)  # padding may hold NaN
     losses = _loss(blank_id, *varying.alike(logits, is_frame, labels, is_label))
@@ -82,6 +83,7 @@ def _masked_loss(
 def _loss(
     blank_id: int, logits: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array
 ) -> jax.Array:
+    """The CTC loss by the forward recursion alone; `_differentiate_loss` is its JVP."""
     emitted = _emit(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
     ends, _ = _sum_paths(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
     return _read_loss(ends, is_label)
@@ -91,6 +93,7 @@ def _loss(
 def _differentiate_loss(
     blank_id: int, primals: tuple[jax.Array, ...], tangents: tuple[jax.Array, ...]
 ) -> tuple[jax.Array, jax.Array]:
+    """The JVP of `_loss` by forward-backward: the gradient is softmax minus symbol posteriors."""
     logits, is_frame, labels, is_label = primals
     log_probs = jax.nn.log_softmax(logits)
     emitted = _emit(log_probs, is_frame, labels, is_label, blank_id)
@@ -105,20 +108,21 @@ def _differentiate_loss(
     losses = _read_loss(ends[0], is_label)
 
     def find_posteriors(entering: jax.Array, emitted: jax.Array) -> jax.Array:
-        through = entering[:, 0] + emitted + jnp.flip(entering[:, 1], (0, 2))
+        # Forward score, times the emission, times the backward score; the loss is -log P.
+        log_joint = entering[:, 0] + emitted + jnp.flip(entering[:, 1], (0, 2))
         # The bounds only matter if the labels do not fit, where they keep all values finite.
-        return jnp.exp(jnp.clip(through + losses[None, :, None], _LOG_NEGLIGIBLE, 1))
+        return jnp.exp(jnp.clip(log_joint + losses[None, :, None], _LOG_NEGLIGIBLE, 1))
 
-    of_states = jax.tree.map(find_posteriors, entering, emitted)
-    # A product, since a GPU's scatter would add up repeated labels in no fixed order.
+    state_posteriors = jax.tree.map(find_posteriors, entering, emitted)
+    # A matmul, since a GPU's scatter would add up repeated labels in no fixed order.
     posteriors = jnp.einsum(
         "tbu,buv->btv",
-        of_states.label,
+        state_posteriors.label,
         jax.nn.one_hot(labels, logits.shape[2], dtype=logits.dtype),
         precision=jax.lax.Precision.HIGHEST,
     )
     is_blank = (jnp.arange(logits.shape[2]) == blank_id)[None, None]
-    posteriors += is_blank * of_states.blank.sum(axis=2).T[:, :, None]
+    posteriors += is_blank * state_posteriors.blank.sum(axis=2).T[:, :, None]
     # A frame's posteriors sum to 1, but for the rounding errors that they have in common.
     gradient = jnp.exp(log_probs) - posteriors / posteriors.sum(axis=2, keepdims=True)
     return losses, jnp.sum(gradient * tangents[0], axis=(1, 2))
@@ -127,12 +131,14 @@ def _differentiate_loss(
 def _emit(
     log_probs: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array, blank_id: int
 ) -> _States:
-    """Returns the log probability of each state's symbol; a padded frame is a certain blank.
+    """Returns each state's emission log probability; a padded frame emits blank with certainty.
 
-    All blanks have the same, ``[frames, batch, 1]``. The labels' are ``[frames, batch, U]``.
+    The blank states share one value, ``[frames, batch, 1]``; labels are ``[frames, batch, U]``.
     """
-    of_labels = jax.vmap(lambda row, index: row.take(index, axis=1, mode="clip"))(log_probs, labels)
-    label = jnp.where(is_frame[:, :, None] & is_label[:, None, :], of_labels, _LOG_ZERO)
+    label_log_probs = jax.vmap(lambda row, index: row.take(index, axis=1, mode="clip"))(
+        log_probs, labels
+    )
+    label = jnp.where(is_frame[:, :, None] & is_label[:, None, :], label_log_probs, _LOG_ZERO)
     blank = jnp.where(is_frame, log_probs[:, :, blank_id], 0)[:, :, None]
     return _States(*(jnp.maximum(x, _LOG_ZERO).swapaxes(0, 1) for x in (blank, label)))
 
@@ -172,7 +178,7 @@ def _sum_paths(
 
 
 def _read_loss(ends: jax.Array, is_label: jax.Array) -> jax.Array:
-    """Takes each sequence's loss from the `ends` ``[batch, U + 1]`` of `_sum_paths`."""
+    """Returns each sequence's loss from the final scores ``[batch, U + 1]`` of `_sum_paths`."""
     return -jnp.take_along_axis(ends, is_label.sum(axis=1)[:, None], axis=1)[:, 0]
 
 

@@ -3,7 +3,7 @@
 A plain scan over the tiles would differ from that call in two ways. It would sum the gradients of
 half-precision weights in half precision, and it would repeat one dropout mask in every tile. Both
 the weights and the random keys are hidden in the joiner's closure, so the joiner is traced, and the
-scan evaluates its jaxpr. That also lets a quantized joiner round its weights once for all tiles.
+scan evaluates its jaxpr. That also lets a joiner quantize its weights once for all tiles.
 """
 
 import functools
@@ -56,7 +56,7 @@ def _scan_tiles(
     predicted: jax.Array,
     frames_per_tile: int,
 ) -> Any:
-    """`read_tiles` for one size of tile."""
+    """Implements `read_tiles` for a fixed tile size, as a checkpointed loop over the tiles."""
     batch, num_frames, size = encoded.shape
     num_tiles = -(-num_frames // frames_per_tile)
     extra = num_tiles * frames_per_tile - num_frames
@@ -82,9 +82,15 @@ def _scan_tiles(
 def _trace_for_tiles(
     join: Callable[[jax.Array], jax.Array], first_tile: jax.Array
 ) -> Callable[[jax.Array, jax.Array], jax.Array]:
-    """Turns ``join(tile)`` into ``join_tile(index, tile)``, for use inside a scan."""
+    """Turns ``join(tile)`` into ``join_tile(index, tile)``, for use inside a scan.
+
+    The result evaluates the jaxpr of `join` with three changes: each tile gets its own dropout
+    mask, gradients of closed-over weights accumulate in float32, and jitted calls that do not
+    depend on the tile run only once.
+    """
     jaxpr = longer_jaxpr = jax.make_jaxpr(join)(first_tile)
     if any(map(_random_shapes, jaxpr.eqns)):
+        # A second trace with one more frame shows which random draws are per frame.
         longer_tile = jnp.pad(first_tile, ((0, 0), (0, 1), (0, 0), (0, 0)))
         longer_jaxpr = jax.make_jaxpr(join)(longer_tile)
 
@@ -119,6 +125,7 @@ def _run_constant_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
     hoisted = {}
 
     def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        # None stands for a value that must be computed inside the loop.
         needs_tile = any(x is None for x in operands)
         if needs_tile or equation.effects or _random_shapes(equation):
             return [None] * len(equation.outvars)

@@ -285,8 +285,8 @@ def _log_odds(
     # Weigh n by the number of sequences at that distance, C(U, n) (num_labels - 1)^n.
     if exact:
         gammaln = jax.scipy.special.gammaln
-        rest = jnp.maximum(length - number, 0)
-        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(rest + 1)
+        num_unchanged = jnp.maximum(length - number, 0)
+        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(num_unchanged + 1)
         log_odds = log_odds + log_binomial + number * math.log(num_labels - 1)
     return jnp.where(number <= length, log_odds, -jnp.inf)
 

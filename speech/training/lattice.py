@@ -141,9 +141,9 @@ _lattice_loss.defvjp(_forward_backward, _loss_backward)
 def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     """The forward recursion of transducer lattices, one anti-diagonal t + u at a time.
 
-    `arcs` are laid out by `_crossings`, one lattice in each lane. Returns the forward
-    log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to a maximum near 0,
-    and the log-probability of all alignments, ``[*lanes]``.
+    `arcs` are laid out by `_crossings`; their trailing axes (`lanes`) index independent lattices.
+    Returns the forward log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to
+    a maximum near 0, and the log-probability of all alignments, ``[*lanes]``.
     """
     start = jnp.full_like(arcs.blank, DEAD, shape=arcs.blank.shape[1:]).at[0].set(0)
     return jax.lax.platform_dependent(
@@ -152,7 +152,7 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
 
 
 def _cross(alpha: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
-    """Returns the next anti-diagonal, and this one."""
+    """One step of the forward recursion: returns the next anti-diagonal and the current one."""
     # A blank keeps the row u, and a label moves to u + 1; no label leads into row 0.
     dead = jnp.full_like(alpha[:1], DEAD)
     from_label = jnp.concatenate([dead, alpha[:-1] + arcs.label])
@@ -169,7 +169,7 @@ def add_logs(left: jax.Array, right: jax.Array) -> jax.Array:
 def _scan_with_shifts(
     advance: Callable[[jax.Array, Arcs], Any], start: jax.Array, arcs: Arcs
 ) -> tuple[jax.Array, jax.Array]:
-    """Scans `advance`; returns its outputs, and the log-probability of the last node."""
+    """Scans `advance` with alpha renormalized at each step; returns its outputs, and log P."""
 
     def step(alpha, arcs):
         # The shift keeps float32 accurate on long recordings; it is added back at the end.
@@ -182,7 +182,7 @@ def _scan_with_shifts(
 
 
 def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
-    """The recursion with a block of anti-diagonals in each trip, which XLA fuses."""
+    """The forward recursion with `_BLOCK` anti-diagonals unrolled per loop step, to be fused."""
     num_crossings = len(arcs.blank)
     num_blocks = -(-num_crossings // _BLOCK)
 
@@ -227,7 +227,7 @@ def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
 
 
 def _inside(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
-    """Which arcs belong to a sequence, ``[batch, T, U + 1]`` each."""
+    """Masks of the arcs that are not padding, ``[batch, T, U + 1]`` each."""
     _, num_frames, num_nodes = log_probs.blank.shape
     lengths, label_lengths = count_lengths(logit_paddings, label_paddings)
     real_frame = jnp.arange(num_frames)[None, :, None] < lengths
@@ -247,7 +247,11 @@ def count_lengths(
 
 
 def _skew(x: jax.Array, num_crossings: int) -> jax.Array:
-    """``[batch, t, u] -> [t + u, u, batch]``: row u, one longer than needed, shifts right by u."""
+    """Indexes a lattice by anti-diagonal: ``[batch, t, u] -> [t + u, u, batch]``.
+
+    This needs no gather. Each row u is padded to `num_crossings` + 1 entries; reading the flat
+    array back in rows of `num_crossings` then shifts row u right by u.
+    """
     batch, num_frames, num_nodes = x.shape
     x = jnp.transpose(x, (2, 1, 0))
     extra = num_crossings + 1 - num_frames

@@ -160,7 +160,7 @@ def batches(
 
 @dataclasses.dataclass(frozen=True)
 class ShareReader:
-    """Reads a process's rows of the batches of `prepare`, for a `Loader`."""
+    """Reads this process's rows of each batch that `prepare` planned, for a `Loader`."""
 
     plan: batch_plan.BatchPlan
     load: Callable[..., Batch]
@@ -304,7 +304,7 @@ def prepare(
 
 
 def check_factors(name: str, factors: tuple[float, float]) -> None:
-    """Refuses a range of speeds or tempos that is empty, or not positive."""
+    """Raises `ValueError` for a range of speeds or tempos that is empty or not positive."""
     if not 0 < factors[0] <= factors[1]:
         raise ValueError(f"`{name}` must be a range of positive factors, got {factors}.")
 

@@ -21,8 +21,8 @@ from .transducer_loss import sum_alignments
 
 NodeJoiner = Callable[[Any, jax.Array, jax.Array], jax.Array]
 
-LEAST_POSTERIOR = 1e-4  # of a node with a gradient; an alignment's nodes have 1 each
-_TILE = 128  # nodes, whose 8,000 logits each take 4 MB
+LEAST_POSTERIOR = 1e-4  # nodes below it get no gradient; a certain alignment's nodes have 1 each
+_TILE = 128  # nodes per tile; with 8,000 logits per node, a tile takes 4 MB
 
 
 class _Settings(NamedTuple):
@@ -76,35 +76,38 @@ def sparse_transducer_loss(
 def _loss(
     settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
 ) -> jax.Array:
-    log_probs = _read_lattice(settings, params, encoded, predicted, targets)
+    log_probs = _lattice_log_probs(settings, params, encoded, predicted, targets)
     return _sum_alignments(settings, targets, log_probs)
 
 
 def _forward(
     settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
 ) -> tuple[jax.Array, Any]:
-    log_probs = _read_lattice(settings, params, encoded, predicted, targets)
+    """The forward rule of `_loss`: returns the losses, and saves each arc's posterior."""
+    log_probs = _lattice_log_probs(settings, params, encoded, predicted, targets)
     losses, pull_back = jax.vjp(functools.partial(_sum_alignments, settings, targets), log_probs)
     # The derivative of the log-likelihood by an arc's log-probability is the arc's posterior.
     (posteriors,) = pull_back(-jnp.ones_like(losses))
     return losses, (params, encoded, predicted, targets, posteriors)
 
 
-def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tuple[Any, ...]:
+def _backward(settings: _Settings, residuals: Any, loss_grads: jax.Array) -> tuple[Any, ...]:
+    """The backward rule of `_loss`: backpropagates through the joiner at likely nodes only."""
     params, encoded, predicted, targets, posteriors = residuals
     is_on_path = posteriors[..., :2].sum(-1) > LEAST_POSTERIOR  # either arc leaves the node
-    of_log_probs = -posteriors * of_losses[:, None, None, None]
+    log_prob_grads = -posteriors * loss_grads[:, None, None, None]
 
     def add_tile(sums: Any, row: jax.Array, frame: jax.Array, node: jax.Array) -> Any:
-        read = functools.partial(_read_nodes, settings, targets.next_labels[row, node])
-        _, pull_back = jax.vjp(read, params, encoded[row, frame], predicted[row, node])
+        log_probs_fn = functools.partial(_tile_log_probs, settings, targets.next_labels[row, node])
+        _, pull_back = jax.vjp(log_probs_fn, params, encoded[row, frame], predicted[row, node])
         # The nodes that fill up the last tile lie beyond the batch: they read 0, and are dropped.
-        wanted = of_log_probs.at[row, frame, node].get(mode="fill", fill_value=0)
-        of_params, of_frames, of_prefixes = pull_back(wanted)
+        cotangents = log_prob_grads.at[row, frame, node].get(mode="fill", fill_value=0)
+        param_grads, frame_grads, prefix_grads = pull_back(cotangents)
+        param_sums, encoded_sums, predicted_sums = sums
         return (
-            optax.tree.add(sums[0], of_params),
-            sums[1].at[row, frame].add(of_frames, mode="drop"),
-            sums[2].at[row, node].add(of_prefixes, mode="drop"),
+            optax.tree.add(param_sums, param_grads),
+            encoded_sums.at[row, frame].add(frame_grads, mode="drop"),
+            predicted_sums.at[row, node].add(prefix_grads, mode="drop"),
         )
 
     # In half precision, a long sum would lose its later terms.
@@ -117,52 +120,58 @@ def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tupl
 _loss.defvjp(_forward, _backward)
 
 
-def _read_lattice(
+def _lattice_log_probs(
     settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
 ) -> jax.Array:
-    """Reads all nodes of a batch, ``[batch, T, U + 1, 2 + durations]``; 0 at padded ones."""
+    """Computes the blank, label and duration log probabilities at each lattice node.
+
+    Returns ``[batch, T, U + 1, 2 + durations]``, with 0 at padded nodes.
+    """
     num_frames, num_labels = count_lengths(targets.encoded_paddings, targets.label_paddings)
     has_frame = jnp.arange(encoded.shape[1])[None, :, None] < num_frames
     is_valid = has_frame & (jnp.arange(predicted.shape[1])[None, None] <= num_labels)
 
     def write_tile(lattice: Any, row: jax.Array, frame: jax.Array, node: jax.Array) -> jax.Array:
         next_labels = targets.next_labels[row, node]
-        read = _read_nodes(settings, next_labels, params, encoded[row, frame], predicted[row, node])
-        return lattice.at[row, frame, node].set(read, mode="drop")
+        log_probs = _tile_log_probs(
+            settings, next_labels, params, encoded[row, frame], predicted[row, node]
+        )
+        return lattice.at[row, frame, node].set(log_probs, mode="drop")
 
     shape = *is_valid.shape, 2 + len(settings.durations or ())
     return _fold_tiles(write_tile, jnp.zeros_like(encoded, jnp.float32, shape), is_valid)
 
 
-def _read_nodes(
+def _tile_log_probs(
     settings: _Settings, next_labels: jax.Array, params: Any, frames: jax.Array, prefixes: jax.Array
 ) -> jax.Array:
     """Returns log-probabilities ``[nodes, 2 + durations]``: blank, next label, each duration."""
     logits = settings.joiner(params, frames, prefixes).astype(jnp.float32)
     num_tokens = logits.shape[1] - len(settings.durations or ())
-    of_tokens, of_durations = jnp.split(logits, [num_tokens], axis=1)
+    token_logits, duration_logits = jnp.split(logits, [num_tokens], axis=1)
     tokens = jnp.stack([jnp.full_like(next_labels, settings.blank_id), next_labels], axis=1)
-    chosen = jnp.take_along_axis(of_tokens, tokens, axis=1, mode="clip")
-    of_arcs = jnp.maximum(chosen - jax.nn.logsumexp(of_tokens, axis=1, keepdims=True), FLOOR)
+    chosen = jnp.take_along_axis(token_logits, tokens, axis=1, mode="clip")
+    arcs = jnp.maximum(chosen - jax.nn.logsumexp(token_logits, axis=1, keepdims=True), FLOOR)
     if settings.durations is None:
-        return of_arcs
-    return jnp.concatenate([of_arcs, jax.nn.log_softmax(of_durations)], axis=1)
+        return arcs
+    return jnp.concatenate([arcs, jax.nn.log_softmax(duration_logits)], axis=1)
 
 
 def _sum_alignments(settings: _Settings, targets: _Targets, log_probs: jax.Array) -> jax.Array:
+    """Returns the losses ``[batch]`` from the result of `_lattice_log_probs`."""
     parts = Arcs(log_probs[..., 0], log_probs[..., 1]), log_probs[..., 2:]
     paddings = targets.encoded_paddings, targets.label_paddings
     return sum_alignments(parts, settings.durations, *paddings)
 
 
 def _fold_tiles(visit: Callable[..., Any], start: Any, is_listed: jax.Array) -> Any:
-    """Folds ``visit(carry, rows, frames, prefixes)`` over the listed nodes, a tile at a time.
+    """Folds ``visit(carry, rows, frames, prefixes)`` over the nodes in the mask `is_listed`.
 
-    The last tile is filled up with a row beyond the batch.
+    Each call gets the indices of `_TILE` nodes. The last tile is padded with an out-of-range row.
     """
     # The list has a static size, with room for all nodes; the loop ends at its last used tile.
     size = is_listed.size + -is_listed.size % _TILE
-    places = jnp.nonzero(is_listed, size=size, fill_value=(len(is_listed), 0, 0))
-    tiles = jnp.stack(places).reshape(3, -1, _TILE)
+    indices = jnp.nonzero(is_listed, size=size, fill_value=(len(is_listed), 0, 0))
+    tiles = jnp.stack(indices).reshape(3, -1, _TILE)
     num_tiles = -(-is_listed.sum() // _TILE)
     return jax.lax.fori_loop(0, num_tiles, lambda n, carry: visit(carry, *tiles[:, n]), start)

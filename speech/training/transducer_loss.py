@@ -231,32 +231,34 @@ def _fastemit(
             raise ValueError(f"`fastemit_lambda` must be at least 0, got {weight}.")
         if weight == 0:
             return log_probs
-    arcs, of_durations = log_probs
+    arcs, duration_log_probs = log_probs
     label = arcs.label + weight * (arcs.label - jax.lax.stop_gradient(arcs.label))
-    return arcs._replace(label=label), of_durations
+    return arcs._replace(label=label), duration_log_probs
 
 
 @on_automatic_axes
 def _node_log_probs(
     logits: jax.Array, labels: jax.Array, blank_id: int, durations: Sequence[int] | None
 ) -> tuple[Arcs, jax.Array | None]:
-    """All that the lattice needs of the logits: the arcs of tokens, and those of any durations."""
+    """Returns the log-probabilities of the blank and label arcs, and of any TDT durations."""
     if durations is None:
         return arc_log_probs(logits, labels, blank_id), None
     if len(set(durations)) < len(durations) or min(durations, default=-1) < 0 or not any(durations):
         raise ValueError(f"`durations` must differ, be at least 0 and not all 0, got {durations}.")
-    of_tokens, of_durations = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
-    return arc_log_probs(of_tokens, labels, blank_id), jax.nn.log_softmax(trees.widen(of_durations))
+    token_logits, duration_logits = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
+    return arc_log_probs(token_logits, labels, blank_id), jax.nn.log_softmax(
+        trees.widen(duration_logits)
+    )
 
 
 def sum_alignments(
     log_probs: tuple[Arcs, jax.Array | None], durations: Sequence[int] | None, *paddings: jax.Array
 ) -> jax.Array:
-    """The loss, given the log-probabilities of arcs and any durations, and both paddings."""
-    of_tokens, of_durations = log_probs
-    if durations is None or of_durations is None:
-        return lattice_loss(of_tokens, *paddings)
-    return duration_loss(of_tokens, of_durations, durations, *paddings)
+    """Returns the RNN-T loss, or the TDT loss with `durations`; `paddings` are frames', labels'."""
+    arcs, duration_log_probs = log_probs
+    if durations is None or duration_log_probs is None:
+        return lattice_loss(arcs, *paddings)
+    return duration_loss(arcs, duration_log_probs, durations, *paddings)
 
 
 @on_automatic_axes
@@ -327,7 +329,7 @@ _arc_log_probs.defvjp(_arcs_forward, _arcs_backward)
 
 
 def _check_shapes(nodes, logit_paddings, labels, label_paddings) -> None:
-    """Refuses paddings and labels that do not fit a lattice of `nodes` = (batch, T, U + 1)."""
+    """Raises unless paddings and labels fit a lattice of shape `nodes` = (batch, T, U + 1)."""
     batch, num_frames, num_nodes = nodes
     expected = {
         "logit_paddings": (logit_paddings.shape, (batch, num_frames)),

@@ -72,9 +72,12 @@ def gather(
         block = stream.blocks[number]
         residual = residuals[block] if is_residual else None
         add = _AddSums(str(block.parts.index(leader)), candidate.layout, residual)
-        of_exact = [exact.weights[part] for part in block.parts], exact_stream.inputs(block)
-        of_quantized = [quantized.weights[part] for part in block.parts], stream.inputs(block)
-        sums = cut.run(add, block, sums, of_exact, of_quantized, donate=True)
+        exact_arguments = [exact.weights[part] for part in block.parts], exact_stream.inputs(block)
+        quantized_arguments = (
+            [quantized.weights[part] for part in block.parts],
+            stream.inputs(block),
+        )
+        sums = cut.run(add, block, sums, exact_arguments, quantized_arguments, donate=True)
 
     panels, moment = sums
     grams = _grams.join_panels(panels)
@@ -130,10 +133,8 @@ class _AddSums:
         use = next(use for use in uses if use.axes)
         places = products.places(self.layout, use)
         assert places is not None and use.rows is not None  # noqa: PT018
-        (_, row_numbers, column_numbers), (*_, num_inputs, num_outputs) = (
-            places,
-            self.layout.matrices,
-        )
+        _, row_numbers, column_numbers = places
+        *_, num_inputs, num_outputs = self.layout.matrices
         rows = use.rows().astype(jnp.float32).reshape(-1, len(row_numbers))
         rows = widen(rows, row_numbers, num_inputs)
         if self.residual is None:
@@ -154,6 +155,7 @@ def _multiply(input_moment: jax.Array, parameter: jax.Array, layout: Layout) -> 
 
 
 def _list_uses(block: Block, part: Part) -> list[Step]:
+    """Lists the operations of a block that apply a weight to activations."""
     return [step for step in block.steps if part in step.weights and step.results[0].is_activation]
 
 
@@ -173,16 +175,22 @@ def _can_refit(cut: CutFunction, blocks: Sequence[Block], part: Part) -> bool:
 
 
 def _find_residual(block: Block, part: Part) -> Value | None:
-    """Finds the last sum of a weight's matmul and other activations of its size, if any."""
+    """Returns the output of the residual addition after this weight's matmul, if there is one.
+
+    It follows the matmul's output through additions, reshapes and casts, and takes the last
+    addition of two activations.
+    """
     (matmul,) = _list_uses(block, part)
     if part not in matmul.operands[1].weights:
         return None  # With the weight on the left, results are ordered by output and not by token.
-    terms, size = {matmul.results[0]}, math.prod(matmul.results[0].shape or ())
+    # The matmul's output, and the values that contain it element by element.
+    derived, size = {matmul.results[0]}, math.prod(matmul.results[0].shape or ())
     residual = None
     for step in block.steps:
-        is_of_term = step.name in _KEEPING_ORDER and terms.intersection(step.operands)
-        if is_of_term and math.prod(step.results[0].shape or ()) == size:  # It does not broadcast.
+        uses_matmul_output = step.name in _KEEPING_ORDER and derived.intersection(step.operands)
+        # A result of another size would be a broadcast.
+        if uses_matmul_output and math.prod(step.results[0].shape or ()) == size:
             if step.name == "add" and all(operand.is_activation for operand in step.operands):
                 residual = step.results[0]
-            terms.add(step.results[0])
+            derived.add(step.results[0])
     return residual
