@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from . import orbax_errors
 
-# TensorStore retries for a quarter of an hour. This is as long as gcsfs does.
+# The timeout of a request. TensorStore would retry for 15 minutes; this matches gcsfs.
 _REQUEST_SECONDS = 30.0
 
 
@@ -26,7 +26,7 @@ def forget_listings(path: Any) -> None:
 
 
 def describe_files(folder: Any) -> dict[str, Description]:
-    """Lists all files below a folder by their relative paths; none without a client for that."""
+    """Lists all files below a folder by relative path; empty if no fsspec client is installed."""
     import fsspec
 
     try:

@@ -89,7 +89,7 @@ def save(
 
 
 def _find_differing(on_device: dict[str, Any], leaves: dict[str, np.ndarray]) -> list[str]:
-    """Lists the leaves that each process has for itself, if their values differ."""
+    """Lists the process-local leaves whose values differ between processes."""
     if not processes.are_several():
         return []
     local = [name for name, x in on_device.items() if getattr(x, "is_fully_addressable", True)]
@@ -104,6 +104,7 @@ def _stack_processes(value: np.ndarray) -> np.ndarray:
 
 
 def _write(store: Store, step: int, leaves: dict[str, np.ndarray], content: Any) -> None:
+    """Saves host arrays and their record through orbax, reads them back, and waits for the end."""
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
     record = {"content": content, "crc32": manifest.sum_json(content)}
@@ -144,6 +145,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         return None
     step, (leaves, content) = found
     path = Path(folder, str(step))
+    # Leaves that differed between processes were saved stacked, and each process takes its own.
+    # If the number of processes has changed, float leaves fall back to the first process's value.
     stacked = {name: leaves[name] for name, x in content["leaves"].items() if "process_count" in x}
     from_first = [
         name
@@ -185,7 +188,10 @@ def select_own(of_processes: Any, subject: str, path: Path) -> Any:
 
 
 def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
-    """Recognizes what `save` wrote; a folder of the user's may have a number for its name too."""
+    """Decides from a folder's entry `names` whether `save` wrote it; None if it did not.
+
+    A user's folder may also have a number as its name.
+    """
     if manifest.NAME in names:
         return Owner.GOSSAMER if names & _ITEMS else None
     # Up to release 0.8.0. Other programs have orbax write a "state" too, but no "record" beside it.
@@ -209,6 +215,7 @@ def _read(checkpoint: Location) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
 
 
 def _read_items(checkpoint: str) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
+    """Reads a checkpoint's record and arrays through orbax; only the record is verified here."""
     from orbax import checkpoint as orbax
 
     with open_orbax() as reader:
@@ -233,6 +240,7 @@ def _read_items(checkpoint: str) -> tuple[dict[str, np.ndarray], dict[str, Any]]
 
 
 def _is_stored_as_bytes(dtype: np.dtype) -> bool:
+    """Whether a dtype is one that orbax lacks, such as uint4, and is stored viewed as uint8."""
     return dtype.itemsize == 1 and not can_store(dtype)
 
 
@@ -248,7 +256,10 @@ def _flatten(tree: Any) -> dict[str, Any]:
 
 
 def _unflatten(template, leaves, entries, path):
-    """The stored leaves in the tree of the template; raises if names, shapes or dtypes differ."""
+    """Rebuilds the template's tree from stored leaves; raises if names, shapes or dtypes differ.
+
+    Older optimizer states, half-precision leaves and another number of replicas are converted.
+    """
     template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     leaves, entries = _convert_optimizer(leaves, entries, expected)
@@ -283,7 +294,7 @@ def _unflatten(template, leaves, entries, path):
 def _convert_optimizer(
     leaves: dict[str, np.ndarray], entries: dict[str, Any], expected: dict[str, Any]
 ) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
-    """Returns the leaves and their entries, with an older optimizer state in today's structure."""
+    """Converts an older release's optimizer state to the expected leaves and their entries."""
     leaves = stored_states.convert_arrays(leaves, expected)
     for name in leaves.keys() - entries.keys():
         leaves[name] = leaves[name].astype(jnp.dtype(expected[name]["dtype"]))
@@ -292,7 +303,10 @@ def _convert_optimizer(
 
 
 def _find_learner_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:
-    """The leaf with one count for each learner, of a `TrainState` or of an asynchronous run."""
+    """Names the leaf whose length is the number of replicas; None for a state without replicas.
+
+    It is "skipped" in a `TrainState`, and "steps" in the state of an asynchronous run.
+    """
     if not any(name.partition(".")[0] == "params" for name in stored):
         return None
     for name in ("skipped", "steps"):
@@ -312,25 +326,29 @@ def _for_learners(
     num_learners: int,
     path: Path,
 ) -> dict[str, np.ndarray]:
-    """Gives each of `num_learners` the mean of the stored ones, and updates `stored` to match."""
-    if (before := stored[counter]["shape"][0]) == num_learners:
+    """Changes the number of replicas: each new one gets the mean of the stored ones.
+
+    The shapes in `stored` are updated to match.
+    """
+    if (num_stored := stored[counter]["shape"][0]) == num_learners:
         return leaves
     if processes.is_first():
         show(
-            f"{path}: {num_learners} learners begin from the mean of its {before}.", file=sys.stderr
+            f"{path}: {num_learners} learners begin from the mean of its {num_stored}.",
+            file=sys.stderr,
         )
     for entry in stored.values():
         entry["shape"] = [num_learners, *entry["shape"][1:]]
 
-    def spread(name: str, x: np.ndarray) -> np.ndarray:
-        if name == "steps":  # Asynchronous learners go on from the step that they made together.
-            return np.full(num_learners, x.sum() // before, x.dtype)
+    def resize(name: str, x: np.ndarray) -> np.ndarray:
+        if name == "steps":  # Asynchronous replicas continue from their mean step count.
+            return np.full(num_learners, x.sum() // num_stored, x.dtype)
         is_key = stored[name]["dtype"].startswith("key")
         mean = learners.average(jax.random.wrap_key_data(jnp.asarray(x)) if is_key else x)
         rows = learners.replicate(mean, num_learners)
         return np.asarray(jax.random.key_data(rows) if is_key else rows)
 
-    return {name: spread(name, x) for name, x in leaves.items()}
+    return {name: resize(name, x) for name, x in leaves.items()}
 
 
 def _difference(expected: dict[str, Any], stored: dict[str, Any], limit: int = 3) -> str:
@@ -365,6 +383,7 @@ def _to_host(leaf: Any) -> np.ndarray:
 
 
 def _to_device(value: np.ndarray, like: Any, key_kind: str | None) -> jax.Array:
+    """Puts a stored array on the devices of the template's leaf `like`; rewraps random keys."""
     array = jnp.asarray(value)
     if key_kind is not None:
         array = jax.random.wrap_key_data(array, impl=key_kind)

@@ -94,7 +94,7 @@ class CheckpointFolder:
         return dict(sorted(checkpoints.items()))
 
     def find_write_error(self) -> str | None:
-        """Writes and removes a file; says why that has failed, if it has."""
+        """Probes the folder by writing and removing a file; returns the reason of a failure."""
         probe = self.path / f".0.{secrets.randbits(31)}.unfinished"  # removed like any draft
         try:
             self.path.mkdir(parents=True, exist_ok=True)
@@ -109,7 +109,7 @@ class CheckpointFolder:
         return self.path / (f".{step}.{token}.unfinished" if self._can_rename else str(step))
 
     def prepare(self, step: int, continued_step: int) -> None:
-        """Removes what dead writers left, before a checkpoint is written; see `publish`.
+        """Clears the way for a new checkpoint, and removes leftovers of crashed writers.
 
         Raises:
             FileExistsError: if something else has the step's name.
@@ -179,11 +179,13 @@ class CheckpointFolder:
         self._remove_under_mark(step)
 
     def _remove_under_mark(self, step: int) -> None:
+        """Removes a checkpoint, marked as unfinished so that a half-removed one is not resumed."""
         self._mark(step).touch()
         self._remove_own_parts(self.path / str(step))
         self._mark(step).unlink()
 
     def _remove_own_parts(self, checkpoint: Location) -> None:
+        """Removes the files that we and orbax wrote, and then the folder if it is empty."""
         # Our own files go last, so that what a kill leaves does not look like another program's.
         for name in sorted(filter(self._is_own_part, _list_names(checkpoint)), key=is_own_file):
             _remove_tree(checkpoint / name)
@@ -191,9 +193,11 @@ class CheckpointFolder:
             checkpoint.rmdir()
 
     def _mark(self, step: int | str) -> Location:
+        """The path of the marker file that flags a step as unfinished."""
         return self.path / f".{step}.unfinished"
 
     def _stand_in(self, step: int) -> Location:
+        """The path that holds a step's old checkpoint while that step is saved again."""
         return self.path / f"{step}{_STAND_IN_SUFFIX}"
 
     def _is_own_part(self, name: str) -> bool:
@@ -210,6 +214,7 @@ class CheckpointFolder:
         return not is_foreign and all(map(self._is_own_part, _list_names(checkpoint)))
 
     def _remove_unfinished(self, next_step: int) -> None:
+        """Removes the drafts, marked checkpoints and unused stand-ins of interrupted saves."""
         for name in _list_names(self.path):
             marked = _MARK.fullmatch(name)
             if marked and int(marked[1]) == next_step:
@@ -252,7 +257,7 @@ class CheckpointFolder:
 
 @contextlib.contextmanager
 def housekeeping(task: str) -> Iterator[None]:
-    """Logs the failure of work that a later save can do as well, such as removing old files."""
+    """Logs and suppresses an error in cleanup, which a later save can repeat."""
     try:
         yield
     except Exception as error:  # The clients of buckets raise more than OSError.

@@ -71,7 +71,7 @@ class Store:
         return list(self._folder.list_checkpoints())
 
     def find_write_error(self) -> OSError | None:
-        """Tries the folder; returns an error in all processes if any of them cannot write there."""
+        """Probes the folder; returns an error in all processes if any cannot write there."""
         reason = self._folder.find_write_error()
         reasons = processes.collect(reason) if self._is_collective else [reason]
         if not any(reasons):
@@ -176,12 +176,14 @@ class Store:
         topics = (f"{attempt}/{number}" for number in itertools.count())
 
         def exchange(value: Any) -> list[Any]:
+            """An all-gather of a JSON value, which also serves as a barrier."""
             values = self.exchange(next(topics), value, self._write_seconds)
             if values is None:
                 raise OSError(f"another process has failed to save step {step}, or is too slow")
             return values
 
         def give_up() -> None:
+            """Makes the other processes' next `exchange` fail instead of waiting."""
             if self._is_collective:
                 processes.give_up(self._name_topic(next(topics)))
 
@@ -204,6 +206,7 @@ class Store:
             raise
 
         def finish() -> None:
+            """Runs in the background: waits for the write, verifies, publishes and prunes."""
             try:
                 with self._discarding_on_failure(step, draft):
                     writer.close()  # waits for the arrays
@@ -211,13 +214,13 @@ class Store:
                     self._check_lock()
                     complete(draft, exchange)
                     reports = exchange((checksums.sum_own_files(draft), findings))
-                    if self._leads:
+                    if self._is_leader:
                         self._publish(step, draft, reports, continued_step, exception)
             except Exception:
                 give_up()
                 raise
             self._continued_step = step
-            if self._leads:
+            if self._is_leader:
                 with housekeeping(f"list the old checkpoints in {self._folder.path}"):
                     self._prune()
             exchange(None)  # Nobody may exit, and so end the others, before it is published.
@@ -244,7 +247,7 @@ class Store:
         return processes.exchange(self._name_topic(topic), value, seconds)
 
     @property
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         """Whether this process is the one that changes the folder's entries."""
         return not self._is_collective or processes.is_first()
 
@@ -255,12 +258,13 @@ class Store:
         return self._folder.path / str(step)
 
     def _check_lock(self) -> None:
-        if self._leads:
+        if self._is_leader:
             folder_lock.check(self._folder.path, needs_proof=True)
 
     def _prepare(self, step: int, continued_step: int) -> None:
+        """The leader prepares the folder; the other processes check that they can access it."""
         self._check_lock()
-        if self._leads:
+        if self._is_leader:
             self._folder.prepare(step, continued_step)
         else:  # If orbax were the first to fail here, the others would hang in its barrier.
             buckets.forget_listings(self._folder.path)
@@ -274,9 +278,9 @@ class Store:
         continued_step: int,
         exception: str | None,
     ) -> None:
-        """Completes a draft with the checksums and the findings that each process reports."""
-        sums = {name: x for of_process, _ in reports for name, x in of_process.items()}
-        findings = divergence.merge(of_process for _, of_process in reports)
+        """Merges all processes' checksums and findings into a manifest, and publishes the draft."""
+        sums = {name: x for process_sums, _ in reports for name, x in process_sums.items()}
+        findings = divergence.merge(process_findings for _, process_findings in reports)
         self._check_lock()  # In a bucket, a new writer's checkpoint may have the draft's name.
         manifest.write(draft, manifest.Manifest(sums, findings, exception))
         self._check_lock()
@@ -306,7 +310,7 @@ class Store:
             with orbax_errors.as_one_error(self._locate(step)):
                 yield
         except OSError:
-            if self._leads:
+            if self._is_leader:
                 folder_lock.check(self._folder.path)  # A new writer removes the old one's draft.
                 self._folder.discard_drafts(draft)
             raise
@@ -314,6 +318,7 @@ class Store:
     def _read[Result](
         self, read: Callable[[Location], Result], step: int, path: Location
     ) -> Result:
+        """Verifies and reads a checkpoint, and records its step as the one the run continues."""
         manifest.verify(path, is_collective=self._is_collective)
         result = read(path)
         self._continued_step = step
@@ -338,12 +343,12 @@ class Store:
     def _without_passed_over(
         self, manifests: Mapping[int, manifest.Manifest], remedy: str
     ) -> list[int]:
-        """Lists the steps that release 0.10.0 has not marked as passed over."""
+        """Lists the steps that may be resumed, without those that release 0.10.0 marked to skip."""
         passed_over = [step for step, found in manifests.items() if found.is_passed_over]
         if self._is_collective:
             passed_over = processes.collect(passed_over)[0]
         steps = [step for step in manifests if step not in passed_over]
-        if passed_over and self._leads:
+        if passed_over and self._is_leader:
             outcome = "goes back" if steps else "starts from the beginning"
             user_warnings.log(
                 f"passing over the steps {passed_over} in {self._folder.path}, which gossamer "
@@ -355,6 +360,7 @@ class Store:
     def _report_divergence(
         self, resumed: int, diverged: Mapping[int, divergence.Divergence | None], remedy: str
     ) -> None:
+        """Reports the newest diverged checkpoint, unless it is older than the `resumed` step."""
         newest = max((step for step, evidence in diverged.items() if evidence), default=-1)
         if newest < resumed or (evidence := diverged[newest]) is None:
             return
@@ -399,6 +405,7 @@ def _read_manifest(checkpoint: Location) -> manifest.Manifest | None:
 
 
 def _run_into(future: concurrent.futures.Future[None], function: Callable[[], None]) -> None:
+    """Calls `function`, and stores its result or its exception in `future`."""
     try:
         future.set_result(function())
     except BaseException as error:

@@ -57,12 +57,13 @@ def find_changed(checkpoint: Location, checksums: Mapping[str, Checksum]) -> str
 
 
 def find_writer(name: str) -> int:
-    """Returns the process that a path names, as "ocdbt.process_3/d/..." does; else the first."""
+    """Returns the process index in a path such as "ocdbt.process_3/d/...", or 0 without one."""
     found = re.search(r"process_(\d+)", name)
     return int(found[1]) if found else 0
 
 
 def _is_own(name: str) -> bool:
+    """Whether this process is responsible for the checksum of the file `name`."""
     # orbax's marks hold nothing that is restored, and its `CheckpointManager` may update them.
     is_mark = name.rpartition("/")[2] in ORBAX_MARKS
     is_folder = not name or name.endswith("/")  # as some buckets list them

@@ -28,9 +28,9 @@ class Finding(NamedTuple):
     """What is wrong with an array that is not finite."""
 
     has_nan: bool
-    is_mostly_affected: bool  # most of a shard is, or the arrays with a NaN are most of the state
-    is_wholly_affected: bool  # all of a shard is
-    is_scattered: bool  # not only whole rows are, as where one model of a stacked sweep diverges
+    is_mostly_affected: bool  # most of a shard is non-finite, or NaN arrays are most of the state
+    is_wholly_affected: bool  # all of a shard is non-finite
+    is_scattered: bool  # False if only whole rows are, as when one model of a sweep diverges
 
 
 class Divergence(NamedTuple):
@@ -46,10 +46,10 @@ Findings = dict[str, Finding]  # by the arrays' names; finite arrays are absent
 def start_scan(
     arrays: Mapping[str, Any], *, are_device_arrays: bool = False
 ) -> Callable[[], Findings]:
-    """Starts to examine this process's shards; the result waits for the findings.
+    """Starts scanning this process's shards for non-finite values, without blocking.
 
-    It takes almost no time, and the arrays may be donated afterwards. With `are_device_arrays`,
-    NumPy arrays count as copies of JAX arrays.
+    Returns a function that waits for the findings. The arrays may be donated before it is called.
+    With `are_device_arrays`, NumPy arrays count as copies of JAX arrays.
     """
     floats = {name: x for name, x in arrays.items() if _is_float_array(x)}
     measures = {name: [_start_measure(x) for x in _list_shards(x)] for name, x in floats.items()}
@@ -61,8 +61,10 @@ def start_scan(
     def finish() -> Findings:
         findings = {}
         while measures:  # Popping frees each array as soon as it is examined.
-            name, of_shards = measures.popitem()
-            findings = merge([findings, *({name: x} for measure in of_shards if (x := measure()))])
+            name, shard_measures = measures.popitem()
+            shard_findings = [measure() for measure in shard_measures]
+            findings = merge([findings, *({name: x} for x in shard_findings if x)])
+        # If arrays with scattered NaNs make up most of the state, they all count as affected.
         spreading = (name for name, x in findings.items() if x.has_nan and x.is_scattered)
         with_nan = [name for name in spreading if name in jax_sizes]
         if sum(jax_sizes[name] for name in with_nan) > total_size / 2:
@@ -101,7 +103,10 @@ def list_suspects(
 def judge(
     findings: Findings, initial: Mapping[str, Any], *, is_collective: bool
 ) -> Divergence | None:
-    """Decides whether a checkpoint's weights have diverged, given the arrays of a new run."""
+    """Decides whether a checkpoint's weights have diverged, by the module docstring's rules.
+
+    `initial` has the arrays of a new run, which show the ones that are initialized randomly.
+    """
     sizes = {name: x.size for name, x in initial.items() if _has_float_dtype(x)}
     suspects = list_suspects(findings, initial, is_collective=is_collective)
     suspects = [name for name in suspects if name in sizes]
@@ -112,20 +117,25 @@ def judge(
 
     if not suspects:
         return None
-    random = [x for x in suspects if _holds_anywhere(_is_varied(initial[x]), is_collective)]
-    if random and are_most_of_state(suspects):
-        return Divergence(random[0], is_most_of_state=True)
-    lost = [name for name in suspects if findings[name].is_wholly_affected]
-    if lost and are_most_of_state(lost):
-        return Divergence(lost[0], is_most_of_state=True)
+    randomly_initialized = [
+        x for x in suspects if _holds_anywhere(_is_varied(initial[x]), is_collective)
+    ]
+    if randomly_initialized and are_most_of_state(suspects):
+        return Divergence(randomly_initialized[0], is_most_of_state=True)
+    all_non_finite = [name for name in suspects if findings[name].is_wholly_affected]
+    if all_non_finite and are_most_of_state(all_non_finite):
+        return Divergence(all_non_finite[0], is_most_of_state=True)
     abstract = [name for name in suspects if not _is_float_array(initial[name])]
-    is_spreading = bool(random) and len(suspects) > 1  # as from adapters on a frozen model
+    is_spreading = (
+        bool(randomly_initialized) and len(suspects) > 1
+    )  # as from adapters on a frozen model
     if is_spreading or (abstract and are_most_of_state(abstract)):
-        return Divergence((random or abstract)[0], is_most_of_state=False)
+        return Divergence((randomly_initialized or abstract)[0], is_most_of_state=False)
     return None
 
 
 def _holds_anywhere(condition: bool, is_collective: bool) -> bool:
+    """Whether `condition` is true in any process; without `is_collective`, in this one."""
     return bool(processes.largest(condition)) if is_collective else condition
 
 
@@ -148,7 +158,7 @@ def _is_float_array(leaf: Any) -> bool:
 
 
 def _list_shards(array: Any, all_replicas: bool = False) -> list[Any]:
-    """Lists the shards that this process examines; by default, one process does so for each."""
+    """Lists the local shards to scan; a replicated shard goes to one process, or to all."""
     if isinstance(array, np.ndarray):
         return [array]
     if array.is_fully_replicated and (array.is_fully_addressable or all_replicas):
@@ -157,6 +167,7 @@ def _list_shards(array: Any, all_replicas: bool = False) -> list[Any]:
 
 
 def _start_measure(shard: Any) -> Callable[[], Finding | None]:
+    """Starts checking one shard; the returned function gives its `Finding`, or None if finite."""
     if _is_on_host(shard):
         # A view costs nothing, and keeps XLA from reusing the memory for a donated array.
         measure = functools.partial(_measure, np.asarray(shard), np)
@@ -165,11 +176,14 @@ def _start_measure(shard: Any) -> Callable[[], Finding | None]:
     size = shard.size
 
     def finish() -> Finding | None:
-        share, has_nan, has_finite, is_scattered = measure()
-        if not share:
+        non_finite_fraction, has_nan, has_finite, is_scattered = measure()
+        if not non_finite_fraction:
             return None
-        is_table = size > 1  # A single value, such as the last loss, shows nothing.
-        is_mostly, is_wholly = is_table and bool(share > 0.5), is_table and not has_finite
+        has_several = size > 1  # A single value, such as the last loss, shows nothing.
+        is_mostly, is_wholly = (
+            has_several and bool(non_finite_fraction > 0.5),
+            has_several and not has_finite,
+        )
         return Finding(bool(has_nan), is_mostly, is_wholly, bool(is_scattered))
 
     return finish
@@ -183,7 +197,10 @@ def _is_on_host(shard: Any) -> bool:
 
 
 def _measure(values: Any, numpy: Any) -> tuple[Any, Any, Any, Any]:
-    """Returns the non-finite share, whether any element is NaN or finite, and `is_scattered`."""
+    """Returns the non-finite fraction, whether any is NaN, whether any is finite, `is_scattered`.
+
+    `numpy` is the module to compute with: `np` on the host, or `jnp` under `jax.jit`.
+    """
     is_finite = numpy.isfinite(values)
     if numpy is np and is_finite.all():  # the usual case, in one pass
         return 0.0, False, True, False

@@ -32,6 +32,6 @@ class FailedSaves:
         user_warnings.log(f"could not save step {step} ({error}); the next save tries again.")
 
     def are_lasting(self) -> bool:
-        """Returns whether the run should stop, since its training would probably be lost."""
+        """Whether saves have failed so often and for so long that the run should stop."""
         are_many = len(self._times) > _TOLERATED_COUNT
         return are_many and self._times[-1] - self._times[0] > _TOLERATED_SECONDS

@@ -89,11 +89,13 @@ def check(folder: str | os.PathLike[str], *, needs_proof: bool = False) -> None:
 
 
 def _name(folder: str | os.PathLike[str]) -> str:
+    """Returns the canonical path of a folder, which is its key in `_leases`."""
     return os.fspath(folder).rstrip("/") if is_in_bucket(folder) else os.path.realpath(folder)
 
 
 @contextlib.contextmanager
 def _hold_alone(folder: str, may_nest: bool) -> Iterator[None]:
+    """Takes a folder's lock and lease in this process; raises `InUseError` if it is held."""
     if folder in _leases:
         if not may_nest or _leases[folder].thread != threading.get_ident():
             raise locks.InUseError
@@ -116,6 +118,7 @@ def _hold_alone(folder: str, may_nest: bool) -> Iterator[None]:
 
 
 def _remove_if_abandoned(file: Location) -> None:
+    """Deletes a lock file whose lease is not renewed; raises `InUseError` if it is."""
     try:
         _wait_until_abandoned(file.read_bytes)
         file.unlink()
@@ -179,6 +182,7 @@ class _Lease(abc.ABC):
             self._update(renews=True)
 
     def _update(self, renews: bool) -> None:
+        """Checks whether the lock file is still ours, and with `renews` also renews the lease."""
         with self._mutex:
             if self._renewed_time is None or self._is_lost:
                 return
@@ -202,7 +206,7 @@ class _Lease(abc.ABC):
 
     @abc.abstractmethod
     def _compare_and_renew(self, renews: bool) -> bool:
-        """Returns whether the file still has this lease's token."""
+        """Returns whether the file still has this lease's token; if so, `renews` rewrites it."""
 
     @abc.abstractmethod
     def _release(self) -> None:

@@ -121,7 +121,7 @@ class Window:
         self._pending: list[dict[str, jax.Array]] = []
 
     def add(self, metrics: dict[str, jax.Array]) -> None:
-        """Takes the metrics of one step, arrays [] or [num_learners], of which the mean counts.
+        """Queues one step's metrics, arrays [] or [num_learners]; replicas are averaged later.
 
         Blocks until the step two before this one is done: the device never idles, but the host
         cannot queue batches without bound, and a stop request is answered soon.
@@ -178,7 +178,7 @@ def cut_log(path: str | Path, step: int) -> None:
     path = Path(path)
     if not path.exists():
         return
-    # Every line of ours begins so, also one that is torn.
+    # Every line that `Log` writes begins like `expected`, even a partly written one.
     start = path.read_bytes()[:64].partition(b"\n")[0].rstrip(b"\0").decode(errors="replace")
     expected = '{"step": 0, "time": '
     numberless = re.sub(r"\d+", "0", start, count=1)
@@ -189,6 +189,7 @@ def cut_log(path: str | Path, step: int) -> None:
 
 
 def _whole_lines(path: Path) -> Iterator[str]:
+    """Yields the complete lines of a log; raises `ValueError` for one that is not JSON."""
     lines = path.read_text(encoding="utf-8", errors="replace").split("\n")
     # What follows the last line break was still being written.
     for number, line in enumerate(lines[:-1], start=1):
@@ -211,6 +212,7 @@ def _from_json(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _columns(rows: list[dict[str, float]]) -> dict[str, list[float]]:
+    """Transposes per-step dictionaries into a list of values for each metric."""
     names = {name: None for row in rows for name in row}  # A dict keeps the order of the names.
     return {name: [row[name] for row in rows if name in row] for name in names}
 

@@ -37,7 +37,7 @@ def as_one_error(path: Path) -> Iterator[None]:
 
 
 def reason(error: Exception) -> str:
-    """Cuts an error's text to its beginning; a whole specification of the store may follow."""
+    """Returns the start of an error's first line; orbax may append a whole store specification."""
     return (str(error).splitlines() or [type(error).__name__])[0][:200]
 
 

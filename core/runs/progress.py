@@ -15,7 +15,7 @@ from typing import Any
 
 from ..guards import texts
 
-# Of waiting between two log lines: its share, and its length. Less may be a hiccup of the machine.
+# Waiting for data is reported from this fraction and this many seconds on; less may be noise.
 _NOTABLE_WAIT, _NOTABLE_SECONDS = 0.2, 0.5
 COMPILES = "compiling"
 COMPILED = ("/jax/core/compile/backend_compile", "/jax/core/compile/jaxpr_to_mlir")  # events of JAX
@@ -131,6 +131,7 @@ class Display:
         return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
 
     def _set_mark(self, step: int) -> None:
+        """Starts a new interval for measuring speed, compilation time and data waits."""
         self._mark, self._compiling, self._waited = (step, time.monotonic()), 0.0, 0.0
 
     def _note_compilation(self, event: str, duration_secs: float, **_) -> None:
@@ -199,7 +200,7 @@ class Amount:
         self.report(self._done + more)
 
     def report(self, done: float, note: str = "") -> None:
-        """Sets the amount done; a log gets its lines at equal steps of that."""
+        """Sets the amount done; without a bar, prints lines at equal fractions of the total."""
         self._done = done
         self._mark = self._mark or (done, time.monotonic())
         shown = f"{done}" if isinstance(done, int) else f"{done:.2f}"

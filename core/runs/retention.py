@@ -14,22 +14,25 @@ _Problems = set[tuple[str, str]]  # the name of an array, and what is wrong with
 def find_old(
     manifests: Mapping[int, Manifest | None], keep: int
 ) -> Iterator[tuple[int, str | None]]:
-    """Yields each step beyond the newest `keep`, and an array for whose sake it stays, if any.
+    """Yields each step beyond the newest `keep`, with a reason to keep it or None.
+
+    The reason is the name of an array that is healthier there than in all newer checkpoints.
 
     Args:
-        manifests: those of all checkpoints by step; None for a damaged one.
+        manifests: the manifest of each checkpoint by step; None for a damaged one.
         keep: the number of newest checkpoints to keep.
     """
     provisional = _list_provisional(manifests)
-    lasting: _Problems | None = None  # the problems of every newer checkpoint
+    newer_problems: _Problems | None = None  # the problems of every newer checkpoint
     for position, step in enumerate(sorted(manifests, reverse=True)):
         found = manifests[step]
-        problems = lasting if found is None else _list_problems(found)
-        avoided = (lasting or set()) - (problems or set())
+        # A damaged checkpoint counts as no better than the newer ones.
+        problems = newer_problems if found is None else _list_problems(found)
+        absent_here = (newer_problems or set()) - (problems or set())
         age = position if step in provisional else position - len(provisional)
         if age >= keep:
-            yield step, min(avoided)[0] if avoided else None
-        lasting = problems if lasting is None else lasting - avoided
+            yield step, min(absent_here)[0] if absent_here else None
+        newer_problems = problems if newer_problems is None else newer_problems - absent_here
 
 
 def _list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:
@@ -44,6 +47,7 @@ def _list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:
 
 
 def _list_problems(manifest: Manifest) -> _Problems:
+    """Returns a pair (array name, severity) for each severity that an array reaches."""
     problems = set()
     for name, finding in manifest.findings.items():
         problems.add((name, "not finite"))

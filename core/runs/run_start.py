@@ -22,7 +22,7 @@ def describe(**arguments: Any) -> Start:
 
 
 def check(folder: Path, kept: Start, given: Start, result: Start) -> None:
-    """Refuses arguments other than those that the finished run in a folder began with.
+    """Raises if the arguments differ from those with which a folder's finished run began.
 
     Args:
         folder: the run folder.

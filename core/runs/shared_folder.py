@@ -50,6 +50,7 @@ def find_outsiders(folder: str | os.PathLike[str]) -> list[int]:
 
 
 def _appears(path: Any) -> bool:
+    """Polls until `path` exists; returns False after `_VISIBLE_SECONDS`."""
     deadline = time.monotonic() + _VISIBLE_SECONDS
     while True:
         buckets.forget_listings(path)

@@ -53,6 +53,7 @@ class Watchdog:
         self._left.set()
 
     def _watch(self) -> None:
+        """The watchdog thread: checks the clock each second, reports long waits, and times out."""
         longest_reported = 0.0
         while not self._left.wait(1.0):
             started, timeout = self._clock
@@ -69,6 +70,7 @@ class Watchdog:
                 )
 
     def _end_process(self, timeout: float) -> None:
+        """Reports the stall, gives `rescue` a limited time to run, and exits the process."""
         try:
             show(
                 f"gossamer: no step has finished for {timeout:g} s, so a process has stalled. This "

@@ -16,7 +16,10 @@ import numpy as np
 
 @dataclasses.dataclass(frozen=True)
 class Share:
-    """Some of the equal, consecutive shards of a batch's rows; by default the whole batch."""
+    """The shards of a batch that one process reads; by default the full batch.
+
+    The batch's rows are split into `num_shards` equal, consecutive shards.
+    """
 
     num_shards: int = 1
     shards: tuple[int, ...] = (0,)  # ascending
@@ -36,11 +39,12 @@ class Share:
                 f"`sharding` has no device of process {jax.process_index()}; use a mesh of all "
                 "devices, or load no batches in this process."
             )
+        # Shard a dummy axis, and see which of its slices are on this process's devices.
         length = sharding.num_devices  # which any number of shards divides
         first_axis = sharding.update(spec=jax.P(*sharding.spec[:1]))
         (shard_length,) = first_axis.shard_shape((length,))
-        slices = [x[0] for x in first_axis.addressable_devices_indices_map((length,)).values() if x]
-        shards = {(part.start or 0) // shard_length for part in slices}
+        indices = first_axis.addressable_devices_indices_map((length,)).values()
+        shards = {(index[0].start or 0) // shard_length for index in indices if index}
         return cls(length // shard_length, tuple(sorted(shards)))
 
     def select_rows(self, num_rows: int) -> np.ndarray:

@@ -81,7 +81,10 @@ class Loader(ReadAhead):
         return state | {"arguments": dict(self._checksums)} if self._checksums else state
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Goes to a position. States of releases up to 0.11.0 have no arguments to compare."""
+        """Seeks to a saved position, after checking that it was saved with the same arguments.
+
+        States of releases up to 0.11.0 have no arguments to compare.
+        """
         stored = state.get("arguments", self._checksums)
         names = sorted(stored.keys() | self._checksums.keys()) if self._checksums else []
         differing = [f"`{name}`" for name in names if stored.get(name) != self._checksums.get(name)]
@@ -95,10 +98,11 @@ class Loader(ReadAhead):
         super().set_state(state)
 
     def _bind(self, share: Share) -> Callable[[int], dict[str, np.ndarray]]:
+        """Returns a picklable ``load(number)`` that reads only the rows of `share`."""
         return functools.partial(_load_share, self._load, share)
 
     def _arrange(self, rows: np.ndarray) -> Any:
-        """Adds the device axis to this process's rows, and joins them with the other processes'."""
+        """Adds the device axis to this process's rows; with a sharding, returns a global array."""
         num_shards, num_local = self._share.num_shards, len(self._share.shards)
         if self._num_devices is not None:
             local_devices = self._num_devices // num_shards * num_local
@@ -109,7 +113,10 @@ class Loader(ReadAhead):
         return jax.make_array_from_process_local_data(self.sharding, rows, shape)
 
     def _count_whole_batch(self) -> None:
-        """Logs once if several processes seem to train on whole batches, as independent ones do."""
+        """Counts unsharded batches; logs a hint if several processes seem to train on them.
+
+        The hint is logged once, and is no error, since the processes may be independent runs.
+        """
         self._whole_batches += 1
         is_training = self._whole_batches == _TRAINING_BATCHES and self._length == sys.maxsize
         if is_training and jax.distributed.is_initialized() and processes.are_several():
@@ -125,7 +132,7 @@ def _load_share(load: Load, share: Share, number: int) -> dict[str, np.ndarray]:
 
 
 def _checksum(value: Any) -> int:
-    """Returns a number that tells values apart, and is the same on every machine."""
+    """Returns a CRC of a JSON value or a NumPy array, which is the same on every machine."""
     if isinstance(value, np.ndarray):
         content = value.astype("<f8").tobytes()
     else:

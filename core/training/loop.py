@@ -150,7 +150,7 @@ def fit[State](
     signal = 0  # the number of a signal that asks to stop
     values: dict[str, Any] = {}  # the metrics of the latest step
     # The last recorded data position, and its step. `get_state` may be too slow for every step.
-    known_step = start
+    position_step = start
     # Before the first batch, only `check_start` requires a position; without one, batches are
     # skipped from the beginning.
     known_position = _position(batches) if start or check_start else None
@@ -158,11 +158,12 @@ def fit[State](
     json.dumps(known_position)  # raises now, rather than at the first checkpoint
     saved_step = start  # of the newest checkpoint in this run's history
 
-    def store():
+    def save_checkpoint():
+        """Saves the state with the loop's metadata and each process's data position."""
         nonlocal saved_step
         position = known_position
-        if position is not None and known_step < memory.step:
-            position = {"after": position, "skip": memory.step - known_step}
+        if position is not None and position_step < memory.step:
+            position = {"after": position, "skip": memory.step - position_step}
         positions = processes.collect(position)
         if any(other != positions[0] for other in positions):
             position = {"of_processes": positions}
@@ -179,7 +180,11 @@ def fit[State](
         saved_step = memory.step
 
     def try_saving(save: Callable[[], None]) -> bool:
-        """Returns whether a save has succeeded; a failure is logged, unless no save follows."""
+        """Calls `save`, and returns whether it succeeded.
+
+        A failure is only logged, unless this is the run's last save, the folder is locked by
+        another run, or saves keep failing. All processes raise together.
+        """
         try:
             save()
         except (OSError, InUseError) as error:
@@ -195,11 +200,13 @@ def fit[State](
         return True
 
     def store_during_validation() -> None:
+        """Saves a checkpoint when a stop signal arrives during a validation."""
         # Several processes gather their state by collectives, which `validate` may be running too.
         if saved_step < memory.step and not processes.are_several():
             store_finished_steps(is_read=True)
 
     def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
+        """Validates, logs the metrics and saves a new best state; on failure, saves the run."""
         number, memory.is_validation_due = memory.step, True
         watchdog.pause()
         try:
@@ -230,12 +237,13 @@ def fit[State](
             memory.best = measured[best_metric]
 
     def store_finished_steps(is_read: bool = False) -> None:
-        nonlocal state, known_position, known_step
+        """Checks the unlogged steps for divergence, records the data position, and saves."""
+        nonlocal state, known_position, position_step
         _watch(memory, window.drain(), max_skipped, schedule, folder)
         if not is_read:
             state = read(state)
-        known_position, known_step = _position(batches), memory.step
-        store()
+        known_position, position_step = _position(batches), memory.step
+        save_checkpoint()
 
     # A `place` of the caller's may expect whole batches.
     batch_sharding = getattr(step, "learner_sharding", None) if place is _as_it_is else None
@@ -254,7 +262,7 @@ def fit[State](
         for number in range(start + 1, num_steps + 1):
             if number == 1 and fingerprint is not None:
                 memory.start, memory.origin = fingerprint, _position(batches)
-            asked = time.monotonic()
+            wait_start = time.monotonic()
             try:
                 batch = _next(batches, number, num_steps)
             except (Exception, SystemExit) as error:
@@ -268,13 +276,14 @@ def fit[State](
                 if saved_step < memory.step:
                     _watch(memory, window.drain(), max_skipped, schedule, folder)
                     state = read(state)
-                    store()  # The failed iterator's own position may be past the lost batch.
+                    # The failed iterator's own position may be past the lost batch.
+                    save_checkpoint()
                 signal = processes.largest(stop.received or 0)
                 if not signal:
                     raise
                 break
             if _is_computed(values):  # else the devices still had work meanwhile
-                display.note_wait(time.monotonic() - asked)
+                display.note_wait(time.monotonic() - wait_start)
             if number == 1 and memory.start and memory.origin is not None:
                 memory.start |= _describe_batch(batch)
             state, values = step(state, place(batch))
@@ -282,10 +291,10 @@ def fit[State](
             memory.step = number
             watchdog.reset()
             display.advance(number)
-            last = number == num_steps
-            logs = last or number % log_every == 0
-            validates = last if validate_every is None else last or number % validate_every == 0
-            if logs:
+            is_last = number == num_steps
+            is_logged = is_last or number % log_every == 0
+            is_validated = is_last or (validate_every is not None and number % validate_every == 0)
+            if is_logged:
                 _watch(memory, window.drain(), max_skipped, schedule, folder)
                 line = window.means()
                 if schedule is not None:
@@ -295,16 +304,16 @@ def fit[State](
                 log.write(number, line)
                 display.report(number, line)
                 window.clear()
-            if validates and validate is not None:
+            if is_validated and validate is not None:
                 state = read(state)
                 run_validation(validate)
-            if logs or not processes.are_several():
+            if is_logged or not processes.are_several():
                 # Read once: a signal may come at any moment.
                 signal = processes.largest(stop.received or 0)
-            stops = signal > 0
-            if last or stops or number % checkpoint_every == 0:
+            is_stopping = signal > 0
+            if is_last or is_stopping or number % checkpoint_every == 0:
                 try_saving(store_finished_steps)
-            if stops:
+            if is_stopping:
                 break
     if signal and memory.step < num_steps:
         if processes.is_first():
@@ -349,13 +358,17 @@ def _agree_on_validation(state: Any, step: int, has_failed: bool) -> bool:
 
 
 def _describe_newest(folder: Path) -> str:
+    """Returns the note for an error after which nothing was saved: the newest checkpoint."""
     steps = checkpoint.steps(folder / "checkpoints")
     on_disk = f"the newest checkpoint is step {steps[-1]}" if steps else "there is no checkpoint"
     return f"gossamer could not save the last steps; {on_disk} in {folder}."
 
 
 def _check_shared(folder: Path) -> None:
-    """Reports separate disks. Only the first process writes, so they matter only for resuming."""
+    """Warns if the hosts do not share the run folder; raises if their checkpoints differ.
+
+    Only the first process writes, so separate disks matter only for resuming.
+    """
     outsiders = shared_folder.find_outsiders(folder)
     if not outsiders:
         return
@@ -401,7 +414,7 @@ def _resume[State](
             batches.set_state(_decode_position(memory.origin))
             fingerprint |= _describe_batch(_next(batches, 1, num_steps))
         run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
-    elif fingerprint is not None:  # what the last call asks for is what the run will be
+    elif fingerprint is not None:  # an unfinished run adopts the fingerprint of the latest call
         memory.start = (memory.start or {}) | fingerprint
     if memory.data is not None and "of_processes" in memory.data:
         memory.data = checkpoint.select_own(
@@ -429,7 +442,10 @@ def _describe_batch(batch: Any) -> run_start.Start:
 
 
 def _watch(memory, steps, max_skipped, schedule, folder) -> None:
-    """Counts the steps skipped in a row and gives up at `max_skipped`."""
+    """Raises after `max_skipped` consecutive non-finite steps; `steps` are the latest metrics.
+
+    It updates the count of skipped steps and the last finite loss in `memory`.
+    """
     for number, values in enumerate(steps, start=memory.step - len(steps) + 1):
         finite = values.get("finite", 1.0) == 1.0
         memory.skipped = 0 if finite else memory.skipped + 1

@@ -34,9 +34,9 @@ with extras.needed("datasets"):
     import grain
 
 _MOST_THREADS = 4
-_PATIENCE = 10.0  # seconds of waiting: a few times what a process needs to import JAX
-_NOTABLE_SHARE = 0.1  # of the time, below which waiting is not worth the memory of processes
-_BATCHES_OF_READER = 4  # at once: one in the making, its copy, and one in each of grain's queues
+_PATIENCE = 10.0  # seconds of waiting for batches: a few times what a process needs to import JAX
+_NOTABLE_SHARE = 0.1  # fraction of time spent waiting, below which processes are not worth it
+_BATCHES_OF_READER = 4  # in memory at once: one being read, its copy, one in each grain queue
 _PROCESS_BYTES = 2**30  # allowed for a process's libraries, and its lists of the corpus
 _WORKER_DIED = "terminated unexpectedly"  # in grain's message; the error has no class of its own
 
@@ -131,6 +131,7 @@ class ReadAhead(grain.DatasetIterator):
         return iter(self._remaining(self._read, min(self._num_readers, _MOST_THREADS)))
 
     def _start_processes(self) -> Iterator[Any]:
+        """Starts grain's worker processes, waits until all are running, and returns the batches."""
         # Python unblocks the signals when it starts its tracker, so that has to happen first.
         resource_tracker.ensure_running()
         with (
@@ -148,7 +149,7 @@ class ReadAhead(grain.DatasetIterator):
                 # grain starts its processes in the background; each has once it has given a batch.
                 first = list(itertools.islice(stream, self.num_processes))
             on_failure.pop_all()
-        return _in_turn(first, stream)
+        return _chain_and_close(first, stream)
 
     def _recover(self, error: Exception) -> None:
         """Stops the processes after an error, and chooses the workers that retry the batch."""
@@ -170,12 +171,12 @@ class ReadAhead(grain.DatasetIterator):
         show(f"gossamer: one of the data loader processes {reason}.", file=sys.stderr)
 
     def _consider_processes(self, batch: Any) -> None:
-        """Changes to processes if the threads are too slow, and there is room for more readers."""
+        """Switches to processes if the threads are too slow and memory allows more readers."""
         if self._waited < _NOTABLE_SHARE * (time.monotonic() - self._started):
             return
         self._may_change = False
         batch_bytes = sum(x.nbytes for x in jax.tree.leaves(batch))
-        number = min(self._num_readers, _count_room(batch_bytes, _measure_copy(self._read)))
+        number = min(self._num_readers, _max_processes(batch_bytes, _pickled_bytes(self._read)))
         if number > _MOST_THREADS:
             self.close()
             self.num_processes = number
@@ -189,27 +190,27 @@ def _close_at_exit(reference: weakref.ref[ReadAhead]) -> None:
             batches.close()
 
 
-def _in_turn(first: list[Any], stream: Any) -> Iterator[Any]:
-    """Yields and forgets the first batches, and then those of a stream, which ends with this."""
+def _chain_and_close(first: list[Any], stream: Any) -> Iterator[Any]:
+    """Yields the `first` batches, releasing each, and then `stream`, which it closes at the end."""
     with contextlib.closing(stream):
         while first:
             yield first.pop(0)
         yield from stream
 
 
-def _count_room(batch_bytes: int, copy_bytes: float) -> int:
+def _max_processes(batch_bytes: int, copy_bytes: float) -> int:
     """Counts the processes that fit into half of the memory, and of the shared memory."""
     if not os.path.isdir("/dev/shm"):  # through which batches travel; a container may have little
         return 0
-    held = max(1, _BATCHES_OF_READER * batch_bytes)
+    bytes_per_reader = max(1, _BATCHES_OF_READER * batch_bytes)
     # Python's objects take about twice the bytes of their pickle.
-    in_memory = resources.count_memory() / (held + max(_PROCESS_BYTES, 2 * copy_bytes))
-    in_shared_memory = shutil.disk_usage("/dev/shm").free / held
+    in_memory = resources.count_memory() / (bytes_per_reader + max(_PROCESS_BYTES, 2 * copy_bytes))
+    in_shared_memory = shutil.disk_usage("/dev/shm").free / bytes_per_reader
     return int(min(in_memory, in_shared_memory)) // 2
 
 
-def _measure_copy(load: Callable[[int], Any]) -> float:
-    """Returns the bytes of a function with its data; infinity with an open file or a lock."""
+def _pickled_bytes(load: Callable[[int], Any]) -> float:
+    """Returns the pickled size of `load`; infinity if it holds an open file or a lock."""
     buffers: list[pickle.PickleBuffer] = []  # Arrays in memory are counted, but not copied.
     try:
         pickled = cloudpickle.dumps(load, protocol=5, buffer_callback=buffers.append)

@@ -60,9 +60,9 @@ class RowReader:
                 self._slow_rows = 0
                 continue
             cpu_start, cpu_clock = cpu_clock, time.thread_time()
-            worked = cpu_clock - cpu_start  # also for any fast rows since the last slow one
-            waited = clock - start - worked
-            is_slow = waited > max(_SLOW_SECONDS, _SLOW_SHARE * worked)
+            cpu_seconds = cpu_clock - cpu_start  # also for any fast rows since the last slow one
+            io_seconds = clock - start - cpu_seconds
+            is_slow = io_seconds > max(_SLOW_SECONDS, _SLOW_SHARE * cpu_seconds)
             self._slow_rows = self._slow_rows + 1 if is_slow else 0
             if self._slow_rows >= _SLOW_ROWS:
                 self._slow_rows, self._concurrent_batches = 0, _CONCURRENT_BATCHES

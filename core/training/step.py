@@ -92,7 +92,7 @@ class TrainState(NamedTuple):
 
 
 class _Outcome(NamedTuple):
-    """What a step has learned from its batch; no shape depends on the batch's."""
+    """The result of a step's gradient phase; none of its shapes depends on the batch's shape."""
 
     gradients: Any  # like the parameters
     finite: jax.Array  # [] bool: whether the loss and the gradients were finite
@@ -227,9 +227,10 @@ def train_step(
             "`weight` requires a sum over all replicas, which `global_messages=False` disables. "
             "Omit one of the two arguments."
         )
-    gradient_in_parts(loss, num_parts)  # checks their number
-    shared = axis_name if global_messages else None
-    skips = axis_name is None or global_messages
+    gradient_in_parts(loss, num_parts)  # validates `num_parts` before the first step
+    global_axis = axis_name if global_messages else None  # for collectives over all replicas
+    # Replicas can skip a non-finite step only if they can all agree to.
+    can_skip = axis_name is None or global_messages
 
     def differentiate(state, batch):
         key = jax.random.fold_in(state.key, state.step)
@@ -246,10 +247,10 @@ def train_step(
             )
         grad_norm = optax.tree.norm(gradients)
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
-        if shared is not None:
-            finite = jax.lax.pmin(finite.astype(jnp.int32), shared) == 1
+        if global_axis is not None:
+            finite = jax.lax.pmin(finite.astype(jnp.int32), global_axis) == 1
         # `MultiSteps` may skip a bad microbatch, which no replica may do alone.
-        if not skips or trees.find(state.opt_state, optax.MultiStepsState):
+        if not can_skip or trees.find(state.opt_state, optax.MultiStepsState):
             gradients = jax.tree.map(lambda x: jnp.where(finite, x, 0), gradients)
         measured = {}
         if diagnostics is not None:
@@ -266,7 +267,7 @@ def train_step(
         params = optax.apply_updates(state.params, updates)
         if_finite = functools.partial(jax.tree.map, functools.partial(jnp.where, finite))
         statistics = if_finite(statistics, state.statistics)
-        if skips:
+        if can_skip:
             params, opt_state = if_finite((params, opt_state), (state.params, state.opt_state))
         state = TrainState(
             step=state.step + 1,
@@ -277,11 +278,11 @@ def train_step(
             statistics=statistics,
         )
         report = {name: jnp.asarray(x, trees.wide_dtype(x)) for name, x in metrics.items()}
-        if shared is not None:
-            report = jax.lax.pmean(report, shared)
+        if global_axis is not None:
+            report = jax.lax.pmean(report, global_axis)
             if consensus_every is not None:
                 report["consensus_distance"] = sampled_consensus_distance(
-                    state, consensus_every, shared
+                    state, consensus_every, global_axis
                 )
         return state, report
 
@@ -325,13 +326,13 @@ def staged(
 def _weighted(
     loss: Loss, weight: Callable[[Any], Any], batch: Any, num_parts: int, axis_name: str | None
 ) -> Loss:
-    """The loss of a microbatch times its weight, over the mean weight of all learners' ones."""
-    mean = trees.widen(weight(batch)) / num_parts
-    mean = mean if axis_name is None else jax.lax.pmean(mean, axis_name)
+    """Scales each microbatch's loss by its weight, relative to the mean over all replicas."""
+    mean_weight = trees.widen(weight(batch)) / num_parts
+    mean_weight = mean_weight if axis_name is None else jax.lax.pmean(mean_weight, axis_name)
 
-    def weighted(params: Any, part: Any, key: jax.Array) -> tuple[jax.Array, Any]:
-        value, details = loss(params, part, key)
-        return value * (weight(part) / jnp.where(mean > 0, mean, 1)), details
+    def weighted(params: Any, microbatch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
+        value, details = loss(params, microbatch, key)
+        return value * (weight(microbatch) / jnp.where(mean_weight > 0, mean_weight, 1)), details
 
     return weighted
 
@@ -348,20 +349,25 @@ def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) ->
 
 
 def _keeps_learners_equal(opt_state: Any) -> bool:
-    """Whether an optax chain has a mean over all learners, for each part of a partition."""
-    links = _links(opt_state)
-    kinds = set(map(type, links))
+    """Whether an optimizer keeps all replicas identical, by averaging their gradients.
+
+    With `optax.partition`, the optimizer of every parameter group must do so.
+    """
+    states = _links(opt_state)
+    kinds = set(map(type, states))
     if gossip.MixState in kinds:
         return False
+    if kinds & {gossip.MeanState, ErrorFeedbackState}:
+        return True
     partitions: list[Any] = [
-        x.inner_states.values() for x in links if isinstance(x, optax.PartitionState)
+        x.inner_states.values() for x in states if isinstance(x, optax.PartitionState)
     ]
-    return bool(kinds & {gossip.MeanState, ErrorFeedbackState}) or any(
-        all(_keeps_learners_equal(part.inner_state) for part in parts) for parts in partitions
+    return any(
+        all(_keeps_learners_equal(group.inner_state) for group in groups) for groups in partitions
     )
 
 
 def _links(opt_state: Any) -> list[Any]:
-    """The states of an optax chain, without those inside wrappers."""
+    """Lists the states of the transforms in nested optax chains; wrappers are not opened."""
     is_chain = type(opt_state) is tuple
-    return [x for link in opt_state for x in _links(link)] if is_chain else [opt_state]
+    return [x for state in opt_state for x in _links(state)] if is_chain else [opt_state]
