@@ -126,7 +126,7 @@ class Transcription:
         whole_file.write_text(path, self.format(format or suffix, **subtitle_options))
 
     def _recording(self) -> Recording:
-        """Returns the transcript as the formats take it."""
+        """Returns the transcript as a `Recording`, which the functions of `formats` accept."""
         # The pipeline's own results also know silent channels and where pieces end. They are used
         # unless the segments were made or changed by hand.
         original = vars(self).get("_original")
@@ -397,7 +397,7 @@ class SpeechRecognizer:
 
 
 def _as_transcription(recording: Recording, nbest: int) -> Transcription:
-    """Decodes all of a recording."""
+    """Decodes a recording to its end, and collects its segments, n-best lists and gaps."""
     recording = formats.complete(recording)
     alternatives, skipped = [], []
     for results in map(list, recording.channels):
@@ -407,7 +407,7 @@ def _as_transcription(recording: Recording, nbest: int) -> Transcription:
     transcription = Transcription(
         *formats.collect(recording), recording.path, alternatives, skipped
     )
-    # No field, so that `dataclasses.asdict` and `replace` see only what users do.
+    # Not a dataclass field, so that `dataclasses.asdict` and `replace` see only the public ones.
     vars(transcription)["_original"] = recording
     return transcription
 

@@ -58,6 +58,7 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
     for piece in pieces:
         pairs = [_concatenate(left, right) for left in best for right in piece]
         ranked = sorted(pairs, key=lambda transcript: -transcript.score)
+        # In reverse, so that the best of several equal texts overwrites the others.
         distinct = {transcript.text: transcript for transcript in reversed(ranked)}
         best = heapq.nlargest(nbest, distinct.values(), key=lambda transcript: transcript.score)
     return best
@@ -85,11 +86,11 @@ def join_characters(labels: Iterable[tuple[str, float]]) -> list[EmittedWord]:
     labels = list(labels)
     return [
         EmittedWord(
-            "".join(character for character, _ in labels[place]),
-            labels[place.start][1],
-            labels[place.stop - 1][1],
+            "".join(character for character, _ in labels[span]),
+            labels[span.start][1],
+            labels[span.stop - 1][1],
         )
-        for place in _find_words(labels)
+        for span in _find_words(labels)
     ]
 
 
@@ -110,9 +111,9 @@ def join_words(
             word.text,
             word.start,
             word.end + frame_seconds,
-            None if log_probs is None else math.exp(sum(log_probs[place])),
+            None if log_probs is None else math.exp(sum(log_probs[span])),
         )
-        for word, place in zip(join_characters(labels), _find_words(labels), strict=True)
+        for word, span in zip(join_characters(labels), _find_words(labels), strict=True)
     ]
 
 
@@ -134,8 +135,8 @@ def join_texts(words: Iterable[str]) -> str:
 
 def _find_words(labels: Sequence[tuple[str, float]]) -> Iterator[slice]:
     """The slice of `labels` for each word."""
-    places = itertools.groupby(range(len(labels)), lambda place: labels[place][0].isspace())
-    for is_space, members in places:
+    runs = itertools.groupby(range(len(labels)), lambda index: labels[index][0].isspace())
+    for is_space, run in runs:
         if not is_space:
-            first, *others = members
-            yield slice(first, first + len(others) + 1)
+            indices = list(run)
+            yield slice(indices[0], indices[-1] + 1)

@@ -30,7 +30,7 @@ STATE = 4  # integers below 2**24, exact in float32: context (two), first word, 
 
 _LONGEST = 32  # letters of a word; longer ones are unknown
 _CODES = 0x110001  # more than any code point
-_HALF = 2**16  # of a context
+_HALF = 2**16  # a context is stored as two digits of this base, to be exact in float32
 _LOST = -1  # in place of the prefix length: no word has this prefix
 _NEVER = 1e-30  # probability of the blank
 
@@ -109,10 +109,11 @@ class Spelling:
 
     def _words(self, first: np.ndarray, length: np.ndarray, codes: np.ndarray) -> np.ndarray:
         """Ranges ``[2, rows, codes]`` of the words that continue the prefix with each code."""
-        before = (length * self._num_words)[:, None]
-        keys = (before + first[:, None]) * _CODES + codes
-        places = np.searchsorted(self._keys, [keys, keys + 1]) - before
-        return np.where(length[:, None] == _LOST, 0, places)
+        # See `_prefix_keys`. Each prefix length has its own block of `_num_words` keys.
+        block_start = (length * self._num_words)[:, None]
+        keys = (block_start + first[:, None]) * _CODES + codes
+        indices = np.searchsorted(self._keys, [keys, keys + 1]) - block_start
+        return np.where(length[:, None] == _LOST, 0, indices)
 
     def _masses(self, contexts: np.ndarray, words: np.ndarray) -> np.ndarray:
         """The total probability of each range of words after each context, ``[rows, ranges]``.
@@ -153,7 +154,11 @@ def read(path: str | os.PathLike[str], vocabulary: Vocabulary) -> Spelling:
 
 
 def _prefix_keys(words: list[str]) -> np.ndarray:
-    """For each prefix length and sorted word: the first word of that prefix, and the next code."""
+    """Builds a sorted array that serves as a trie over the sorted `words`, by binary search.
+
+    For each prefix length and word, one integer packs (length, index of the first word with that
+    prefix, code point of the next letter).
+    """
     codes = np.array(words, f"U{_LONGEST}").view(np.uint32).reshape(-1, _LONGEST).T
     differs = np.zeros(codes.shape, bool)  # from the word before, in the letters before this one
     differs[1:, 1:] = np.logical_or.accumulate(codes[:-1, 1:] != codes[:-1, :-1])

@@ -67,7 +67,7 @@ def evaluate_engine(
 def evaluate(
     model: Recognizer, utterances: Sequence[Utterance], *, timed: bool = True
 ) -> Evaluation:
-    """Scores a transducer that has no file yet, as during training: greedily, on all sound."""
+    """Scores an unsaved transducer, as during training: with greedy search and without VAD."""
     transcriber = module_transducer.of_recognizer(model, cached=True)
     engine = transducer.make_engine(transcriber, Search())
     return evaluate_engine(engine, utterances, vad=False, timed=timed)
@@ -138,6 +138,7 @@ def score(
 def _evaluate(
     read: _Read, utterances: Sequence[Utterance], written: Mapping[int, str] | None, *, timed: bool
 ) -> Evaluation:
+    """Decodes utterances from short to long, `PART_MINUTES` at a time, and scores them."""
     if not len(utterances):
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):

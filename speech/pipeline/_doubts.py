@@ -1,11 +1,11 @@
-"""What becomes of sound that the voice activity detector has rejected.
+"""Filters and completes a chunk's words by the result of voice activity detection (VAD).
 
-The detector misses speech over music, on a radio or across a room. So loud sound is decoded
-whatever it says. Where it heard no speech, only the phrases stay of which the recognizer is sure,
-since recognizers find words in music too. Loud sound that ends up without words is reported.
+VAD misses speech over music, on a radio or across a room, so loud audio is decoded anyway. Where
+VAD found no speech, only phrases of high confidence are kept, since recognizers find words in music
+too. Loud audio that ends up without words is reported.
 
-Recognizers also leave out speech that the detector did hear. Such a gap is decoded again, alone.
-A phrase that still has no words at all is reported, however short it is.
+Recognizers also omit speech that VAD did find. Such a gap is decoded again on its own. A phrase
+that still has no words at all is reported, however short it is.
 """
 
 import dataclasses
@@ -29,12 +29,12 @@ _SURE_WORDS = 3  # a shorter phrase is too easily found in any sound
 def settle(
     result: Result, heard: Heard, decode_again: Callable[[Span], Sequence[Word]] | None = None
 ) -> Result:
-    """Drops the doubtful words of a piece, and notes the sound that is left without any.
+    """Drops low-confidence phrases outside detected speech, and records untranscribed audio.
 
     Args:
-        result: of the piece.
-        heard: what the detector made of it.
-        decode_again: gives the words of a part of the piece, with times as in `result`.
+        result: the result of one chunk.
+        heard: the chunk's spans of speech and of loud audio, from VAD.
+        decode_again: returns the words in a span of the chunk, with times as in `result`.
     """
     words = [
         word
@@ -53,13 +53,16 @@ def settle(
 def _fill_gaps(
     words: list[Word], speech: Sequence[Span], decode_again: Callable[[Span], Sequence[Word]]
 ) -> list[Word]:
-    """Adds the sure words of each gap; what is left of a gap is decoded again while that helps."""
+    """Decodes speech without words again, and inserts the confident phrases that it finds.
+
+    What remains of a gap is retried as long as it keeps shrinking.
+    """
     gaps = _gaps.find(join_spans(speech, MARGIN), words, MIN_PHRASE_SECONDS)
     while gaps:
         start, end = gaps.pop(0)
         again = decode_again((max(0.0, start - MARGIN), end + MARGIN))
         found = [word for phrase in _split(again) if _is_sure(phrase) for word in phrase]
-        # The part has a margin, in which it may hear the words around the gap once more.
+        # The span has a margin, in which the words around the gap may be recognized again.
         before = [word for word in words if word.start < start]
         words = _seams.join(_seams.join(before, found), words[len(before) :])
         rest = _gaps.find([(start, end)], found, MIN_PHRASE_SECONDS)
@@ -68,7 +71,7 @@ def _fill_gaps(
 
 
 def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
-    """Finds the long gaps of any sound, and the phrases of speech that have no word at all."""
+    """Finds long spans of loud audio without words, and speech segments without any word."""
     long_gaps = _gaps.find(join_spans(heard.sound, MARGIN), words, _MIN_SKIPPED_SECONDS)
     phrases = [
         (start, end)
@@ -79,6 +82,7 @@ def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
 
 
 def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
+    """Splits words into phrases, at pauses and at the ends of sentences."""
     phrase: list[Word] = []
     for word in words:
         if phrase and _cues.ends(phrase, word, _PHRASE_PAUSE):
@@ -90,11 +94,13 @@ def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
 
 
 def _is_sure(phrase: list[Word]) -> bool:
+    """Whether a phrase has enough distinct words, and a high mean confidence per character."""
     lengths = [len(word.text) for word in phrase]
     confidence = statistics.fmean([word.confidence or 0.0 for word in phrase], lengths)
     return len({word.text for word in phrase}) >= _SURE_WORDS and confidence >= _SURE_CONFIDENCE
 
 
 def _touches(phrase: list[Word], spans: Sequence[Span]) -> bool:
+    """Whether a phrase, widened by `MARGIN`, overlaps any of `spans`."""
     first, last = phrase[0].start - MARGIN, phrase[-1].end + MARGIN
     return any(start <= last and first <= end for start, end in spans)

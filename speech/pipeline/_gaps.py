@@ -16,7 +16,7 @@ def find(spans: Sequence[Span], words: Sequence[Word], min_seconds: float) -> li
 
 
 def unite(spans: Iterable[Span]) -> list[Span]:
-    """Sorts spans, and makes one of those that overlap."""
+    """Sorts spans, and merges those that overlap."""
     united: list[Span] = []
     for start, end in sorted(spans):
         if united and start <= united[-1][1]:

@@ -1,16 +1,18 @@
-"""Reading ahead of a consumer, who notices nothing of it."""
+"""Prefetching of an iterator's items, without changing their order or that of its errors."""
 
 import collections
 from collections.abc import Callable, Iterator
 
 
 class Prefetcher[Item]:
-    """An iterator that reads items early, the first ones at once; errors keep their place.
+    """Prefetches up to `number` items; the first are read in the constructor.
+
+    An error of the source is raised only after all items that came before it.
 
     Args:
-        items: what to read.
-        number: most items that wait.
-        is_wanted: tells whether a further item is of use now.
+        items: the source.
+        number: the maximum number of buffered items.
+        is_wanted: returns whether to prefetch another item at this moment.
     """
 
     def __init__(self, items: Iterator[Item], number: int, is_wanted: Callable[[], bool]):

@@ -32,7 +32,7 @@ class Cut(NamedTuple):
 
     offset: int  # its first sample
     waveform: np.ndarray
-    own_samples: int  # until the next piece begins; the rest is what it hears ahead
+    own_samples: int  # samples until the next piece begins; the rest is the overlap with it
 
 
 class Cutter:
@@ -75,8 +75,8 @@ class Joiner:
     """Joins the results of the overlapping pieces of one channel, in their order."""
 
     def __init__(self) -> None:
-        self._ahead: list[Word] = []  # what the last piece has heard of the next one
-        self._skipped_ahead: list[Span] = []  # and where in it that piece has found no words
+        self._ahead: list[Word] = []  # the previous piece's words in its overlap with the next
+        self._skipped_ahead: list[Span] = []  # the spans of that overlap in which it found none
 
     def take(self, result: Result, next_start: float | None) -> Result:
         """Returns the part of a result that is final; its times are those of the recording.
@@ -101,7 +101,7 @@ class Joiner:
     def _take_skipped(
         self, result: Result, words: Sequence[Word], next_start: float | None
     ) -> list[Span]:
-        """Returns the sound up to the seam in which neither of two pieces has found `words`."""
+        """Returns the spans before the next piece in which neither overlapping piece has words."""
         spans = _gaps.unite([*self._skipped_ahead, *result.skipped])
         gaps = _gaps.find(spans, words, _gaps.MIN_PHRASE_SECONDS)
         seam = math.inf if next_start is None else next_start
@@ -110,7 +110,7 @@ class Joiner:
 
 
 def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
-    """Joins the words of two pieces, of which the later one begins within the earlier one."""
+    """Merges the words of two overlapping pieces, switching at a word that both recognized."""
     if not earlier or not later:
         return [*earlier, *later]
     shared = _pair(earlier, later)
@@ -118,13 +118,13 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
         kept = [word for word in earlier if _middle(word) < later[0].start]
         return _chain(kept, later)
 
-    def distrust(pair: tuple[int, int]) -> tuple[bool, float]:
+    def switch_cost(pair: tuple[int, int]) -> tuple[bool, float]:
         """Prefers a word with the same capitals and punctuation, and then the earliest."""
         left, right = earlier[pair[0]], later[pair[1]]
         return left.text != right.text, left.end + abs(left.end - right.end)
 
-    left, right = min(shared, key=distrust)
-    # What precedes the word is known to the earlier piece, and what follows it to the later one.
+    left, right = min(shared, key=switch_cost)
+    # The earlier piece saw the left context, so it decides the capital; the later, the punctuation.
     text = earlier[left].text[0] + later[right].text[1:]
     is_plain = earlier[left].text[0].isalnum() and later[right].text[0].isalnum()
     word = later[right]._replace(text=text if is_plain else later[right].text)
@@ -132,7 +132,7 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
 
 
 def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int]]:
-    """Finds the places in both lists of each word that both pieces have heard.
+    """Returns the index pairs (in `earlier`, in `later`) of words that both pieces recognized.
 
     A word that is said twice has two partners of the same letters. Two words are a pair only if
     each is the other's nearest in time.
@@ -152,7 +152,7 @@ def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int
 
 
 def _chain(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
-    """Concatenates words; where their times overlap, the earlier ones yield."""
+    """Concatenates words, clipping the times of `earlier` to the start of `later`."""
     limit = later[0].start
     ended = [x._replace(start=min(x.start, limit), end=min(x.end, limit)) for x in earlier]
     return [*ended, *later]

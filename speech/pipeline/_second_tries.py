@@ -1,7 +1,7 @@
-"""Decodes once more what a recognizer is unsure of, and keeps the surer text.
+"""Decodes low-confidence audio again, and keeps the more confident transcript.
 
 A long piece is halved at a pause: a recognizer that has drifted into another language, or has met a
-second one, recovers where a piece begins. A short phrase gets another window, with quiet around it.
+second one, recovers where a piece begins. A short phrase is padded with faint noise instead.
 """
 
 import statistics
@@ -28,27 +28,29 @@ _QUIET_LEVEL = 0.02  # of the phrase's RMS. In pure silence Parakeet finds fewer
 def improve(
     result: Result, waveform: np.ndarray, sample_rate: int, decode: Decode, sure_confidence: float
 ) -> Result:
-    """Returns the result of a piece of speech, or a surer one.
+    """Retries a piece whose mean word confidence is low, and returns the better result.
 
     Args:
         result: of the first try.
         waveform: the piece, ``[samples]``.
         sample_rate: in Hz.
         decode: the recognizer.
-        sure_confidence: the mean over the words from which a result is taken as it is.
+        sure_confidence: the mean word confidence from which a result is accepted without a retry.
     """
     if _mean_confidence(result.words) >= sure_confidence:
         return result
     seconds = len(waveform) / sample_rate
     if seconds < _MIN_HALVED_SECONDS:
         again = decode_in_quiet(waveform, sample_rate, decode)
-        return again if _worth(again.words) > _worth(result.words) else result
+        return again if _confidence_score(again.words) > _confidence_score(result.words) else result
 
     cut = pauses.cut(waveform, sample_rate, max_seconds=_MAX_FIRST_HALF * seconds)[1]
     halves = waveform[:cut], waveform[cut:]
     first, second = map(decode, halves)
     # Where halving has not helped, the speech itself is hard, and further tries would waste time.
-    if _worth(first.words) + _worth(second.words) <= _worth(result.words):
+    if _confidence_score(first.words) + _confidence_score(second.words) <= _confidence_score(
+        result.words
+    ):
         return result
     first = improve(first, halves[0], sample_rate, decode, sure_confidence)
     second = improve(second, halves[1], sample_rate, decode, sure_confidence)
@@ -75,6 +77,6 @@ def _mean_confidence(words: Sequence[Word]) -> float:
     return statistics.fmean(word.confidence or 0.0 for word in words) if words else 0.0
 
 
-def _worth(words: Sequence[Word]) -> float:
-    """Scores a text; unlike the mean confidence, this does not gain by leaving out words."""
+def _confidence_score(words: Sequence[Word]) -> float:
+    """Sums the words' confidences above break-even; unlike a mean, omitting words does not pay."""
     return sum((word.confidence or 0.0) - _BREAK_EVEN for word in words)

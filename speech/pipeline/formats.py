@@ -296,7 +296,7 @@ def _subtitles(
 
     If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
     """
-    heard: set[int] = set()  # a live stream turns out to be a call when its second side speaks
+    heard: set[int] = set()  # channels with words; a live stream may reveal a second one late
 
     def cut(results: Iterable[Result]) -> Iterator[_Cue]:
         for segment in _split(results, max_characters=math.inf if wrap else LONGEST):
@@ -327,7 +327,7 @@ def _subtitles(
 
 
 def _prolong(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
-    """Lets each cue of a channel stay until it can be read, or until the next one comes.
+    """Extends each cue of a channel to its reading time, but not into the next cue.
 
     The last cue may stay for `last_room` seconds after its words.
     """

@@ -1,11 +1,11 @@
 """From the samples of recordings to the results of an engine.
 
-A recording is split into channels, a channel into utterances by a voice activity detector, and an
-utterance into pieces that the engine can take. The result of a piece passes three steps:
+A recording is split into channels, a channel into utterances by voice activity detection (VAD), and
+an utterance into pieces: chunks short enough for the engine. A piece's result passes three steps:
 
-    _second_tries   what the recognizer is unsure of is decoded again
-    _doubts         words in mere sound are dropped, and sound without words is noted
-    _seams          it is joined to the piece before it
+    _second_tries   low-confidence audio is decoded again
+    _doubts         doubtful words outside speech are dropped, and untranscribed audio is recorded
+    _seams          it is merged with the overlapping piece before it
 
 Everything is lazy, so that memory stays bounded: audio is read only when a result is asked for. To
 fill the engine's batches, pieces are read ahead, and wait in one queue. The next recording is
@@ -171,7 +171,7 @@ class Pipeline:
         return [join_results(list(results), self._nbest) for results in channels]
 
     def _open_early[Item](self, recordings: Iterator[Item]) -> Iterator[Item]:
-        """Opens recordings before their turn, as long as that fills a batch."""
+        """Prefetches recordings, as long as their pieces are needed to fill a batch."""
 
         def is_wanted() -> bool:
             return self._has_room() and all(channel.has_read_all for channel in self._latest)
@@ -190,7 +190,7 @@ class Pipeline:
         An engine that normalizes by sides gets `moments`, or else those of the channel's speech.
         The first result is empty, so that formats also learn of a channel without speech.
         """
-        # Each channel gets its own context, in which the engine notes what it has heard.
+        # Each channel gets its own context, where the engine records e.g. the detected language.
         context, activity = dataclasses.replace(self._context), None
         utterances = [(0, blocks)]
         if self._vad:
@@ -198,7 +198,7 @@ class Pipeline:
             utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
         cuts = ((first, cut) for first, samples in utterances for cut in self._cut(samples))
         if moments is None and self._engine.measure_side is not None:
-            # Over its speech alone, as training measures a side over its utterances.
+            # Moments of the speech only, as in training, where they come from the utterances.
             cuts = list(cuts)
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
         jobs = (self._submit(cut, first, context, activity, moments) for first, cut in cuts)
@@ -269,7 +269,8 @@ class Pipeline:
             )
             if preview is None:
                 joiner = _seams.Joiner()
-                yield from (self._finish(submit(x), channel, joiner) for x in self._cut(samples))
+                for cut in self._cut(samples):
+                    yield self._finish(submit(cut), channel, joiner)
             else:
                 preview.begin_utterance(start)
                 for result in self._follow_with_preview(samples, channel, submit, preview):
@@ -307,6 +308,7 @@ class Pipeline:
         return _seams.Cutter(self._engine.sample_rate, self._engine.max_seconds, overlap_seconds)
 
     def _cut(self, utterance: Iterable[np.ndarray]) -> Iterator[_seams.Cut]:
+        """Cuts an utterance's blocks of samples into pieces that fit the engine."""
         cutter = self._make_cutter()
         for block in utterance:
             yield from cutter.feed(block)
@@ -338,7 +340,10 @@ class Pipeline:
         return job
 
     def _finish(self, job: _Job, channel: int, joiner: _seams.Joiner) -> Result:
-        """Makes the final result of a piece, with the times of its recording."""
+        """Decodes a piece, retries and filters its words, and merges it with the previous piece.
+
+        The result's times count from the start of the recording.
+        """
         piece, result = job.piece, self._wait_for(job)
         has_speech = piece.has_speech and len(piece.waveform) > 0
         if has_speech and self._nbest == 1:  # a second try would lose the alternatives
@@ -375,7 +380,7 @@ class Pipeline:
         return self._improve(result, part, job.piece.moments).after(span[0]).words
 
     def _improve(self, result: Result, waveform: np.ndarray, moments: np.ndarray | None) -> Result:
-        """Tries some samples again if the engine is unsure of their result; keeps the surer."""
+        """Decodes `waveform` again if `result` has low confidence; returns the better result."""
         rate, confidence = self._engine.sample_rate, self._engine.sure_confidence
         decode = functools.partial(self._decode_alone, moments=moments)
         return _second_tries.improve(result, waveform, rate, decode, confidence)
@@ -386,14 +391,14 @@ class Pipeline:
         context: Context | None = None,
         moments: np.ndarray | None = None,
     ) -> Result:
-        """Decodes samples at once, by default as if nothing had come before them."""
-        # In a copy of the context, which belongs to the pieces in the queue.
+        """Decodes a waveform immediately, bypassing the queue; by default with a fresh context."""
+        # The engine may update the context, which the queued pieces share, so it gets a copy.
         piece = Piece(waveform, dataclasses.replace(context or self._context), moments=moments)
         return self._decode([piece], 1)[0]
 
     @blas.single_threaded()
     def _decode(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
-        """Calls the engine; a search of any family is a series of small products."""
+        """Calls the engine with single-threaded BLAS, since searches run many small matmuls."""
         return self._engine.transcribe(pieces, nbest)
 
 

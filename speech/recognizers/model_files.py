@@ -142,7 +142,7 @@ def save(
 
 
 def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
-    """Refuses labels or states that are not those of the model's output layer."""
+    """Raises unless the vocabulary or the decoder's states match the model's output layer."""
     if isinstance(model, AcousticModel):
         if decoder is None or decoder.alignment.num_pdfs != model.num_pdfs:
             raise ValueError(
@@ -159,7 +159,7 @@ def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder |
 def _describe_data(
     corpus: Corpus, normalization: Normalization, start_from: str | os.PathLike[str] | None
 ) -> DataConfig:
-    """Returns the data options that the file of a model holds."""
+    """Returns the data configuration to store, with the record of all data the model has seen."""
     unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
     data = corpus.data_config or unknown
     inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
@@ -230,7 +230,7 @@ def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, Da
 
 
 def _check_shapes(model: _Model, variables: Any) -> None:
-    """Refuses variables whose file no recognizer could open."""
+    """Raises if a parameter is missing or has another shape than a recognizer expects."""
     if isinstance(model, LanguageModel):
         expected = shape_checks.of_language_model(model.config, model.vocabulary_size)
     elif isinstance(model, AcousticModel):
@@ -251,7 +251,7 @@ def _check_shapes(model: _Model, variables: Any) -> None:
 
 
 def _check_fits_half_precision(variables: Any) -> None:
-    """Keeps the result of a diverged run from replacing a sound file."""
+    """Raises if a weight is not finite in float16, so a diverged run replaces no good file."""
     for name, array in packing.leaves_by_name(variables).items():
         if not (np.abs(array) <= np.finfo(np.float16).max).all():
             raise ValueError(

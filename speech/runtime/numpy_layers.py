@@ -116,7 +116,7 @@ class Layers:
         return self._weights[name, index]
 
     def site(self, name: str) -> Site | None:
-        """The activation quantizer of that name; None if there is none."""
+        """The activation quantizer at the path `name`, such as "encoder_1/input", or None."""
         if name not in self._sites:
             site = self._read_site(name)
             # With a single scale, scalars spare each call the broadcasting.
@@ -148,11 +148,11 @@ class Layers:
 
     def dense(self, name: str, x: Value) -> np.ndarray:
         """``x W + b``, ``[rows, in] -> [rows, out]``."""
-        rounded = self._round(f"{name}/input", x)
-        return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
+        quantized = self._round(f"{name}/input", x)
+        return self.weight(f"{name}/kernel").multiply(quantized) + self.parameter(f"{name}/bias")
 
     def project(self, name: str, x: np.ndarray) -> np.ndarray:
-        """``x W + b`` for wide layers: without a site, packed weights take 8-bit inputs."""
+        """``x W + b`` for wide layers; without a quantizer, packed weights get 8-bit inputs."""
         if self.site(f"{name}/input") is not None:
             return self.dense(name, x)
         return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
@@ -172,7 +172,7 @@ class Layers:
             name: of the layer.
             x: ``[time, in]``.
             state: before the first frame; zeros by default.
-            rounds: return hidden states as codes, if they are quantized.
+            rounds: whether to return the hidden states as `Codes`, if they are quantized.
             lengths: if `x` holds several sequences, one after the other. Each starts from `state`.
 
         Returns:
@@ -192,10 +192,10 @@ class Layers:
             z += bias[direction]
             recurrent = self.weight(f"{name}/recurrent", direction)
             site = sites[direction] if sites else None
-            before = State(*(part[direction : direction + 1] for part in state))
-            hidden_by_step, after = _recur(recurrent, z, site, before, order.stretches)
+            initial = State(*(part[direction : direction + 1] for part in state))
+            hidden_by_step, final = _recur(recurrent, z, site, initial, order.stretches)
             outputs[frames, direction] = hidden_by_step
-            states.append(after)
+            states.append(final)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
         shape = num_frames, directions * size
         if not (rounds and sites and self._hands_on_codes):
@@ -205,15 +205,18 @@ class Layers:
         return Codes(hidden_site.codes(outputs).reshape(shape), scales), last
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
-        """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
+        """Returns ``step(tokens, state)`` for an LSTM layer whose inputs are token embeddings.
+
+        The input projection ``x W + b`` is precomputed for the whole vocabulary.
+        """
         kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
         stored = self._variables["params/embedding/embedding"]
         table: Value = self.parameter("embedding/embedding")
         # Codes of one scale enter the layer as they are.
         if not (isinstance(stored, Coded) and stored.scale.size == 1):
             table = self._round(f"{name}/input", table)
-        every = kernel.multiply(table) + bias[0]
-        return lambda tokens, state: self._step(name, every[tokens], state)
+        projected = kernel.multiply(table) + bias[0]
+        return lambda tokens, state: self._step(name, projected[tokens], state)
 
     def step(self, name: str, x: Value, state: State) -> State:
         """One step of a unidirectional layer on ``[rows, in]``."""
@@ -222,7 +225,10 @@ class Layers:
         return self._step(name, z, state)
 
     def seen(self, name: str, hidden: np.ndarray) -> Value:
-        """Hidden states for the next layer: their codes, unless that layer has its own clip."""
+        """Returns an LSTM's hidden states as the next layer reads them.
+
+        They are quantized here, unless the next layer has its own input quantizer.
+        """
         return self._round(f"{name}/hidden", hidden) if self._hands_on_codes else hidden
 
     def _step(self, name: str, z: np.ndarray, state: State) -> State:
@@ -235,7 +241,7 @@ class Layers:
         return recurrent.recur(z[None], site, state)[1]  # a sequence of one frame
 
     def _round(self, name: str, x: Value) -> Value:
-        """Quantizes float values at a site, if there is one."""
+        """Applies the activation quantizer `name`, if there is one and `x` is still float."""
         if isinstance(x, Codes) or (site := self.site(name)) is None:
             return x
         return Codes(site.codes(x), site.scale.ravel())
@@ -292,15 +298,14 @@ def _recur(
             z[frames].reshape(-1, num_sequences, z.shape[1]), site, state
         )
         outputs.append(hidden.reshape(-1, hidden.shape[2]))
-    return outputs[0] if len(outputs) == 1 else np.concatenate(outputs), State(
-        *(part[:1] for part in state)
-    )
+    hidden = outputs[0] if len(outputs) == 1 else np.concatenate(outputs)
+    return hidden, State(*(part[:1] for part in state))
 
 
 def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
-    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them.
+    """Concatenates neighboring frames ``[time, size]`` in pairs; an odd length gets a zero frame.
 
-    With `lengths`, the frames are those of several sequences, which are joined one by one.
+    With `lengths`, the frames are those of several sequences, and each is paired separately.
     """
     if isinstance(frames, Codes):
         return Codes(_join_pairs(frames.whole, lengths), np.tile(frames.scale, 2))
@@ -309,12 +314,13 @@ def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
 
 def _join_pairs(frames: np.ndarray, lengths: Sequence[int] | None) -> np.ndarray:
     sizes = np.array(lengths or [len(frames)])
+    # Insert a zero frame after each sequence of odd length.
     frames = np.insert(frames, sizes.cumsum()[sizes % 2 == 1], 0, axis=0)
     return frames.reshape(len(frames) // 2, -1)
 
 
 def log_softmax(x: np.ndarray) -> np.ndarray:
     """Log-softmax along the last axis."""
-    # The methods `max` and `sum` pass through Python, which a step of a search notices.
+    # The methods `max` and `sum` go through Python wrappers, which slow down a search step.
     x = x - np.maximum.reduce(x, axis=-1, keepdims=True)
     return x - np.log(np.add.reduce(np.exp(x), axis=-1, keepdims=True))

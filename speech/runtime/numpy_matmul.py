@@ -12,8 +12,8 @@ import numpy as np
 from ...core.kernels import library as native
 from ...core.quantization.files.packed_file import Coded
 
-# From so many rows on, a step of a float LSTM is faster in BLAS, which reads the weight once for
-# all of them, than in the kernel. Measured with 256 cells.
+# From this many rows on, a float LSTM step is faster in BLAS, which reads the weight once for all
+# rows, than in the kernel. Measured with 256 cells.
 _MIN_BLAS_ROWS = 8
 
 
@@ -44,14 +44,14 @@ class Site(NamedTuple):
         return self.codes(x) * self.scale
 
     def of_row(self, row: int) -> "Site":
-        """The site of one row."""
-        return Site(*(np.ravel(end)[row % np.size(end)] for end in self))
+        """The scalar quantizer of one row, such as an LSTM direction; a single value serves all."""
+        return Site(*(np.ravel(field)[row % np.size(field)] for field in self))
 
 
 class Codes(NamedTuple):
     """Quantized activations: integer codes, and one scale per equal part of a row."""
 
-    whole: np.ndarray  # [rows, size] float32
+    whole: np.ndarray  # [rows, size], integers stored as float32
     scale: np.ndarray  # [parts] float32
 
     @property
@@ -82,7 +82,7 @@ class Weight:
         return {**vars(self), "_projections": {}, "_recurrences": {}}
 
     def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
-        """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
+        """``x W + b``; with packed weights, each row of `x` is first quantized to 8 bits."""
         if not self._is_native:
             return x @ self._numbers + bias
         return native.project(x, self._pack(1)[0], self._scale, bias)
@@ -90,8 +90,8 @@ class Weight:
     def multiply(self, x: Value) -> np.ndarray:
         """``x W``, ``[rows, in] -> [rows, out]``.
 
-        If `x` is codes too, the native kernels are there, and the weight has one group of scales,
-        the sums are exact integers that are scaled afterwards. Otherwise `x` is taken as floats.
+        If `x` is quantized too, the native kernels are available, and the weight has one group of
+        scales, this is an exact integer matmul that is scaled afterwards. Otherwise `x` is float.
         """
         if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
             numbers = x.numbers if isinstance(x, Codes) else x
@@ -126,10 +126,10 @@ class Weight:
             outputs, *last = self._prepare_recurrence(site)(z, *state)
             return outputs, State(*last)
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
-        for frame, incoming in enumerate(z):
-            seen = state.hidden if site is None else site(state.hidden)
-            sums = seen @ self._numbers if site is None else self.multiply(seen)
-            state = advance(incoming + sums, state.cell)
+        for frame, projected in enumerate(z):
+            hidden = state.hidden if site is None else site(state.hidden)
+            sums = hidden @ self._numbers if site is None else self.multiply(hidden)
+            state = advance(projected + sums, state.cell)
             outputs[frame] = state.hidden
         return outputs, state
 
@@ -152,8 +152,8 @@ class Weight:
             self._recurrences[key] = native.Recurrence(self._numbers)
         else:
             (packed,), scale = self._pack(1), site.scale * self._scale[0]
-            ends = float(1 / site.scale), float(site.low), float(site.high)
-            self._recurrences[key] = native.Recurrence(packed, ends, scale)
+            quantizer = float(1 / site.scale), float(site.low), float(site.high)
+            self._recurrences[key] = native.Recurrence(packed, quantizer, scale)
         return self._recurrences[key]
 
     @functools.cached_property

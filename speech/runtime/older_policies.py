@@ -16,7 +16,7 @@ _BOUNDED_SITES = {
 
 
 def describe(policy: str | None, variables: Iterable[str]) -> dict[str, Any]:
-    """Returns what the runtime reads of a `policy_description`, from the names in such a file."""
+    """Rebuilds the runtime's part of a `policy_description` from a file's variable names."""
     activations = {}
     for name in variables if policy is not None else ():
         collection, layer, part, *clip = name.split("/")

@@ -46,13 +46,15 @@ def read(
     header, tensors = packed_file.read_tensors(path, FORMATS, "recognizer", REMEDY)
     with packed_file.refuse_damage(path, "recognizer"):
         config, vocabulary = read_header(header)
-        numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
     name = stored_paths.find_trunk(private_paths.restore_transducer(config, path), path).model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size
-        shape_checks.check(numbers, shape_checks.of_transducer(config.model, len(vocabulary), size))
-    layers = read_layers(path, "recognizer", header, config.quantize, numbers)
+        shape_checks.check(
+            variables, shape_checks.of_transducer(config.model, len(vocabulary), size)
+        )
+    layers = read_layers(path, "recognizer", header, config.quantize, variables)
     with packed_file.refuse_damage(path, "recognizer"):
         networks = {
             "encoder": encoder(layers, config.model),
@@ -115,17 +117,17 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
         state_shapes |= {f"waiting_{layer}": ["waiting", size] for layer in layer_numbers}
 
     def encode(
-        features: Sequence[np.ndarray], padding: int, before: Mapping[str, np.ndarray]
+        features: Sequence[np.ndarray], padding: int, states_before: Mapping[str, np.ndarray]
     ) -> tuple[list[np.ndarray], dict[str, np.ndarray]]:
-        """Encodes sequences that start from one state; the next state serves a single one."""
+        """Encodes sequences that start from one state; the next state is valid for only one."""
         next_states = {}
         hidden, lengths = np.concatenate(features), [len(frames) for frames in features]
         if 0 in config.reduce_after:
             hidden, lengths = _reduce(hidden, lengths)
         for layer in layer_numbers:
             state = None
-            if f"hidden_{layer}" in before:
-                state = State(before[f"hidden_{layer}"], before[f"cell_{layer}"])
+            if f"hidden_{layer}" in states_before:
+                state = State(states_before[f"hidden_{layer}"], states_before[f"cell_{layer}"])
             # Quantized codes pass only from one LSTM straight to the next.
             returns_codes = layer < config.encoder_layers and not config.lookahead
             hidden, state = layers.lstm(
@@ -134,7 +136,7 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
             next_states |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
             if config.lookahead:
                 assert isinstance(hidden, np.ndarray)
-                past, mixed = before.get(f"waiting_{layer}", hidden[:0]), []
+                past, mixed = states_before.get(f"waiting_{layer}", hidden[:0]), []
                 for sequence in _split(hidden, lengths):
                     frames, next_states[f"waiting_{layer}"] = layers.look_ahead(
                         f"lookahead_{layer}", sequence, past, padding
@@ -145,11 +147,14 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
                 hidden, lengths = _reduce(hidden, lengths)
         return _split(layers.dense("encoder_projection", hidden), lengths), next_states
 
-    def run(frames: np.ndarray, padding: np.ndarray | None = None, **before: np.ndarray):
-        (encoded,), states = encode([frames], 0 if padding is None else int(padding[0]), before)
+    def run(frames: np.ndarray, padding: np.ndarray | None = None, **states_before: np.ndarray):
+        (encoded,), states = encode(
+            [frames], 0 if padding is None else int(padding[0]), states_before
+        )
         return [encoded, *(states[name] for name in state_shapes)]
 
     def run_all(features: list[np.ndarray]) -> list[np.ndarray]:
+        # Encode in groups of about `_MAX_GATES` gate values, to bound the memory.
         groups = np.cumsum([len(frames) for frames in features]) * 4 * size // _MAX_GATES
         encoded = []
         for group in np.unique(groups):
@@ -177,10 +182,10 @@ def _split(frames: np.ndarray, lengths: list[int]) -> list[np.ndarray]:
 
 def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
     """One step of the predictor with its projection."""
-    read = layers.reader("predictor")
+    step = layers.reader("predictor")
 
     def run(tokens: np.ndarray, hidden: np.ndarray, cell: np.ndarray):
-        state = read(tokens, State(hidden, cell))
+        state = step(tokens, State(hidden, cell))
         return [layers.dense("predictor_projection", state.hidden), *state]
 
     state = {part: ["rows", config.predictor_size] for part in State._fields}
@@ -209,10 +214,10 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
     names = [f"layer_{layer}" for layer in range(1, config.layers + 1)]
     step_first_layer = layers.reader(names[0])
 
-    def run(tokens: np.ndarray, **before: np.ndarray):
+    def run(tokens: np.ndarray, **states: np.ndarray):
         next_states, x = [], np.zeros(0)
         for layer, name in enumerate(names, start=1):
-            state = State(*(before[f"{part}_{layer}"] for part in State._fields))
+            state = State(*(states[f"{part}_{layer}"] for part in State._fields))
             state = step_first_layer(tokens, state) if layer == 1 else layers.step(name, x, state)
             # The next LSTM reads the hidden state as it is quantized; the output layer has a
             # quantizer of its own.

@@ -15,7 +15,7 @@ _FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
 
 
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
-    """Refuses variables whose paths or shapes differ from those expected."""
+    """Raises `ValueError` if the variables' paths or shapes differ from the expected ones."""
     shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
     params = {
         name.removeprefix("params/"): shape
@@ -27,6 +27,7 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
     packed_file.check_shapes(params, expected)
     layers = {name.split("/")[0] for name in params}
     for name, shape in shapes.items():
+        # A clipping threshold belongs to a known layer, and is a scalar or one per direction.
         if name.startswith("clips/") and (name.split("/")[1] not in layers or shape > (2,)):
             raise ValueError(f"the header has no place for {name} of the shape {shape}")
 

@@ -27,13 +27,16 @@ class StepOrder(NamedTuple):
 
 
 def find(lengths: Sequence[int]) -> StepOrder:
-    """Returns the order for sequences of some numbers of frames."""
+    """Returns the time-major order of the frames of concatenated sequences of these lengths."""
     if len(lengths) == 1:  # slices copy nothing
         return StepOrder((slice(None), slice(None, None, -1)), [Stretch(slice(None), 1)])
     longest_first = np.argsort(np.negative(lengths), kind="stable")
     sizes, ends = np.take(lengths, longest_first), np.cumsum(lengths)[longest_first]
+    # One entry per frame, sorted by time step and then by sequence.
     steps, sequences = np.nonzero(np.arange(sizes[0])[:, None] < sizes[None])
-    forward, backward = (ends - sizes)[sequences] + steps, ends[sequences] - 1 - steps
+    forward = (ends - sizes)[sequences] + steps
+    backward = ends[sequences] - 1 - steps
+    # A new stretch begins at each step at which a sequence has ended.
     bounds = np.searchsorted(steps, np.unique([0, *lengths])).tolist()
     stretches = [
         Stretch(slice(first, end), int(sequences[end - 1]) + 1)

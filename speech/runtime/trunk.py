@@ -26,8 +26,8 @@ from ..hub.whisper_constants import SIZES
 from . import numpy_whisper, packed_hybrid
 from .packed_hybrid import FRAME_SECONDS, PackedHybrid
 
-# Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
-# against whole recordings, and twice the future gains little.
+# Chosen by validation loss: halving the past and the step makes the gap to whole recordings 1.7
+# times as large, and doubling the future gains little.
 PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
 # Transducers identify `english` by its file of release 0.2.0, which lacks the checksum.
 _SAME = {"b5a41d7748d04f8f": "836079decc295db8"}
@@ -123,9 +123,9 @@ class TrunkStream:
         frames = [np.zeros((0, self._trunk.size), np.float32)]
         while len(self._samples) >= (end := (self._known + step + future) * self._hop):
             frames.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
-            forgotten = max(0, self._known + step - past)
-            self._samples = self._samples[forgotten * self._hop :]
-            self._known += step - forgotten
+            num_dropped = max(0, self._known + step - past)
+            self._samples = self._samples[num_dropped * self._hop :]
+            self._known += step - num_dropped
         return np.concatenate(frames)
 
 
@@ -158,7 +158,7 @@ def find(name: str) -> Trunk:
 
 
 def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None:
-    """Refuses a transducer whose frozen encoder is missing or not the one it was trained with."""
+    """Raises if a transducer's frozen encoder is missing, or not the one it was trained with."""
     if name is not None and find(name).digest != digest:
         raise ValueError(
             f"{os.fspath(path)}: was trained with another encoder than the one in {name}; put that "

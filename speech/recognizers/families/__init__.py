@@ -19,13 +19,13 @@ from .record import Family, Pretrained
 FAMILIES = (
     _hybrid.FAMILY,
     _parakeet.FAMILY,
-    _whisper.FAMILY,  # which also explains a pretrained model of another kind
-    _transducer.FAMILY,  # which also explains a name that nobody knows
+    _whisper.FAMILY,  # which also reports an unsupported pretrained model
+    _transducer.FAMILY,  # which also reports an unknown name
 )
 
 
 def find(model: str | Path) -> Family:
-    """Finds the family of a model; for a name on the hub that downloads its settings."""
+    """Finds the family of a model; for a hub name, this downloads its configuration."""
     if packed_module.read_description(model) is not None:  # its format is that of pretrained models
         return _transducer.FAMILY
     with default_model.naming_alternative(model):
@@ -34,7 +34,7 @@ def find(model: str | Path) -> Family:
 
 def find_pretrained(model: str | Path) -> Pretrained:
     """Finds how a model of the hub, or a run that began with one, is stored and trained."""
-    # Of any other model, Whisper's functions tell what is wrong with it.
+    # For any other model, Whisper's functions raise an error that says what is wrong with it.
     return find(model).pretrained or _whisper.PRETRAINED
 
 

@@ -23,10 +23,11 @@ if TYPE_CHECKING:
     from ...decoding.biasing import Bias
     from ...text import Vocabulary
 
-_KEPT_BIASES = 16  # of recordings that bring their own hotwords, and are decoded by turns
+_KEPT_BIASES = 16  # cached engines, for interleaved recordings that have their own hotwords
 
 
 def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
+    """Loads a bundled, packed or exported transducer, and builds its engine from `options`."""
     bias, module = pop_bias(options), options.pop("module", None)
     cache_frames = options.pop("cache_frames", False)
     if model in bundled.shipped() and not Path(model, "config.json").exists():
@@ -62,7 +63,7 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
 
 
 def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
-    """Returns a transducer whose frozen encoder, if it has one, encodes no recording twice."""
+    """Returns a transducer whose frozen encoder, if it has one, caches its frames on disk."""
     from ...runtime import trunk
 
     if not isinstance(transcriber.front_end, trunk.Trunk):
@@ -181,22 +182,23 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
     texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
-    def engine_with(words_of_recording: "Bias | None") -> Engine:
-        if bias is None and words_of_recording is None:
+    def engine_with(recording_bias: "Bias | None") -> Engine:
+        if bias is None and recording_bias is None:
             return transducer.make_engine(transcriber, search)
         from ...decoding import biasing
 
-        joined = biasing.join(bias, words_of_recording)
+        joined = biasing.join(bias, recording_bias)
         assert joined is not None
         beam = BiasOptions.BEAM if search.beam == 1 else search.beam  # greedy search prunes them
         biased = transcriber.replace(bias=TextBias(joined.advance, texts))
         return transducer.make_engine(biased, dataclasses.replace(search, beam=beam))
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        # Pieces with the same hotwords are decoded together.
         results = {}
-        for words in dict.fromkeys(piece.context.bias for piece in pieces):
-            alike = [piece for piece in pieces if piece.context.bias == words]
-            results |= zip(alike, engine_with(words).transcribe(alike, nbest), strict=True)
+        for piece_bias in dict.fromkeys(piece.context.bias for piece in pieces):
+            group = [piece for piece in pieces if piece.context.bias == piece_bias]
+            results |= zip(group, engine_with(piece_bias).transcribe(group, nbest), strict=True)
         return [results[piece] for piece in pieces]
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:

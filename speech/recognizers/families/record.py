@@ -58,7 +58,7 @@ class Family:
     on_language: str = "knows only the language that it was trained on"
 
     def explain_refusal(self, option: str, flag: str, model: Model) -> str | None:
-        """Says why a model takes no `language` or `translate`; None for any other option.
+        """Returns the error message for an unsupported `language` or `translate`, else None.
 
         `flag` is the option as the user has written it.
         """
@@ -72,7 +72,7 @@ class Family:
 
 
 def name_options(*options_classes: Any) -> frozenset[str]:
-    """Names the fields of some dataclasses, and the options of hotwords, which all models take."""
+    """Returns the field names of the given dataclasses and of `BiasOptions`, which all accept."""
     classes = (*options_classes, BiasOptions)
     return frozenset(field.name for each in classes for field in dataclasses.fields(each))
 
@@ -89,7 +89,7 @@ def pop_bias(options: dict[str, Any]) -> "Bias | None":
 
 
 def as_options(options_class: Any, options: dict[str, Any], model: Model) -> Any:
-    """Builds a dataclass of options, and refuses a name that is no field of it."""
+    """Builds a dataclass of options; raises `ValueError` for a name that is not a field of it."""
     known = [field.name for field in dataclasses.fields(options_class)]
     if unknown := sorted(set(options) - set(known)):
         raise ValueError(f"{model} has no option `{unknown[0]}`; it takes {', '.join(known)}.")

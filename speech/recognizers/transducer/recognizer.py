@@ -47,10 +47,10 @@ class Recognizer(NamedTuple):
 
 
 def is_ours(model: Any) -> bool:
-    """Whether a model is a `Transducer` itself, in float or under a policy that its layers apply.
+    """Whether a model is a plain `Transducer`, in float or with a policy that its layers apply.
 
-    Only then does its configuration tell what it computes. A subclass has code of its own, and a
-    traced policy has other weights.
+    Only then does its configuration determine what it computes. A subclass has its own code, and a
+    policy that is applied by tracing has other weights.
     """
     return methods.float_class(model) is Transducer and getattr(model, marks.MARK, None) is None
 

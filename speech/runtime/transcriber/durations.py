@@ -39,7 +39,7 @@ class Waits(NamedTuple):
 
 
 def check(durations: Sequence[int] | None) -> tuple[int, ...]:
-    """Returns a joiner's durations, (0,) if it has none; `ValueError` unless they are frames."""
+    """Validates a joiner's durations as frame counts, and returns them; (0,) if it has none."""
     if durations is None:
         return (0,)
     if not len(durations) or any(frames < 0 or frames != int(frames) for frames in durations):
@@ -77,7 +77,11 @@ def add_log_probs(left: float, right: float) -> float:
 
 
 class Waiting:
-    """How the scores of one beam on the host divide by waits; `longest` is the largest duration."""
+    """The scores of one beam's hypotheses, split by how many steps their paths must still wait.
+
+    ``parts[i][w]`` is the log probability of the paths of hypothesis i that skip w more frames
+    before the joiner runs again. `longest` is the largest duration.
+    """
 
     def __init__(self, longest: int):
         self.parts: list[ByWait] = [[0.0] + [-math.inf] * longest]  # of each hypothesis
@@ -87,49 +91,50 @@ class Waiting:
         self._after_label: list[ByWait] = []
 
     def due_parts(self) -> list[float]:
-        """Returns the part of each score that waits no longer."""
+        """Returns each hypothesis's score over only the paths that need the joiner now."""
         return [parts[0] for parts in self.parts]
 
     def is_any_due(self) -> bool:
-        """Tells whether any path waits no longer."""
-        return max(self.parts)[0] > -math.inf
+        """Whether any path needs the joiner in this step."""
+        return max(self.parts)[0] > -math.inf  # lists compare by their first entries first
 
     def pass_frame(self) -> None:
-        """Makes a step in which no path is due."""
+        """Advances all paths by one frame, in a step in which none needs the joiner."""
         self.parts = self._after_waiting()
 
     def receive(self, after_blank: list[ByWait], after_label: list[ByWait]) -> None:
-        """Takes the joiner's log probabilities of waits, for each of its rows."""
+        """Stores the log probability of each wait after a blank and a label, per joiner row."""
         self._after_blank, self._after_label = after_blank, after_label
 
     def stay(self, due_rows: list[tuple[int, int]], with_blank: list[float]) -> list[float]:
         """Returns the score of each hypothesis if it waits or takes a blank, and sets `staying`.
 
         Args:
-            due_rows: the place and the joiner's row of each hypothesis that is due.
+            due_rows: the beam index and the joiner's row of each hypothesis that is due.
             with_blank: the score of each row if it takes the blank.
         """
         staying = self.staying = self._after_waiting()
-        for place, row in due_rows:
-            staying[place] = _add_path(staying[place], with_blank[row], self._after_blank[row])
+        for index, row in due_rows:
+            staying[index] = _add_path(staying[index], with_blank[row], self._after_blank[row])
         return [functools.reduce(add_log_probs, parts) for parts in staying]
 
     def drop_staying(self, place: int) -> None:
-        """Drops the paths on which a hypothesis stays as it is."""
+        """Drops the paths on which hypothesis `place` emits no label in this step."""
         self.staying[place] = [-math.inf] * len(self.staying[place])
 
     def after_label(self, row: int, score: float) -> ByWait:
-        """Returns the parts of a hypothesis that has just taken a label of the joiner's `row`."""
+        """Splits by wait the `score` of a hypothesis that has just emitted a label at `row`."""
         return [score + wait for wait in self._after_label[row]]
 
     def merged(self, place: int, parent_row: int, arrival: float) -> ByWait:
-        """Returns the parts of a hypothesis that stays, and that its parent reaches by a label."""
+        """Adds to hypothesis `place` the paths from its parent, whose score is `arrival`."""
         return _add_path(self.staying[place], arrival, self._after_label[parent_row])
 
     def _after_waiting(self) -> list[ByWait]:
+        """Returns `parts` one step later: every wait is one shorter, and due paths are removed."""
         return [[*parts[1:], -math.inf] for parts in self.parts]
 
 
 def _add_path(parts: ByWait, score: float, waits: ByWait) -> ByWait:
-    """Adds a path of some `score` to the `parts` of another; `waits` are its log shares."""
+    """Adds a path's `score` to `parts`, spread over waits by the log probabilities `waits`."""
     return [add_log_probs(part, score + wait) for part, wait in zip(parts, waits, strict=True)]

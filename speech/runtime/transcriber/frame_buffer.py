@@ -14,7 +14,7 @@ class FrameBuffer:
         self.lengths = [0] * batch  # frames of each recording so far
 
     def extend(self, encoded: Sequence[np.ndarray], first_needed: Sequence[int]) -> None:
-        """Appends ``[frames, E]`` to each recording, and forgets its frames before a given one."""
+        """Appends ``[frames, E]`` to each recording, and drops its frames before `first_needed`."""
         parts, num_rows = [], 0
         for index, (frames, first) in enumerate(zip(encoded, first_needed, strict=True)):
             offset, length = self.offsets[index], self.lengths[index]

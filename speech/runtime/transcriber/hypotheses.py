@@ -1,7 +1,10 @@
-"""The beam of one recording: what a search decides, given the scores of the networks.
+"""The beam of one recording: merging, pruning and selecting hypotheses by the networks' scores.
 
-A beam is a handful of hypotheses, for which a call of NumPy costs more than a loop. So this module
-works on lists, and leaves all that has an entry for each label to `beam`.
+A beam is a handful of hypotheses, for which a NumPy call costs more than a loop. So this module
+works on lists, and leaves the arrays over the vocabulary to `numpy_beam`.
+
+A hypothesis's *place* is its index in the beam. In a step it either emits a label or *stays*: it
+keeps its labels, by a blank or a wait. It is *due* if the joiner runs for it; see `durations`.
 """
 
 import math
@@ -27,7 +30,7 @@ _Trail = tuple[int, int, float, int, "_Trail | None"]
 
 
 class Text:
-    """The labels of a hypothesis."""
+    """The labels of a hypothesis, with their alignment and the state of hotword matching."""
 
     __slots__ = ("bias_state", "prefix", "trail")
 
@@ -37,7 +40,7 @@ class Text:
         self.bias_state = bias_state
 
     def count_at(self, frame: int) -> int:
-        """Returns how many labels were emitted at `frame`, which is the latest or a later one."""
+        """Returns the number of labels emitted at `frame`, the hypothesis's current frame."""
         if self.trail is None:
             return 0
         last_frame, _, _, in_frame, _ = self.trail
@@ -60,7 +63,7 @@ class Scored(NamedTuple):
 
 
 class Rules(NamedTuple):
-    """The options that the beams of one search share; `beam.BeamSearch` explains them."""
+    """The options that the beams of one search share; see `numpy_beam.BeamSearch`."""
 
     width: int
     nbest: int
@@ -93,11 +96,11 @@ class Beam:
 
         # Of the current step.
         self.frames: list[int] = []  # of each hypothesis
-        self.due: list[int] = []  # places of those that meet the joiner
-        self.rows = range(0)  # of the joiner's output, one for each of these
+        self.due: list[int] = []  # places of the hypotheses for which the joiner runs
+        self.rows = range(0)  # their rows in the joiner's output
         self._staying: list[float] = []  # score of each hypothesis if it takes no label
-        self._parents: dict[int, int] = {}  # by the place of a hypothesis, its due parent's row
-        self._arrivals: dict[int, float] = {}  # by place, what a hypothesis gains from its parent
+        self._parents: dict[int, int] = {}  # by place, the joiner row of the hypothesis's parent
+        self._arrivals: dict[int, float] = {}  # by place, the score of the path from that parent
         self.candidates: list[Candidate] = []
 
     def ranked(self) -> list[Scored]:
@@ -109,7 +112,7 @@ class Beam:
         return self.step - max((text.prefix.length for text in self.texts), default=0)
 
     def can_advance(self) -> bool:
-        """Tells whether a step is left that does not depend on frames which are still to come."""
+        """Whether the search can take another step with the frames that have arrived so far."""
         if not (self.texts and self.num_frames):
             return False
         if self.is_whole:
@@ -123,7 +126,10 @@ class Beam:
         return True
 
     def begin_step(self) -> bool:
-        """Finds the hypotheses' frames. If they all just wait, ends the step and returns False."""
+        """Computes each hypothesis's frame, and returns whether the step needs the joiner.
+
+        If all paths are still skipping frames (TDT), the step ends here.
+        """
         self.frames = [self.step - text.prefix.length for text in self.texts]
         if self.waiting is None or self.waiting.is_any_due():
             return True
@@ -134,7 +140,10 @@ class Beam:
         return False
 
     def find_due(self, first_row: int) -> list[float]:
-        """Sets `due` and its `rows`, and returns the scores with which these meet the joiner."""
+        """Selects the hypotheses that need the joiner and survive pruning; returns their scores.
+
+        Sets `due` to their places, and `rows` to their joiner rows, which start at `first_row`.
+        """
         scores = self._scores if self.waiting is None else self.waiting.due_parts()
         lowest = max(self._scores[0] - self._rules.prune, _LOWEST)
         self.due = [place for place, score in enumerate(scores) if score >= lowest]
@@ -142,7 +151,7 @@ class Beam:
         return [scores[place] for place in self.due]
 
     def restrict(self, scores: np.ndarray, log_probs: np.ndarray) -> None:
-        """Applies the limits and the hotwords to its rows of the labels' `scores`, in place."""
+        """Applies label limits and hotword bonuses to this beam's rows of `scores`, in place."""
         # If the longest hypothesis could have emitted all labels at its frame, none is at a limit.
         earliest = min(self.frames)
         longest = self.step - earliest
@@ -157,7 +166,10 @@ class Beam:
                 scores[row] += bias.gains(text.bias_state, log_probs[row])
 
     def stay(self, after_blank: list[float]) -> None:
-        """Scores each hypothesis if it takes no label, given each row's score with a blank."""
+        """Scores the hypotheses without a new label, and finishes those at the last frame.
+
+        `after_blank` is the score of each joiner row after a blank.
+        """
         texts, due_rows = self.texts, list(zip(self.due, self.rows, strict=True))
         if self.waiting is None:
             staying = [-math.inf] * len(texts)
@@ -186,10 +198,10 @@ class Beam:
         }
 
     def merge(self, scores: np.ndarray) -> None:
-        """Starts the `candidates` with the hypotheses that stay.
+        """Initializes `candidates` with the hypotheses that emit no label, merging equal prefixes.
 
-        A label that leads to a hypothesis of the beam is added to that, and taken out of the
-        labels' `scores` ``[rows, labels - 1]``.
+        If a label extends one hypothesis into another of the beam, its probability is added to the
+        latter, and its entry in `scores` ``[rows, labels - 1]`` is set to -inf.
         """
         staying, self._arrivals = self._staying.copy(), {}
         for child, row in self._parents.items():
@@ -200,23 +212,26 @@ class Beam:
         self.candidates = [(-score, place, 0) for place, score in enumerate(staying)]
 
     def find_threshold(self, best_of_rows: list[float]) -> float:
-        """Returns a score below which no candidate is kept, given the best label's of each row."""
-        known = best_of_rows[self.rows.start : self.rows.stop]
-        known += [-loss for loss, _, _ in self.candidates]
-        known.sort(reverse=True)
-        best = max(known[0], self._complete[0].score) if self._complete else known[0]
+        """Returns the pruning threshold, given the best label score of each joiner row.
+
+        A candidate must be within `prune` of the best score, and among the `width` best known.
+        """
+        known_scores = best_of_rows[self.rows.start : self.rows.stop]
+        known_scores += [-cost for cost, _, _ in self.candidates]
+        known_scores.sort(reverse=True)
+        best = max(known_scores[0], self._complete[0].score) if self._complete else known_scores[0]
         width = self._rules.width
-        fills_beam = known[width - 1] if len(known) >= width else _LOWEST
-        return max(best - self._rules.prune, fills_beam, _LOWEST)
+        worst_in_beam = known_scores[width - 1] if len(known_scores) >= width else _LOWEST
+        return max(best - self._rules.prune, worst_in_beam, _LOWEST)
 
     def select(self, threshold: float) -> None:
-        """Keeps the best `candidates`, to which the search has added the labels that may be."""
+        """Keeps the `width` best `candidates` that reach `threshold`."""
         passing = [candidate for candidate in self.candidates if -candidate[0] >= threshold]
         passing.sort()
         self.candidates = passing[: self._rules.width]
 
     def find_extended(self) -> list[int]:
-        """Returns the joiner's rows whose labels enter the scores of `candidates`."""
+        """Returns the joiner rows whose label scores contribute to the current `candidates`."""
         extended = []
         for _, place, label in self.candidates:
             if label:
@@ -226,7 +241,7 @@ class Beam:
         return extended
 
     def end_step(self, log_probs: np.ndarray, durations: list[int]) -> None:
-        """Makes the `candidates` the new beam, given the joiner's verdict on each row."""
+        """Makes the `candidates` the new beam, given each joiner row's log probs and duration."""
         old, parents, first_row = self.texts, self._parents, self.rows.start
 
         def emit(row: int, label: int, prefix: Prefix) -> Text:
@@ -240,15 +255,15 @@ class Beam:
             return Text(prefix, trail, state)
 
         texts, scores = [], []
-        for loss, place, label in self.candidates:
+        for cost, place, label in self.candidates:
             text = old[place]
             if label:
                 text = emit(first_row + self.due.index(place), label, text.prefix.extend(label))
-            # The alignment that has just emitted the last label may weigh more than the others.
-            elif place in parents and self._arrivals[place] > -loss - _LOG_2:
+            # A merged hypothesis takes its parent's alignment if that has over half the mass.
+            elif place in parents and self._arrivals[place] > -cost - _LOG_2:
                 text = emit(parents[place], text.prefix.label, text.prefix)
             texts.append(text)
-            scores.append(-loss)
+            scores.append(-cost)
         self.texts, self._scores = texts, scores
         if self.waiting is not None:
             self._renew_waits(self.waiting)
@@ -256,9 +271,10 @@ class Beam:
             self._recombine(self._recombination)
         self.step += 1
 
+        # Stop early if all remaining hypotheses together cannot enter the n-best list.
         if len(self._complete) == self._rules.nbest and self.texts:
-            rest = float(np.logaddexp.reduce(self._scores))
-            if rest + self._rules.recovery < self._complete[-1].score:  # less than any result
+            remaining = float(np.logaddexp.reduce(self._scores))
+            if remaining + self._rules.recovery < self._complete[-1].score:  # less than any result
                 self.texts = []
 
     def _finish(self, text: Text, score: float) -> None:
@@ -270,11 +286,11 @@ class Beam:
             self._complete = ranked[: self._rules.nbest]
 
     def _renew_waits(self, waiting: Waiting) -> None:
-        """Divides the score of each of the `candidates` by the waits of its paths."""
+        """Splits the score of each of the `candidates` by how long its paths must still wait."""
         parts = []
-        for loss, place, label in self.candidates:
+        for cost, place, label in self.candidates:
             if label:
-                parts.append(waiting.after_label(self.rows[self.due.index(place)], -loss))
+                parts.append(waiting.after_label(self.rows[self.due.index(place)], -cost))
             elif place in self._parents:
                 parts.append(waiting.merged(place, self._parents[place], self._arrivals[place]))
             else:
@@ -282,12 +298,12 @@ class Beam:
         waiting.parts = parts
 
     def _recombine(self, recombination: Recombination) -> None:
-        """Drops the hypotheses that others have overtaken."""
+        """Drops each hypothesis for which a better one has the same last labels and frame."""
         alive = [text.prefix for text in self.texts]
-        for text, (loss, source, label) in zip(self.texts, self.candidates, strict=True):
+        for text, (cost, source, label) in zip(self.texts, self.candidates, strict=True):
             if label and text.prefix in alive:
                 place = self.frames[source], text.bias_state
-                alive = recombination.enter(text.prefix, place, -loss, alive)
+                alive = recombination.enter(text.prefix, place, -cost, alive)
         if len(alive) < len(self.texts):
             kept = [place for place, text in enumerate(self.texts) if text.prefix in alive]
             self.texts = [self.texts[place] for place in kept]

@@ -44,7 +44,7 @@ class LabelLimits:
         return (self.max_symbols_per_frame or _LABELS_PER_FRAME) * num_frames
 
     def is_spent(self, num_labels: Any, frame: Any, num_frames: Any) -> Any:
-        """Tells whether `num_labels` use up the part of the total that is available at `frame`."""
+        """Whether `num_labels` exhaust the label budget at `frame`; later frames have a reserve."""
         available = self.total(num_frames)
         if not (self.max_symbols_per_frame or self.max_labels or self.limit_to_frames):
             available = available - _RESERVED_PER_FRAME * (num_frames - 1 - frame)
@@ -69,5 +69,5 @@ UNTRAINED = LabelLimits(max_symbols_per_frame=4, limit_to_frames=True)
 
 
 def is_untrained(log_probs: Any) -> Any:
-    """Tells from the first log probabilities ``[..., vocabulary]`` that no symbol is ruled out."""
+    """Whether the first log probabilities ``[..., vocabulary]`` are almost uniform."""
     return log_probs.max(axis=-1) - log_probs.min(axis=-1) < _MIN_TRAINED_SPREAD_NATS

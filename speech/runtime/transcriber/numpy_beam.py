@@ -37,7 +37,7 @@ _ROWS_PER_HYPOTHESIS = 4
 
 
 class _Joined(NamedTuple):
-    """The joiner's verdict on the hypotheses that are due; each field has a row for each."""
+    """The joiner's output in one step, with a row for each hypothesis that it ran for."""
 
     table_rows: list[int]
     log_probs: np.ndarray  # [rows, labels], the blank first
@@ -110,7 +110,8 @@ class BeamSearch:
             Table(model.network, num_rows, functools.partial(weigh, weight=model.weight))
             for model in models
         ]
-        # What every hypothesis that is due needs; a model of negative weight has no upper bound.
+        # `_needed` networks run for every due hypothesis. `_bounded` language models run lazily,
+        # since their scores are at most 0; a model of negative weight has no such upper bound.
         self._needed, self._bounded = [self._predictor], []
         for table, model in zip(self._models, models, strict=True):
             (self._needed if model.weight < 0 else self._bounded).append(table)
@@ -152,17 +153,17 @@ class BeamSearch:
         for beam in beams:
             beam.restrict(joined.scores, joined.log_probs)
             beam.stay(joined.after_blank)
-        # A beam that has chosen by an upper bound chooses again, once the score is exact.
+        # Select with upper bounds for missing language model scores; repeat until all are exact.
         undecided = beams
         while undecided:
-            self._choose(undecided, joined)
-            undecided = self._ask(undecided, joined.table_rows)
+            self._select_candidates(undecided, joined)
+            undecided = self._run_language_models(undecided, joined.table_rows)
         for beam in beams:
             beam.end_step(joined.log_probs, joined.durations)
-        self._remember()
+        self._assign_table_rows()
 
     def _join(self, beams: list[Beam]) -> _Joined:
-        """Runs the joiner for the hypotheses that are due."""
+        """Runs the joiner, in one batch, for the hypotheses of all beams that are due."""
         scores_before, due, frames = [], [], []
         for beam in beams:
             scores_before += beam.find_due(first_row=len(due))
@@ -181,26 +182,26 @@ class BeamSearch:
         if self._ratio is not None:  # in the same call, which reads the weights once
             encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(rows), 1))])
             predicted = np.tile(predicted, (2, 1))
-        # With a ratio, the second half of the rows is the joiner's output without sound.
-        all_log_probs, *more = self._joiner(encoded=encoded, predicted=predicted)
+        # With a ratio, the second half of the rows is the joiner's output without audio.
+        all_log_probs, *extra_outputs = self._joiner(encoded=encoded, predicted=predicted)
         log_probs = all_log_probs[: len(rows)]
         for beam in beams if self._limit_untrained else ():
             if beam.step == 0 and label_limits.is_untrained(log_probs[beam.rows[0]]):
                 beam.limits = label_limits.UNTRAINED
 
-        before = np.array(scores_before)
-        after_blank = (before + log_probs[:, 0]).tolist()
-        scores = (before + self._length_reward)[:, None] + log_probs[:, 1:]
+        prefix_scores = np.array(scores_before)
+        after_blank = (prefix_scores + log_probs[:, 0]).tolist()
+        scores = (prefix_scores + self._length_reward)[:, None] + log_probs[:, 1:]
         if self._ratio is not None:
             external = self._needed[-1].vectors[rows]
             scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
         durations = [0] * len(rows)
         if self._has_durations:
-            durations = self._pass_on_durations(beams, more[0][: len(rows)])
+            durations = self._pass_on_durations(beams, extra_outputs[0][: len(rows)])
         return _Joined(rows, log_probs, after_blank, scores, durations)
 
     def _pass_on_durations(self, beams: list[Beam], log_probs: np.ndarray) -> list[int]:
-        """Gives the beams the waits that follow each row; returns each row's likeliest duration."""
+        """Passes each row's distribution of waits to the beams; returns its likeliest duration."""
         if not self._all_durations:
             log_probs = timing.keep_likeliest(log_probs)
         after_blank = timing.sum_by_wait(log_probs, self._waits.after_blank)
@@ -210,8 +211,11 @@ class BeamSearch:
             beam.waiting.receive(after_blank, after_label)
         return [self._durations[index] for index in log_probs.argmax(axis=1).tolist()]
 
-    def _choose(self, beams: list[Beam], joined: _Joined) -> None:
-        """Sets each beam's `candidates` to its best extensions, by what the tables know so far."""
+    def _select_candidates(self, beams: list[Beam], joined: _Joined) -> None:
+        """Sets each beam's `candidates` to its best extensions, with the cached LM scores.
+
+        A prefix that a language model has not scored yet gets the upper bound 0 from it.
+        """
         scores = joined.scores.copy()
         for table in self._models if len(scores) else ():
             scores += table.vectors.take(joined.table_rows, axis=0)[:, 1:]
@@ -226,6 +230,7 @@ class BeamSearch:
             for row, place in zip(beam.rows, beam.due, strict=True):
                 row_thresholds[row], owners[row] = threshold, (beam.candidates, place)
         (passing,) = (scores >= np.array(row_thresholds)[:, None]).ravel().nonzero()
+        # A flat index into `scores` is (row, label - 1), since the blank has no column.
         num_columns = scores.shape[1]
         for index, score in zip(passing.tolist(), scores.take(passing).tolist(), strict=True):
             candidates, place = owners[index // num_columns]
@@ -233,18 +238,18 @@ class BeamSearch:
         for beam, threshold in zip(beams, thresholds, strict=True):
             beam.select(threshold)
 
-    def _ask(self, beams: list[Beam], table_rows: list[int]) -> list[Beam]:
-        """Runs language models for the beams whose choice rests on bounds, and returns those."""
+    def _run_language_models(self, beams: list[Beam], table_rows: list[int]) -> list[Beam]:
+        """Computes the missing LM scores that the candidates depend on; returns those beams."""
         undecided: dict[Beam, None] = {}
         for table in self._bounded:
-            asking = [beam for beam in beams if _rests_on_bounds(beam, table, table_rows)]
+            affected = [beam for beam in beams if _has_unscored_label(beam, table, table_rows)]
             # Memory-bound: one row costs as much as all of a beam, and the others will be needed.
-            table.catch_up([table_rows[row] for beam in asking for row in beam.rows])
-            undecided |= dict.fromkeys(asking)
+            table.catch_up([table_rows[row] for beam in affected for row in beam.rows])
+            undecided |= dict.fromkeys(affected)
         return list(undecided)
 
-    def _remember(self) -> None:
-        """Gives every prefix of the beams its row in the tables."""
+    def _assign_table_rows(self) -> None:
+        """Allocates cache rows for the new prefixes of all beams; their networks run lazily."""
         prefixes = [text.prefix for beam in self._beams for text in beam.texts]
         if None not in _rows(prefixes):
             return
@@ -257,7 +262,7 @@ class BeamSearch:
             table.append(rows, parents, labels)
 
 
-def _rests_on_bounds(beam: Beam, table: Table, table_rows: list[int]) -> bool:
+def _has_unscored_label(beam: Beam, table: Table, table_rows: list[int]) -> bool:
     """Tells whether a beam has chosen a label that a language model has not scored yet."""
     return any(table_rows[row] in table.behind for row in beam.find_extended())
 

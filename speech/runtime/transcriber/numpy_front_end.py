@@ -1,7 +1,7 @@
 """Streaming features in NumPy, equal to those of `speech.features`.
 
-Log-mel energies, normalized by the moments of the recording, of its side or of the frames so far,
-with first and second differences, two frames joined into one.  See `speech.features` and
+Log-mel energies, normalized by the moments of the recording, of its conversation side or of the
+frames so far, with deltas and double deltas, two frames stacked.  See `speech.features` and
 `running_moments` for the formulas and their sources.
 """
 
@@ -79,7 +79,7 @@ class FeatureStream:
     """Computes the features of one recording in chunks of any length."""
 
     def __init__(self, front_end: FrontEnd, moments: np.ndarray | None = None):
-        """Starts with empty buffers; `moments` are those of its side, see `FrontEnd.measure`."""
+        """Starts with empty buffers; `moments` are a channel's, see `FrontEnd.measure`."""
         self._front_end, self._moments = front_end, moments
         size = front_end.filters.shape[1]
         self._samples = np.zeros(0, np.float32)  # unprocessed, and the overlap of windows
@@ -107,25 +107,27 @@ class FeatureStream:
         if not (front_end.is_running or is_last):
             raise ValueError("`samples` must be a whole recording for this recognizer.")
         frames = self._normalize(self.log_mel(samples))
-        reach = front_end.differences.shape[1] // 2
-        if len(frames) and not len(self._known):  # the first frame stands for those before it
-            frames = np.concatenate([np.repeat(frames[:1], reach, axis=0), frames])
+        context = front_end.differences.shape[1] // 2
+        # Deltas need `context` frames on each side; the first and last frame are repeated.
+        if len(frames) and not len(self._known):
+            frames = np.concatenate([np.repeat(frames[:1], context, axis=0), frames])
         self._known = np.concatenate([self._known, frames])
-        known = self._known
-        if is_last and len(known):
-            known = np.concatenate([known, np.repeat(known[-1:], reach, axis=0)])
-        number = max(0, len(known) - 2 * reach)
-        self._known = self._known[number:]
-        shifted = np.stack([known[k : k + number] for k in range(2 * reach + 1)], axis=2)
-        differences = np.moveaxis(shifted @ front_end.differences.T, 2, 1)
+        buffered = self._known
+        if is_last and len(buffered):
+            buffered = np.concatenate([buffered, np.repeat(buffered[-1:], context, axis=0)])
+        num_ready = max(0, len(buffered) - 2 * context)
+        self._known = self._known[num_ready:]
+        windows = np.stack([buffered[k : k + num_ready] for k in range(2 * context + 1)], axis=2)
+        differences = np.moveaxis(windows @ front_end.differences.T, 2, 1)
         size = self._waiting.shape[1]
-        waiting = np.concatenate([self._waiting, differences.reshape(number, size)])
+        # Frames are stacked in groups; an incomplete group waits, or is padded at the end.
+        waiting = np.concatenate([self._waiting, differences.reshape(num_ready, size)])
         if is_last:
             missing = -len(waiting) % front_end.stack
             waiting = np.pad(waiting, ((0, missing), (0, 0)))
-        whole = len(waiting) // front_end.stack * front_end.stack
-        self._waiting = waiting[whole:]
-        return waiting[:whole].reshape(whole // front_end.stack, front_end.stack * size)
+        num_stacked = len(waiting) // front_end.stack * front_end.stack
+        self._waiting = waiting[num_stacked:]
+        return waiting[:num_stacked].reshape(num_stacked // front_end.stack, front_end.stack * size)
 
     def log_mel(self, samples: np.ndarray) -> np.ndarray:
         """Consumes samples; returns the log-mel energies ``[frames, filters]`` of complete windows.

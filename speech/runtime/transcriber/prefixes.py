@@ -69,11 +69,11 @@ class Recombination:
     def enter(
         self, prefix: Prefix, place: Hashable, score: float, beam: list[Prefix]
     ) -> list[Prefix]:
-        """Notes that a prefix of the beam has taken its last label at a place, such as a frame.
+        """Registers a prefix that has just emitted its last label at `place`, such as a frame.
 
         Returns:
-            The beam without the worse of two that did so with the same last labels, and without all
-            that has grown from it.
+            The beam after recombination: if another prefix emitted the same last labels at that
+            place, the worse of the two and all its extensions are removed.
         """
         labels, ancestor = [], prefix
         while ancestor.parent is not None and len(labels) < self._context:
@@ -81,7 +81,7 @@ class Recombination:
             ancestor = ancestor.parent
         key = place, *labels
         rival_score, rival = self._best.get(key, (score, prefix))
-        # Neither the prefix's own beginning is a rival, nor one that has left the beam since.
+        # A prefix does not compete with its own ancestor, or with one that has left the beam.
         if prefix.starts_with(rival) or not any(other.starts_with(rival) for other in beam):
             self._best[key] = score, prefix
             return beam
@@ -131,7 +131,7 @@ class Table:
         self.vectors[rows] = 0  # until then; an upper bound of any log probability
 
     def catch_up(self, rows: list[int]) -> None:
-        """Runs the network over the last labels of those `rows` that are behind."""
+        """Runs the network on the last label of each of `rows` that `append` left pending."""
         work = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
         if not work:
             return

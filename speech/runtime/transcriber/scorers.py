@@ -40,7 +40,7 @@ class InternalRatio(NamedTuple):
     no_sound: np.ndarray  # [E], which the joiner gets in place of the encoder's vector
 
     def gains(self, joint: np.ndarray, external: np.ndarray, silent: np.ndarray) -> np.ndarray:
-        """Returns what the labels earn, ``[rows, labels - 1]``.
+        """Returns the density ratio's score for each label, ``[rows, labels - 1]``.
 
         Args:
             joint: the joiner's log probabilities, ``[rows, labels]``.
@@ -74,12 +74,12 @@ class TextBias(NamedTuple):
         return gains[1:]
 
     def final_gain(self, state: Hashable) -> float:
-        """Returns what the end of the text earns: its last word is complete."""
+        """Returns the bonus at the end of the text, which completes its last word."""
         return self.advance(state, "\n")[1]
 
 
 def weigh(log_probs: np.ndarray, weight: float) -> np.ndarray:
-    """Returns ``weight * log_probs``; a probability of zero counts only with a positive weight."""
+    """Returns ``weight * log_probs``; at a weight <= 0, an impossible label scores 0, not inf."""
     if weight <= 0:
         log_probs = np.where(log_probs < ZERO_LOG_PROB, 0, log_probs)
     return weight * log_probs

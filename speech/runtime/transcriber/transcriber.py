@@ -42,7 +42,7 @@ class Search:
     """How far below the best hypothesis others are dropped, in nats; infinity drops none."""
 
     def __post_init__(self):
-        """Refuses decoding options that are out of range, with a `ValueError`."""
+        """Raises `ValueError` for decoding options that are out of range."""
         if self.beam < 1:
             raise ValueError(f"`beam` must be positive, got {self.beam}; 1 is greedy search.")
         if not 1 <= self.nbest <= self.beam:
@@ -86,7 +86,7 @@ class Transcriber:
             name: Network(path / f"{name}.onnx", threads=threads)
             for name in ("encoder", "predictor", "joiner", *manifest["weights"])
         }
-        self._hold(manifest, FrontEnd.load(path / "front_end.npz"), networks)
+        self._set_parts(manifest, FrontEnd.load(path / "front_end.npz"), networks)
 
     @classmethod
     def of(
@@ -100,10 +100,10 @@ class Transcriber:
             networks: `encoder`, `predictor`, `joiner`, and language models with a weight.
         """
         transcriber = cls.__new__(cls)
-        transcriber._hold(manifest, front_end, networks)
+        transcriber._set_parts(manifest, front_end, networks)
         return transcriber
 
-    def _hold(
+    def _set_parts(
         self, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> None:
         """Stores the parts of a recognizer; shared by the constructor and by `of`.
@@ -149,12 +149,12 @@ class Transcriber:
 
     @property
     def normalizes_by_side(self) -> bool:
-        """Whether it was trained on features that were normalized over a side of a conversation."""
+        """Whether it was trained on features normalized per conversation side (one channel)."""
         return self.manifest.get("normalization") == "side"
 
     @blas.single_threaded()
     def measure_side(self, waveforms: Iterable[np.ndarray]) -> np.ndarray | None:
-        """The `moments` for `encode`, over all speech of a channel; None if it needs none."""
+        """The feature mean and variance over one channel's speech, for `encode`; None if unused."""
         if not self.normalizes_by_side:
             return None
         return cast(FrontEnd, self.front_end).measure(waveforms)
@@ -197,16 +197,16 @@ class Transcriber:
     ) -> list[np.ndarray]:
         """Returns what `encode` does for each of several utterances, with the `moments` of each."""
         features = list(map(self._extract, waveforms, moments))
-        filled = [frames for frames in features if len(frames)]
+        nonempty = [frames for frames in features if len(frames)]
         if isinstance(self._encoder, BatchEncoder):
-            encoded = iter(self._encoder.run_all(filled))
+            encoded = iter(self._encoder.run_all(nonempty))
         else:
             encoded = (
                 EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
-                for frames in filled
+                for frames in nonempty
             )
-        nothing = np.zeros((0, self.manifest["joiner_size"]), np.float32)
-        return [next(encoded) if len(frames) else nothing for frames in features]
+        no_frames = np.zeros((0, self.manifest["joiner_size"]), np.float32)
+        return [next(encoded) if len(frames) else no_frames for frames in features]
 
     def _extract(self, waveform: np.ndarray, moments: np.ndarray | None) -> np.ndarray:
         """Returns the features of a whole utterance."""
@@ -232,7 +232,7 @@ class Transcriber:
             beam=search.beam,
             nbest=search.nbest,
             models=self._fused(search),
-            length_reward=_chosen(search.length_reward, self.manifest["length_reward"]),
+            length_reward=_or_default(search.length_reward, self.manifest["length_reward"]),
             prune=search.prune,
             bias=self._bias,
             limit_untrained=True,
@@ -269,6 +269,7 @@ class Transcriber:
         """
         labels, seconds = self.vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
         pieces = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
+        # Normalizing per side takes a first pass over all chunks, for their moments.
         pieces, measured = itertools.tee(pieces) if self.normalizes_by_side else (pieces, ())
         moments = self.measure_side(piece for _, piece in measured)
         parts, times = [], []
@@ -281,9 +282,8 @@ class Transcriber:
         if frames is None:
             return None
         log_probs = self._score_labels(encoded[frames], predicted[:-1], labels)
-        return join_words(
-            [*zip(text, np.take(times, frames).tolist(), strict=True)], seconds, log_probs
-        )
+        label_times = np.take(times, frames).tolist()
+        return join_words([*zip(text, label_times, strict=True)], seconds, log_probs)
 
     def _score_labels(
         self, encoded: np.ndarray, predicted: np.ndarray, labels: list[int]
@@ -298,8 +298,8 @@ class Transcriber:
         """The language models of a beam search, with their signed weights."""
         weights = self.manifest["weights"]
         chosen = {
-            "external": _chosen(search.external_weight, weights.get("external", 0.0)),
-            "source": -_chosen(search.source_weight, weights.get("source", 0.0)),
+            "external": _or_default(search.external_weight, weights.get("external", 0.0)),
+            "source": -_or_default(search.source_weight, weights.get("source", 0.0)),
         }
         fused = [Fused(network, chosen[name]) for name, network in self._language_models.items()]
         return tuple(model for model in fused if model.weight)
@@ -323,11 +323,10 @@ class EncoderState:
         self._encoder = encoder
         self._lookahead = manifest["lookahead"]
         names = [name for name in encoder.inputs if name not in ("frames", "padding")]
-        self._states = {
-            name: np.zeros((0 if name.startswith("waiting") else 1, size), np.float32)
-            for name in names
-            for size in [encoder.inputs[name][1]]
-        }
+        self._states = {}
+        for name in names:
+            num_rows = 0 if name.startswith("waiting") else 1
+            self._states[name] = np.zeros((num_rows, encoder.inputs[name][1]), np.float32)
 
     def run(self, frames: np.ndarray, *, is_last: bool) -> np.ndarray:
         """Encodes the next frames."""
@@ -345,13 +344,13 @@ class Stream:
     def __init__(self, transcriber: Transcriber, search: Search, part_seconds: float):
         manifest = transcriber.manifest
         group = manifest["reduction"]  # frames that the encoder joins
-        number = round(part_seconds / manifest["frame_seconds"])
-        if number < 1:
+        frames_per_part = round(part_seconds / manifest["frame_seconds"])
+        if frames_per_part < 1:
             raise ValueError(
                 f"`part_seconds` must be at least {manifest['frame_seconds']:g}, got "
                 f"{part_seconds}."
             )
-        self._transcriber, self._group, self._part = transcriber, group, number * group
+        self._transcriber, self._group, self._part = transcriber, group, frames_per_part * group
         self._features = transcriber.front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
         self._search = transcriber.start(search)
@@ -389,5 +388,5 @@ class Stream:
         self._search.feed(encoded, is_last=is_last)
 
 
-def _chosen(value: float | None, otherwise: float) -> float:
+def _or_default(value: float | None, otherwise: float) -> float:
     return otherwise if value is None else value
