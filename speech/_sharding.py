@@ -39,7 +39,7 @@ def shard_like[Tree](tree: Tree, *batches: jax.Array) -> Tree:
 def on_automatic_axes[Tree, **Arguments](
     function: Callable[Arguments, Tree],
 ) -> Callable[Arguments, Tree]:
-    """Lets the compiler partition `function`, whose indexing explicit mesh axes would reject.
+    """Runs `function` with explicit mesh axes made automatic, so that it may index freely.
 
     The first axis of each result, and of each sharded argument, must be the batch. The function
     must not call a user's networks, since the weights in their closures would stay explicit.

@@ -62,6 +62,7 @@ def split(text: str, language: str) -> list[Unit]:
 
 
 def _find_numerals(text: str, language: str) -> Iterator[tuple[re.Match[str], Iterable[str]]]:
+    """Yields each numeral of a text with its readings; nothing for an unsupported language."""
     if language == "en":
         return ((numeral, _read_english(numeral)) for numeral in _ENGLISH.finditer(text))
     if language in _LANGUAGES:
@@ -225,6 +226,7 @@ def _read_price(amount: str, unit: str, units: str, cent: str, cents: str) -> li
 
 
 def _read_decimal(number: str) -> list[str]:
+    """Lists the readings of a number that may have a decimal point, the likeliest first."""
     whole, _, fraction = number.partition(".")
     if not fraction:
         return _read_integer(whole)
@@ -254,10 +256,12 @@ def _read_integer(digits: str, kind: str = "cardinal") -> list[str]:
 
 
 def _read_digits(digits: str) -> list[str]:
+    """Lists digit-by-digit readings, with 0 as "zero" or "oh"; `normalize` spells the digits."""
     return [digits, digits.replace("0", " oh ")]
 
 
 def _read_time(hour: int, minute: int, after: str) -> list[str]:
+    """Lists the readings of a clock time, the likeliest first; `after` is the following text."""
     hours = [num2words(hour)]
     if hour > 12:
         hours.append(num2words(hour - 12))
@@ -275,6 +279,7 @@ def _read_time(hour: int, minute: int, after: str) -> list[str]:
 
 
 def _read_fraction(whole: str | None, above: int, below: int) -> list[str]:
+    """Lists the readings of the fraction `above` / `below`, after an optional integer part."""
     names = {2: ["half"], 4: ["quarter", "fourth"]}.get(below) or [num2words(below, to="ordinal")]
     if above > 1:
         readings = _combine([num2words(above)], map(_pluralize, names))

@@ -99,7 +99,7 @@ class Vocabulary:
     characters: tuple[str, ...]
 
     def __post_init__(self) -> None:
-        """Refuses anything but one or more single characters, sorted and distinct."""
+        """Raises unless `characters` are one or more single characters, sorted and distinct."""
         if not self.characters:
             raise ValueError("`characters` must not be empty; use `Vocabulary.of(texts)`.")
         if any(len(character) != 1 for character in self.characters):
@@ -181,10 +181,10 @@ class Pieces(Vocabulary):
     tokenize: Callable[[str], np.ndarray] | None = dataclasses.field(default=None, compare=False)
 
     def __post_init__(self) -> None:
-        """Any texts will do, in the order of their labels."""
+        """Skips the checks of `Vocabulary`: pieces may be any strings, in label order."""
 
     def unknown(self, text: str) -> str:
-        """Nothing: `encode` leaves out what has no label."""
+        """Always empty, since `encode` omits whatever has no label."""
         return ""
 
     def encode(self, text: str) -> np.ndarray:

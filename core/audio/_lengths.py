@@ -38,7 +38,7 @@ def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
 
 
 def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
-    """Returns the pieces of a file, with the length that a writer of WAV or RF64 has left at 0."""
+    """Repairs a WAV or RF64 header whose length was left at 0; returns pieces for `Spliced`."""
     file = Spliced(source, [span])
     start, declared, present = find_wave_data(file)
     file.seek(0)
@@ -52,7 +52,7 @@ def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
 
 
 def describe_surplus(source: BinaryIO, file: soundfile.SoundFile) -> str | None:
-    """Describes what follows the sound that a WAV file declares, unless that is chunks or tags.
+    """Returns a warning if a WAV file has data beyond its declared audio, other than metadata.
 
     A recorder that crashes leaves the length that it wrote last, and one that exceeds 4 GB cannot
     write the right one.

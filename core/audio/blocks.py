@@ -73,29 +73,29 @@ class Joined:
     def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
         """Yields blocks ``[frames, channels]`` of about `size` frames, from frame `first` on."""
         rate, channels = self.samplerate, self.channels
-        unwanted = first  # frames that are still to be passed over
+        to_skip = first  # frames that are still to be passed over
         for part in self.parts:
             if part.samplerate != rate:
-                given = part.read(0, max(1, size * part.samplerate // rate))
-                blocks = resample(self.path, given, part.samplerate, rate)
+                source_blocks = part.read(0, max(1, size * part.samplerate // rate))
+                blocks = resample(self.path, source_blocks, part.samplerate, rate)
             elif part.frames >= MOST_FRAMES:
                 blocks = part.read(0, size)
-            elif unwanted < part.frames:
-                blocks, unwanted = part.read(unwanted, size), 0
+            elif to_skip < part.frames:
+                blocks, to_skip = part.read(to_skip, size), 0
             else:
-                blocks, unwanted = (), unwanted - part.frames
+                blocks, to_skip = (), to_skip - part.frames
             for block in blocks:
-                block, unwanted = block[unwanted:], max(0, unwanted - len(block))
+                block, to_skip = block[to_skip:], max(0, to_skip - len(block))
                 if part.channels != channels:
                     block = block.mean(axis=1, keepdims=True).repeat(channels, axis=1)
                 yield block
 
 
 class Window:
-    """A recording that is decoded once, and read from places that never move back.
+    """Gives random access, with non-decreasing start positions, to a recording that cannot seek.
 
-    It keeps the blocks from the latest place on, so that what is read may overlap. Its attributes
-    have the names and meanings that `soundfile.SoundFile` gives them.
+    It decodes the recording once, and buffers the blocks from the latest start position on, so
+    reads may overlap. Its attributes mirror those of `soundfile.SoundFile`.
     """
 
     def __init__(self, file: "OpenRecording"):
@@ -110,20 +110,21 @@ class Window:
         self._error: Exception | None = None  # which ended the decoding
 
     def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
-        """Yields blocks ``[frames, channels]`` from frame `first` on; they have their own size."""
+        """Yields blocks ``[frames, channels]`` from frame `first` on; `size` is ignored."""
         while self._kept or self._decode():
             if self._start + len(self._kept[0]) > first:
                 break
             self._start += len(self._kept.popleft())
-        number = 0
-        while number < len(self._kept) or self._decode():
-            yield self._kept[number][0 if number else first - self._start :]
-            number += 1
+        index = 0
+        while index < len(self._kept) or self._decode():
+            offset = first - self._start if index == 0 else 0
+            yield self._kept[index][offset:]
+            index += 1
         if self._error is not None:
             raise self._error
 
     def ends_by(self, frame: int) -> bool:
-        """Tells whether the recording has at most so many frames; it is decoded that far."""
+        """Whether the recording has at most `frame` frames; decodes up to there to find out."""
         while self._end <= frame and self._decode():
             pass
         return self._end <= frame
@@ -133,7 +134,7 @@ class Window:
         self._blocks.close()
 
     def _decode(self) -> bool:
-        """Keeps one more block, if there is one."""
+        """Decodes and buffers one more block; returns False at the end or after an error."""
         try:
             block = next(self._blocks, None)
         except (AudioError, soundfile.LibsndfileError) as error:
@@ -184,7 +185,7 @@ def read_blocks(
 
 
 def check_rate(path: pathlib.Path, file_rate: int) -> None:
-    """Refuses a sample rate that no recording has."""
+    """Raises `AudioError` for an implausible sample rate."""
     low, high = limits.SAMPLE_RATES
     if not low <= file_rate <= high:
         raise AudioError(

@@ -93,7 +93,10 @@ def open_audio(
 
 
 def read_headers(path: pathlib.Path, *, is_upload: bool) -> list["Media"]:
-    """Reads each joined file's header with FFmpeg, up to one that fails, which reading reports."""
+    """Reads the header of each concatenated file with FFmpeg, up to the first that fails.
+
+    That failure is reported later, when the audio is read.
+    """
     found = []
     with contextlib.suppress(AudioError), path.open("rb") as source:
         for span in joined_files.split(path, source):
@@ -115,7 +118,7 @@ def needs_ffmpeg(path: pathlib.Path) -> bool:
 
 
 def may_end_early(path: pathlib.Path) -> bool:
-    """Tells by the first bytes of a file whether `open_audio` may give more of it with `whole`.
+    """Whether, judging by its first bytes, `whole=False` may read only part of a file.
 
     That is so for MP3, and for WAV and AIFF of another size than they declare. Joined files of
     other formats, such as FLAC, do not show it there.
@@ -132,7 +135,7 @@ def may_end_early(path: pathlib.Path) -> bool:
 
 
 def _open_whole(path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack) -> OpenRecording:
-    """Opens a format that libsndfile supports, with all the sound that the file holds."""
+    """Opens a format that libsndfile supports, including any concatenated files, to its end."""
     # MP3 comes first, since its decoder complains on standard error as it opens joined files.
     if mp3.is_at_start(source) and (recording := _open_mp3(path, source)):
         return recording
@@ -153,7 +156,7 @@ def _open_whole(path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStac
 def _open_as_released(
     path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
 ) -> OpenRecording:
-    """Opens a format that libsndfile supports, up to where it ends; warns if more follows."""
+    """Opens a file like releases up to 0.6.0, up to libsndfile's end; warns if more follows."""
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
     if file.format == "RF64" and file.frames == 0:  # which a run may have skipped as empty
         return file
@@ -191,7 +194,7 @@ def _open_mp3(path: pathlib.Path, source: BinaryIO) -> Joined | None:
 def _mend(
     path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile, stack: contextlib.ExitStack
 ) -> soundfile.SoundFile:
-    """Opens a file anew if its header has no length, or it cannot seek; warns if it is cut off."""
+    """Reopens a file whose header has no length or that cannot seek; reports truncation."""
     _report_cut(path, source, file)
     if file.frames == 0:
         whole_span = range(path.stat().st_size)
@@ -221,7 +224,7 @@ def _open_media(
 
 
 def _read_header(path: pathlib.Path, source: BinaryIO, span: range, *, is_upload: bool) -> "Media":
-    """Opens some bytes with FFmpeg, which is imported only now: an export works without PyAV."""
+    """Opens a byte range with FFmpeg; PyAV is imported lazily, since an export may lack it."""
     if extras.is_export() and not importlib.util.find_spec("av"):
         raise AudioError(
             f"{path}: not readable as audio: convert it to FLAC or WAV, or run `pip install av`."
@@ -234,7 +237,7 @@ def _read_header(path: pathlib.Path, source: BinaryIO, span: range, *, is_upload
 def _open_parts(
     path: pathlib.Path, spans: Sequence[range], open_part: Callable[[range], Part]
 ) -> list[Part]:
-    """Makes a part of each of some joined files; warns of those that fail, unless all do."""
+    """Opens each concatenated file as a `Part`; reports those that fail, and raises if all do."""
     parts, errors = [], {}
     for number, span in enumerate(spans, start=1):
         try:
@@ -253,7 +256,7 @@ def _open_parts(
 
 
 def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
-    """Makes a part of one of the joined files that libsndfile reads."""
+    """Wraps one of the concatenated files, the byte range `span`, as a libsndfile `Part`."""
 
     def read(first: int, size: int) -> Iterator[np.ndarray]:
         with _open_span(source, span) as file:
@@ -266,7 +269,7 @@ def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
 
 
 def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
-    """Opens some bytes of a file as a recording by themselves."""
+    """Opens a byte range of a file as a recording of its own."""
     pieces = _lengths.fill_in(source, span)
     file = soundfile.SoundFile(Spliced(source, pieces))
     if file.frames <= MOST_FRAMES and file.seekable():
@@ -276,6 +279,7 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
 
 
 def _report_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> None:
+    """Reports a file that is truncated."""
     if not (cut := _lengths.describe_cut(path, source, file)):
         return
     if file.format == "OGG" and ogg_chains.ends_with_page(source):

@@ -12,7 +12,7 @@ with extras.needed("speech"):
 
 
 def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | None:
-    """Reads the duration by the file's header, which may be wrong; None if it tells none."""
+    """Reads the duration from the file's header, which may be wrong; None if it has none."""
     if not path.is_file():
         return None
     try:
@@ -29,14 +29,13 @@ def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | 
 
 
 def find_sure_seconds(path: pathlib.Path) -> float | None:
-    """Reads the duration of a file that is plainly whole; None if only decoding could tell."""
+    """Returns the duration if the header can be trusted; None if it takes decoding to know."""
     if not path.is_file() or containers.may_end_early(path) or containers.needs_ffmpeg(path):
         return None
     try:
         with path.open("rb") as source, soundfile.SoundFile(as_bytes(path)) as file:
-            is_whole = 0 < file.frames < MOST_FRAMES and not _lengths.describe_cut(
-                path, source, file
-            )
+            has_length = 0 < file.frames < MOST_FRAMES
+            is_whole = has_length and not _lengths.describe_cut(path, source, file)
             return file.frames / file.samplerate if is_whole else None
     except (OSError, ValueError, soundfile.LibsndfileError, TypeError):  # see `estimate_seconds`
         return None

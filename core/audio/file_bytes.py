@@ -1,4 +1,4 @@
-"""The bytes of audio files: searched without loading them, spliced, and told from tags."""
+"""Byte-level access to audio files: memory-mapped search, splicing, and ID3 and APE tags."""
 
 import bisect
 import functools
@@ -19,7 +19,7 @@ _REMEMBERED_BYTES = 1 << 20  # a smaller file is searched again
 
 
 class Spliced(io.BytesIO):
-    """Pieces that are read as one file: ranges of an open file, or bytes.
+    """A virtual file that concatenates byte ranges of an open file, and literal bytes.
 
     Args:
         source: the file.
@@ -84,6 +84,7 @@ def search[Found](path: pathlib.Path, find: Callable[..., Found], *arguments: ob
 
 
 def _search(path: pathlib.Path, _version: object, find: Callable[..., Any], *arguments: object):
+    """Calls `find` on the memory-mapped file; `_version` only serves as part of a cache key."""
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         return find(content, *arguments)
 
@@ -92,7 +93,7 @@ _search_once = functools.lru_cache(maxsize=16)(_search)
 
 
 def check_part_count(path: pathlib.Path, count: int) -> None:
-    """Refuses a file that consists of too many others."""
+    """Raises `AudioError` if a file is a concatenation of too many files."""
     if count > _MAX_PARTS:
         raise AudioError(
             f"{path}: is joined of more than {_MAX_PARTS:,} files; convert it to FLAC or WAV."
@@ -100,7 +101,7 @@ def check_part_count(path: pathlib.Path, count: int) -> None:
 
 
 def skip_tags(source: BinaryIO) -> BinaryIO:
-    """Returns a file at the position after the tags with which it begins."""
+    """Seeks past the leading ID3 or APE tags of a file, and returns the file."""
     position = source.seek(0)
     while size := measure_tag(source.read(32)):
         position = source.seek(position + size)
@@ -111,6 +112,7 @@ def skip_tags(source: BinaryIO) -> BinaryIO:
 def measure_tag(head: bytes) -> int:
     """Returns the size of the ID3 or APE tag with which 32 bytes begin; 0 if there is none."""
     if head.startswith(b"ID3") and len(head) >= 10 and max(head[6:10]) < 0x80:
+        # ID3v2 stores its size in four bytes of 7 bits each.
         size = sum(byte << 7 * (3 - place) for place, byte in enumerate(head[6:10]))
         has_footer = bool(head[5] & 0x10)
         return 10 + size + 10 * has_footer

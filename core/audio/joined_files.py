@@ -57,7 +57,7 @@ def is_media_container(path: pathlib.Path) -> bool:
 
 
 def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
-    """Finds the bytes of each file within an open file."""
+    """Returns the byte range of each concatenated file; a plain file has one."""
     head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
     if signature := _match((*_OF_LIBSNDFILE, *_OF_FFMPEG), head):
         starts = file_bytes.search(path, _find_starts, signature)
@@ -84,6 +84,7 @@ def _match(signatures: Iterable[bytes], head: bytes) -> re.Pattern[bytes] | None
 
 
 def _find_starts(content: mmap.mmap, signature: re.Pattern[bytes]) -> list[int]:
+    """Returns the offset of each concatenated file that begins with `signature`."""
     starts, position = [], 0
     while found := signature.search(content, position):
         starts.append(found.start())
@@ -92,7 +93,10 @@ def _find_starts(content: mmap.mmap, signature: re.Pattern[bytes]) -> list[int]:
 
 
 def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes]) -> int:
-    """Returns the end of a file whose header has the right size, and otherwise its second byte."""
+    """Returns where to search for the next file: after this one if its declared size is right.
+
+    Otherwise the search continues at this file's second byte.
+    """
     if size := read_size(content[start : start + 8]):
         end = start + size
         if end == len(content) or signature.match(content, end):

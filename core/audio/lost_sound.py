@@ -15,7 +15,7 @@ _reports: contextvars.ContextVar[list[str] | None] = contextvars.ContextVar("los
 
 
 def report(path: pathlib.Path, fault: str) -> None:
-    """Warns of a fault, such as "is cut off after 40%", unless this thread is within `collect`."""
+    """Warns of a fault, such as "is cut off after 40%"; inside `collect`, records it instead."""
     if (reports := _reports.get()) is None:
         user_warnings.warn(f"{path}: {fault}.")
     else:

@@ -119,7 +119,7 @@ def describe_cut(layout: Layout) -> str | None:
 
 
 def as_part(source: BinaryIO, stream: Stream) -> Part:
-    """Makes a stream of an open file readable from any sample on."""
+    """Wraps an MP3 stream as a `Part` that can be read from any sample on."""
     kind, count = stream.kind, len(stream.starts)
     length = count * kind.samples
     if _has_valid_count(stream):
@@ -136,7 +136,7 @@ def as_part(source: BinaryIO, stream: Stream) -> Part:
 
 
 def _has_valid_count(stream: Stream) -> bool:
-    """Tells whether a stream has a Xing header at whose count no sound would be left out."""
+    """Whether a stream has a Xing header whose frame count covers all of its frames."""
     return stream.declared > 0 and len(stream.starts) <= stream.declared + _COUNT_TOLERANCE
 
 
@@ -145,6 +145,7 @@ def _open(source: BinaryIO, stream: Stream, first_frame: int) -> Sequential:
     muted = _mute_incomplete(source, stream, first_frame)
     starts = np.asarray(stream.starts)[first_frame + len(muted) :]
     ends = np.asarray(stream.ends)[first_frame + len(muted) :]
+    # Frames that are adjacent in the file become one byte range.
     is_break = starts[1:] != ends[:-1]
     runs = zip(starts[np.append(True, is_break)], ends[np.append(is_break, True)], strict=True)
     pieces = [*muted, *(range(start, end) for start, end in runs)]
@@ -174,9 +175,9 @@ def _mute_incomplete(source: BinaryIO, stream: Stream, first_frame: int) -> list
         pointer = int.from_bytes(frame[side_start : side_start + 2], "big") >> 16 - pointer_bits
         if pointer <= reservoir:
             break
-        side = (
-            (reservoir << 16 - pointer_bits).to_bytes(2, "big").ljust(side_end - side_start, b"\0")
-        )
+        # Side information that is all zeros, except for a pointer to the reservoir so far.
+        new_pointer = (reservoir << 16 - pointer_bits).to_bytes(2, "big")
+        side = new_pointer.ljust(side_end - side_start, b"\0")
         muted.append(frame[:side_start] + side + frame[side_end:])
         reservoir += max(0, len(frame) - side_end)
     return muted
@@ -196,6 +197,7 @@ def _without_size(source: BinaryIO, xing: range) -> bytes:
 
 
 def _find_layout(content: mmap.mmap) -> Layout:
+    """Scans a file for MPEG frames and groups them into streams, skipping tags and stray bytes."""
     streams: list[Stream] = []
     position, stray_bytes = 0, 0
     kind = None  # of the last frame, if nothing but tags has come since

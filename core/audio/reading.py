@@ -230,7 +230,10 @@ def _find_range(
     end: float | None,
     max_seconds: float,
 ) -> tuple[int, int | None]:
-    """The frame range, end exclusive; for an unknown length, one second past the limit."""
+    """Converts times to a range of frames, end exclusive, and checks it.
+
+    If the length is unknown, the range ends one second past `max_seconds`.
+    """
     # Programs disagree on the length of an MP3 file by some frames, so an `end` may lie beyond it.
     is_known = file.frames < MOST_FRAMES and file.format != "MP3"
     seconds = file.frames / file.samplerate
@@ -287,13 +290,13 @@ def _scale(
 
 def _find_scale(path: pathlib.Path, blocks: Iterable[np.ndarray]) -> float:
     """Full scale: 1, or a power of two if float samples hold 16- to 32-bit integers."""
-    loudest, is_whole = 0.0, True
+    loudest, are_integers = 0.0, True
     for block in blocks:
         loudest = max(loudest, float(np.abs(block).max(initial=0.0)))
-        is_whole &= bool((block == np.rint(block)).all())
+        are_integers &= bool((block == np.rint(block)).all())
     if loudest <= LOUDEST:
         return 1.0
-    if not is_whole:
+    if not are_integers:
         raise AudioError(
             f"{path}: has samples of up to {loudest:g}, which should be within -1 and 1; scale it."
         )

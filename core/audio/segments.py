@@ -44,7 +44,7 @@ def read(
     whole: bool,
     checks_end: bool,
 ) -> Iterator[tuple[int, np.ndarray | AudioError]]:
-    """Yields the index of each segment, by their starts, with what `reading.read` gives or raises.
+    """Yields each segment's index with its samples or its `AudioError`, in order of start time.
 
     Args:
         path: the recording.
@@ -52,8 +52,8 @@ def read(
         sample_rate: Hz of the results.
         max_seconds: longest segment to accept.
         whole: see `reading.read`.
-        checks_end: whether to refuse a segment that reaches the end of a file which is cut off, or
-            lies well beyond the end of an MP3 file; and to accept a rounded length of the whole.
+        checks_end: whether to reject a segment that reaches the end of a truncated file, or lies
+            well beyond the end of an MP3 file; and to accept a rounded length of the full file.
     """
     pending = collections.deque(sorted(range(len(segments)), key=lambda i: segments[i].start or 0))
     losses: list[str] = []
@@ -87,7 +87,7 @@ def read(
 
 
 def _allow_seeking(file: OpenRecording, stack: contextlib.ExitStack) -> OpenRecording:
-    """Puts a `Window` before a recording that can only be read from its beginning."""
+    """Wraps a recording in a `Window` if it can only be read from its beginning."""
     if isinstance(file, Joined):
         can_seek = file.frames < MOST_FRAMES and len({x.samplerate for x in file.parts}) == 1
     else:
@@ -103,14 +103,18 @@ def _read_one(
     max_seconds: float,
     losses: list[str] | None,
 ) -> np.ndarray:
-    """Reads a segment, and checks its end unless `losses`, which reading may add to, is None."""
+    """Reads one segment of an open recording.
+
+    `losses` has the reports of missing audio, and reading may add to it. Unless it is None, the
+    segment's end is checked, as `checks_end` of `read` describes.
+    """
     start, end, channel = segment
     if isinstance(file, soundfile.SoundFile) and file.tell():
         file.seek(0)
     if losses is None:
         return reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
 
-    # A window holds all that is looked ahead, so an overlong segment is left to be refused below.
+    # A `Window` buffers all that `_ends_by` decodes, so an overlong segment is left to fail below.
     is_from_start = not start and end is not None and end <= max_seconds
     if (
         is_from_start
@@ -118,7 +122,7 @@ def _read_one(
         and _ends_by(file, end)
         and not _ends_by(file, end - _ROUNDING_SECONDS)
     ):
-        end = None
+        end = None  # `end` is just the file's length, rounded up.
     waveform = reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
     reached = (start or 0) + len(waveform) / sample_rate
     if (end is None or _ends_by(file, reached + _ROUNDING_SECONDS)) and losses:

@@ -13,7 +13,7 @@ import numpy as np
 from . import crosstalk, excerpts, microphones
 from .microphones import Comparison
 
-_DECISION_SECONDS = 60  # the beginning of a recording that decides whether it has copies
+_DECISION_SECONDS = 60  # this much of a recording's beginning decides whether it has copies
 _MAX_LAG_SECONDS = 0.02  # by which a copy may be early or late
 _MIN_CORRELATION = 0.5  # of a copy, within a second; that of two speakers stays below 0.3
 _MIN_COPIED_SHARE = 0.7  # of the energy of the other channels, for them to be merged
@@ -43,7 +43,7 @@ def split_tracks(
     Channels are numbered from 1 through all tracks: two stereo tracks have the channels 1 to 4.
 
     Args:
-        tracks: the blocks ``[samples, channels]`` of each; the first block is read at once.
+        tracks: the blocks ``[samples, channels]`` of each track; the first block is read at once.
         name: of the recording, for messages.
         channel: the only channel to return; None returns all.
         process: is applied to each track before it is split, and may merge its channels.
@@ -51,8 +51,10 @@ def split_tracks(
     channels, num_earlier = {}, 0
     for track in tracks:
         num_channels, blocks = _count_channels(track)
-        num_left, blocks = _count_channels(process(blocks))
-        chosen = [index for index in range(num_left) if channel in (None, num_earlier + index + 1)]
+        num_processed, blocks = _count_channels(process(blocks))
+        chosen = [
+            index for index in range(num_processed) if channel in (None, num_earlier + index + 1)
+        ]
         for index, copy in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
             channels[num_earlier + index + 1] = _column(copy, index)
         num_earlier += num_channels
@@ -83,7 +85,7 @@ def take_one(
 
 
 def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
-    """Leaves each sound of blocks ``[samples, channels]`` in only one channel.
+    """Merges duplicate channels of blocks ``[samples, channels]``, or removes their crosstalk.
 
     If all channels hear the same speech, the result is ``[samples, 1]``; see `microphones.merge`.
     Otherwise they stay apart, without their echoes of each other; see `crosstalk.remove`. The first
@@ -137,20 +139,21 @@ def hear_the_same(samples: np.ndarray, sample_rate: int) -> bool:
 
 
 def _is_one_sound(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
-    """Does the work of `hear_the_same`, given the comparisons of the samples' seconds."""
+    """Implements `hear_the_same`; `seconds` has the channel comparison of each second."""
+    # A large swing in the balance means that each channel has its own talker.
     swing = _least_swing(seconds)
-    return (swing < _CALL_SWING and _are_copies(samples, sample_rate)) or (
-        swing < _OWN_MICROPHONE_SWING and _is_room(samples, seconds, sample_rate)
-    )
+    if swing < _CALL_SWING and _are_copies(samples, sample_rate):
+        return True
+    return swing < _OWN_MICROPHONE_SWING and _is_room(samples, seconds, sample_rate)
 
 
 def sum_energies(samples: np.ndarray) -> np.ndarray:
-    """Returns each channel's energy of sample differences, which hum and offsets hardly reach."""
+    """Returns each channel's energy after a first difference, which removes hum and DC offset."""
     return np.square(np.diff(samples, axis=0)).sum(0)
 
 
 def _count_channels(blocks: Iterator[np.ndarray]) -> tuple[int, Iterator[np.ndarray]]:
-    """Returns the number of channels, for which the first block is read, and all blocks."""
+    """Peeks at the first block; returns the number of channels, and an iterator of all blocks."""
     first = next(blocks, np.zeros((0, 1), np.float32))
     return first.shape[1], itertools.chain([first], blocks)
 
@@ -166,7 +169,7 @@ def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
 
 
 def _least_swing(seconds: Sequence[Comparison]) -> float:
-    """Measures how far the balance of two channels moves over time, in dB, in the steadiest pair.
+    """Returns the range in dB of two channels' level difference over time, in the steadiest pair.
 
     It is large if each channel has a talker of its own. Channels without sound are left out.
     """
@@ -181,7 +184,7 @@ def _least_swing(seconds: Sequence[Comparison]) -> float:
 
 
 def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
-    """Tells whether the channels are microphones that hear the same, however reverberant it is."""
+    """Whether the channels are microphones in one room, however reverberant it is."""
     best = microphones.find_best(seconds)
     others = np.arange(samples.shape[1]) != best
     has_sound = np.array([second.has_sound for second in seconds]) & others  # [seconds, channels]
@@ -212,7 +215,7 @@ def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
 
 
 def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
-    """Tells of each channel whether it is the main one, but for level, sign and a small delay."""
+    """Marks the channels that equal channel `main` up to level, sign and a small delay."""
     is_copy = correlate(samples, main, sample_rate) > _MIN_CORRELATION
     is_copy[main] = True  # even where it is silent
     return is_copy

@@ -1,4 +1,4 @@
-"""Tells sound that comes and goes, as speech does, from silence and from steady noise."""
+"""An energy detector that separates fluctuating audio, like speech, from silence and noise."""
 
 import collections
 import itertools
@@ -6,8 +6,8 @@ import math
 
 import numpy as np
 
-# Rules of thumb, in chunks of 32 ms; tried on development scenes of a film, and on music.
-_BACKGROUND_CHUNKS = 96  # the quietest of so many is the background
+# Rules of thumb, in chunks of 32 ms; tried on validation scenes of a film, and on music.
+_BACKGROUND_CHUNKS = 96  # the quietest of this many chunks is the background level
 _ABOVE_BACKGROUND = 9.0  # dB, from which a chunk is loud
 _MIN_LEVEL = -65.0  # dB of full scale, after pre-emphasis; speech at a usual level has -40
 _PREEMPHASIS = 0.9  # which takes out hum and rumble

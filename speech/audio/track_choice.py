@@ -3,8 +3,8 @@
 After the channels of each track, those of different tracks are compared. As within a track, the
 first minute decides, and whatever a channel has of its own later on is kept.
 
-    copies    one sound in two codecs, or the microphones of a room, become one channel
-    stems     screen recorders store a mix beside its sources, which are muted
+    copies    the same audio in two codecs, or the microphones of a room, become one channel
+    stems     screen recorders store a mix beside its sources (stems), which are muted
     talkers   the sides of a call stay apart, without their echoes of each other
 """
 
@@ -24,7 +24,7 @@ _MIN_MIXED_CORRELATION = 0.3  # of a stem with its mix; that of two speakers sta
 def find_distinct(
     tracks: Sequence[Iterator[np.ndarray]], sample_rate: int
 ) -> dict[int, Iterator[np.ndarray]]:
-    """Splits a recording into blocks ``[samples]``, with each sound in only one channel.
+    """Splits a recording into channels of blocks ``[samples]``, without duplicated audio.
 
     Args:
         tracks: the blocks ``[samples, channels]`` of each.
@@ -47,7 +47,7 @@ def find_distinct(
 def _merge_copies(
     channels: dict[int, Iterator[np.ndarray]], sample_rate: int
 ) -> dict[int, Iterator[np.ndarray]]:
-    """Makes one channel of each group that hears the same."""
+    """Groups the channels that carry the same speech, and merges each group into one."""
     joined = channel_choice.join(channels.values(), sample_rate)
     beginning, blocks = channel_choice.peek(joined, sample_rate)
     groups: list[list[int]] = []  # of indices
@@ -66,7 +66,9 @@ def _merge_copies(
         return (block[:, 0] for block in members)
 
     numbers, copies = list(channels), itertools.tee(blocks, len(groups))
-    return {numbers[x[0]]: merge(x, copy) for x, copy in zip(groups, copies, strict=True)}
+    return {
+        numbers[group[0]]: merge(group, copy) for group, copy in zip(groups, copies, strict=True)
+    }
 
 
 def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
@@ -85,6 +87,7 @@ def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.n
 def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
     """Finds the stems among ``[samples, channels]``; returns the index of each one's mix."""
     num_channels = samples.shape[1]
+    # shared[mix, stem] is the stem's energy in the seconds in which the mix contains it.
     shared, totals = np.zeros((num_channels, num_channels)), np.zeros(num_channels)
     for second, _ in excerpts.regroup([samples], sample_rate, 0):
         energies = channel_choice.sum_energies(second)
@@ -94,7 +97,7 @@ def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
             shared[mix] += energies * is_alike * (energies[mix] >= _MIN_MIXED_POWER * energies)
     shares = shared / np.maximum(totals, 1e-20)  # [mix, stem]
 
-    # A mix has more than its stem. It is never muted itself, so that no sound is lost in a circle.
+    # A mix contains more than its stem. It is never muted itself, so a cycle cannot mute all audio.
     is_stem = (shares > _MIN_STEM_SHARE) & (shares > shares.T)
     is_stem[is_stem.any(axis=0)] = False
     return {int(stem): int(mix) for mix, stem in np.argwhere(is_stem)}

@@ -19,7 +19,7 @@ from . import loudness
 Span = tuple[float, float]  # start and end, in seconds
 
 STALL = np.zeros(0, np.float32)
-"""A marker among live blocks, told by `is`: the sender has stalled, so the utterance is over."""
+"""A marker among live blocks, compared by `is`: the sender stalled, which ends the utterance."""
 
 _CHUNK_SECONDS = 0.032  # what Silero's network judges at once
 _START_PROBABILITY = 0.5  # of speech, above which an utterance may start; Silero's default
@@ -29,8 +29,8 @@ _START_CHUNKS = 2  # in a row above that probability start an utterance
 _CONTINUE_PROBABILITY = 0.25  # above which a chunk within an utterance is no pause
 _MARGIN_CHUNKS = 16  # are kept before and after speech: half a second
 _LOUD_START_CHUNKS = _MARGIN_CHUNKS + loudness.RECENT_CHUNKS // 2  # loud sound is noticed later
-_SURE_PROBABILITY = 0.9  # above which the next chunks count as speech unseen, which saves time
-_UNSEEN_CHUNKS = 6
+_SURE_PROBABILITY = 0.9  # above it, the next chunks count as speech without running the network
+_UNSEEN_CHUNKS = 6  # the number of those chunks
 _JOINED_SECONDS = 0.1  # spans of speech or sound with less between them are one
 _IDLE_SECONDS = 30  # of silence, after which the reader is told how far the recording has come
 # Quiet sound is amplified until its recent peak has this level, where full scale is 1.
@@ -43,10 +43,10 @@ _SPARE_DETECTORS: dict[int, list[Any]] = collections.defaultdict(list)
 
 
 class Heard(NamedTuple):
-    """What there was in a piece of a channel; times count from its start."""
+    """The VAD result for a part of a channel; times count from the start of that part."""
 
-    speech: list[Span]  # by the detector
-    sound: list[Span]  # that, and whatever else is loud
+    speech: list[Span]  # by the VAD network
+    sound: list[Span]  # speech, and any other loud audio
 
 
 class Activity:
@@ -63,15 +63,17 @@ class Activity:
         self._sound: collections.deque[Span] = collections.deque()
 
     def note(self, chunk: np.ndarray, span: Span, is_speech: bool, follows_speech: bool) -> bool:
-        """Records the next chunk, and returns whether it is loud and thus to be decoded too."""
+        """Records the next chunk; returns whether it should be decoded because it is loud."""
         is_loud = self._meter.is_loud(chunk)
-        for spans in (self._speech,) * is_speech + (self._sound,) * (is_speech or is_loud):
-            is_near = spans and span[0] - spans[-1][1] < _JOINED_SECONDS
-            spans.append((spans.pop()[0] if is_near else span[0], span[1]))
+        for spans, is_active in (self._speech, is_speech), (self._sound, is_speech or is_loud):
+            if is_active:
+                extends_last = spans and span[0] - spans[-1][1] < _JOINED_SECONDS
+                start = spans.pop()[0] if extends_last else span[0]
+                spans.append((start, span[1]))
         return is_loud and not (self._is_live and follows_speech)
 
     def take(self, start: float, end: float) -> Heard:
-        """Returns what was heard from `start` to `end`, in seconds; all before it is forgotten."""
+        """Returns the spans between `start` and `end` in seconds, and discards earlier ones."""
 
         def within(spans: collections.deque[Span]) -> list[Span]:
             while spans and spans[0][1] <= start:
@@ -112,13 +114,14 @@ def utterances(
     recent: collections.deque[np.ndarray] = collections.deque(maxlen=_LOUD_START_CHUNKS)
 
     def advance(chunk: np.ndarray, is_speech: bool, follows_speech: bool) -> bool:
-        """Moves on by a chunk; True if it is loud."""
+        """Advances the position by a chunk, and records it; returns whether it is loud."""
         nonlocal position
         span = position / sample_rate, (position + len(chunk)) / sample_rate
         position += len(chunk)
         return activity is not None and activity.note(chunk, span, is_speech, follows_speech)
 
     def follow_utterance(has_speech: bool) -> Iterator[np.ndarray]:
+        """Yields an utterance's samples, from its leading margin until a long enough pause."""
         yield np.concatenate(recent)
         recent.clear()
         quiet_chunks, held = 0, []  # beyond the margin, chunks are held until speech goes on
@@ -137,6 +140,7 @@ def utterances(
                 break
         recent.extend(held)
 
+    # Between utterances: wait for speech or loud audio, and keep the latest chunks as a margin.
     speech_chunks, reported = 0, 0
     for chunk, probability in judged:
         speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
@@ -167,7 +171,7 @@ def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.
             rest = np.concatenate([rest, block])
             chunks, rest = np.split(rest, [len(rest) // size * size])
             for chunk in chunks.reshape(-1, size):
-                # After sure speech a few chunks count as speech unexamined, which saves time.
+                # After confident speech, skip the network for a few chunks to save time.
                 if chunks_to_skip:
                     chunks_to_skip -= 1
                     yield chunk, 1.0
@@ -186,16 +190,20 @@ def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.
 
 
 def _resample(chunk: np.ndarray, given: int, rate: int) -> np.ndarray:
+    """Resamples one chunk from the rate `given` to `rate`, by padding or cutting its spectrum."""
     size = round(_CHUNK_SECONDS * rate)
     return np.fft.irfft(np.fft.rfft(chunk), size) * (rate / given)
 
 
 @contextlib.contextmanager
 def _detector(rate: int) -> Iterator[Callable[[np.ndarray], float]]:
-    """Lends a function from the next chunk to its probability; 1 where no network is installed."""
+    """Borrows a pooled VAD as a function from a chunk to its speech probability.
+
+    The function always returns 1 if no VAD network is installed.
+    """
     spares = _SPARE_DETECTORS[rate]
     detector = spares.pop() if spares else _make_detector(rate)
-    if detector is None:  # beside an export, which needs none
+    if detector is None:  # An exported recognizer may run without one.
         yield lambda chunk: 1.0
         return
     detector.reset()

@@ -42,7 +42,7 @@ def pad_rows(
 
 
 def _bound(num_samples: int, sample_rate: int) -> int:
-    """Pads lengths to few values, half an octave apart."""
+    """Returns the padded length for `num_samples`, from a geometric series of ratio 1.5."""
     bound = SHORTEST_SECONDS * sample_rate
     while bound < num_samples:
         bound *= 1.5

@@ -13,9 +13,9 @@ PARAKEET = "parakeet"
 
 def find_file() -> Path:
     """Finds the file with the user's choice: in ``$XDG_CONFIG_HOME``, else in ``~/.config``."""
-    of_all_programs = os.path.expanduser(os.environ.get("XDG_CONFIG_HOME", ""))
-    is_valid = os.path.isabs(of_all_programs)  # the XDG specification ignores a relative path
-    folder = Path(of_all_programs if is_valid else os.path.expanduser("~/.config"))
+    config_home = os.path.expanduser(os.environ.get("XDG_CONFIG_HOME", ""))
+    is_valid = os.path.isabs(config_home)  # the XDG specification ignores a relative path
+    folder = Path(config_home if is_valid else os.path.expanduser("~/.config"))
     return folder / "gossamer" / "default-model.txt"
 
 
@@ -49,9 +49,9 @@ def write(model: str | Path) -> Path:
 
 @contextlib.contextmanager
 def naming_alternative(model: str | Path) -> Iterator[None]:
-    """Adds the bundled model as a remedy if Parakeet cannot be downloaded, or finds no room.
+    """Adds to a failure to load Parakeet the suggestion to use the bundled English model.
 
-    It never takes Parakeet's place by itself: it turns other languages into English nonsense.
+    There is no automatic fallback, since that model turns other languages into English nonsense.
     """
     try:
         yield

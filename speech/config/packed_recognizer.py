@@ -51,7 +51,7 @@ def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
 
 
 def check_whole(config: SpeechConfig) -> None:
-    """Refuses a transducer with a frozen encoder where all must run in ONNX Runtime."""
+    """Raises for a transducer with a frozen encoder, which cannot be exported to ONNX."""
     if config.model.trunk is not None:
         raise ValueError(
             f"this transducer uses the frozen encoder of {config.model.trunk}, which runs in "

@@ -13,7 +13,7 @@ _HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER
 
 
 def is_parakeet(model: str | Path) -> bool:
-    """Whether a model is Parakeet; for a name on the hub that downloads its settings."""
+    """Whether a model is Parakeet; for a hub name, this downloads its configuration."""
     if network := find_network(model):
         return network == "parakeet"
     if not is_pretrained(model):
@@ -25,7 +25,7 @@ def is_parakeet(model: str | Path) -> bool:
 
 
 def is_pretrained(model: str | Path) -> bool:
-    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a run of such."""
+    """Whether a model comes from transformers, PEFT or `gossamer quantize`, or is fine-tuned."""
     names = "adapter_config.json", "quantized.safetensors"
     if find_network(model) or any(os.path.isfile(Path(model, name)) for name in names):
         return True
@@ -36,5 +36,6 @@ def is_pretrained(model: str | Path) -> bool:
     except (OSError, ValueError, TypeError):
         if model in hub_names.SHORT_NAMES:
             return not os.path.exists(model)
+        # OWNER/NAME is a hub name, unless OWNER is a local folder.
         name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
         return bool(name) and not Path(name["owner"]).exists()

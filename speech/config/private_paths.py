@@ -1,9 +1,9 @@
-"""A model that is passed on does not tell where its maker keeps files; its run folder does.
+"""Removes local paths from a model file that may be shared, and restores them in its run folder.
 
-In the file of a recognizer, and in an export, the path of the corpus gives way to a digest of its
-list. By that the list is known again, and is read by the rules that the model was trained with.
-What the model needs, a frozen encoder or a lexicon, keeps a relative path or its last name. Within
-its run, a model gets its paths back from `config.json`.
+In a recognizer's file, and in an export, the corpus's path is replaced by a digest of its manifest.
+That digest identifies the manifest later, so it is read by the rules the model was trained with.
+What the model needs, a frozen encoder or a lexicon, keeps a relative path or its base name. Within
+its run folder, a model gets its paths back from `config.json`.
 """
 
 import contextlib
@@ -18,19 +18,19 @@ from typing import Any
 from . import bundled, hybrid_folder
 from .run import DataConfig, SpeechConfig
 
-HIDDEN = "(private)"  # begins what stands for a path
+HIDDEN = "(private)"  # the prefix of a placeholder for a path
 _BUNDLED_CORPUS = "prompts"
 # What a list may have been when a model was trained on it. Releases up to 0.10.0 read code pages.
 _EARLIER_ENCODINGS = "utf-8", "utf-8-sig", "utf-16", "cp1252", "cp1250", "cp1254"
 
 
 def is_hidden(name: str | None) -> bool:
-    """Tells whether an option of a model stands for a path that the model does not hold."""
+    """Whether a stored option is a placeholder for a removed path."""
     return name is not None and name.startswith(HIDDEN)
 
 
 def hide_corpus(name: str) -> str:
-    """Returns what stands for a corpus: the same for any copy of its list or folder."""
+    """Returns the placeholder for a corpus: a digest that any copy of it shares."""
     path = Path(name)
     if name == _BUNDLED_CORPUS or is_hidden(name):
         return name
@@ -46,7 +46,7 @@ def hide_corpus(name: str) -> str:
 
 
 def stands_for(hidden: str, name: str) -> bool:
-    """Tells whether `hide_corpus` gave `hidden` for a corpus, perhaps before it became UTF-8."""
+    """Whether `hidden` is the placeholder of corpus `name`, also if it was re-encoded since."""
     if not os.path.exists(name):
         return False
     if hidden == hide_corpus(name):
@@ -71,7 +71,7 @@ def hide_data(data: DataConfig) -> DataConfig:
 
 
 def hide_transducer(config: SpeechConfig) -> SpeechConfig:
-    """Returns the configuration that the file of a transducer may hold."""
+    """Returns a transducer's configuration without local paths, for its model file."""
     trunk, alternatives = config.model.trunk, config.label_noise.alternatives
     is_bundled = config.start_from in bundled.shipped()
     return dataclasses.replace(
@@ -84,7 +84,7 @@ def hide_transducer(config: SpeechConfig) -> SpeechConfig:
 
 
 def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
-    """Returns the `config.json` that the export of a hybrid may hold; `data` are hidden already."""
+    """Returns a hybrid's `config.json` without local paths; `data` is hidden already."""
     return stored | {
         "data": stored["data"] | {"corpus": data.corpus, "learned": ""},
         "lexicon": _shorten(stored["lexicon"]),
@@ -125,13 +125,13 @@ def _hide_content(content: bytes) -> str:
 
 
 def _shorten(name: str) -> str:
-    """Returns the last name of a path that leads out of the project; any other stays."""
+    """Returns the base name of a path that leads out of the project; other paths stay."""
     path = Path(name)
     return path.name if path.is_absolute() or ".." in path.parts else name
 
 
 def _read_run(model_file: str | os.PathLike[str]) -> dict[str, Any]:
-    """Reads the configuration of the run whose model a file is; empty if it is that of none."""
+    """Reads the `config.json` of the run that contains a model file; empty outside a run."""
     path = Path(model_file)
     if path.name not in (bundled.PACKED, hybrid_folder.PACKED):
         return {}

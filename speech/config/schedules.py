@@ -11,7 +11,7 @@ Knots = tuple[tuple[float, float], ...]
 
 
 def annealed(epochs: int, *, after: int, factor: float, start: float = 1.0) -> Knots:
-    """Returns a schedule that is multiplied by `factor` at the start of each later epoch.
+    """Returns a schedule that is multiplied by `factor` at each epoch from `after` on.
 
     Args:
         epochs: of the whole run.

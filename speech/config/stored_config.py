@@ -11,7 +11,7 @@ from ...core.files.table_rules import TableRules
 
 
 def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
-    """Returns a stored configuration with the settings that its release applied without saying so.
+    """Returns a stored configuration with the settings that its release applied implicitly.
 
     Args:
         stored: the JSON object of a transducer, a hybrid or a fine-tuning. Only its ``data`` is
@@ -33,5 +33,5 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
 
 
 def upgrade_language_model(stored: dict[str, Any]) -> dict[str, Any]:
-    """Does the same for the run of a language model, which has no ``data``."""
+    """Upgrades the stored configuration of a language model's run, which has no ``data``."""
     return {"table_rules": TableRules.V0_4} | stored  # up to 0.10.0

@@ -1,4 +1,4 @@
-"""Finds what the configuration of a stored run names, from any working folder."""
+"""Resolves the paths in a stored run's configuration, from any working directory."""
 
 import dataclasses
 import os
@@ -14,8 +14,8 @@ _NAMES |= hub_names.SHORT_NAMES.keys()
 
 
 def find(name: str, run: str | os.PathLike[str], *, is_model: bool = False) -> str:
-    """Finds a corpus, lexicon or model that a run names; `run` is its folder or a file in it."""
-    if name in _NAMES or not os.path.exists(run):  # as the name of a bundled model does not
+    """Resolves a corpus, lexicon or model path of a run; `run` is its folder or a file in it."""
+    if name in _NAMES or not os.path.exists(run):  # `run` may be the name of a bundled model
         return name
     from ...core.runs import data_paths  # imports JAX, which the bundled models start without
 
@@ -30,14 +30,14 @@ def find_corpus[Data](data: Data, run: str | os.PathLike[str]) -> Data:
 
 
 def find_all(config: SpeechConfig, run: str | os.PathLike[str]) -> SpeechConfig:
-    """Returns the configuration of a transducer, with its corpus and frozen encoder found."""
+    """Returns a transducer's configuration with its corpus and frozen encoder paths resolved."""
     return dataclasses.replace(find_trunk(config, run), data=find_corpus(config.data, run))
 
 
 def find_trunk(config: SpeechConfig, run: str | os.PathLike[str]) -> SpeechConfig:
-    """Returns the configuration of a transducer, with its frozen encoder found if it has one."""
+    """Returns a transducer's configuration with the path of any frozen encoder resolved."""
     name = config.model.trunk
-    if name is None or os.path.exists(name):  # whose digest tells whether it is the right one
+    if name is None or os.path.exists(name):  # its digest is checked later
         return config
     model = dataclasses.replace(config.model, trunk=find(name, run, is_model=True))
     return dataclasses.replace(config, model=model)

@@ -44,7 +44,7 @@ class TransducerConfig:
     input features. By default, the features are log-mel energies."""
 
     def __post_init__(self):
-        """Refuses a time reduction, look-ahead or joiner that the network cannot have."""
+        """Raises `ValueError` for an invalid time reduction, look-ahead or joiner."""
         if any(not 0 <= layer <= self.encoder_layers for layer in self.reduce_after):
             raise ValueError(
                 f"`reduce_after` must name encoder layers between 0 and {self.encoder_layers}, "

@@ -25,7 +25,7 @@ _FULL_SCALE = 32768  # of 16-bit samples
 
 
 class Preparation:
-    """The records of some rows; close it after use.
+    """Decodes the audio of manifest rows into records to store; close it after use.
 
     Args:
         rows: of all splits.
@@ -39,7 +39,7 @@ class Preparation:
         self._spools = {split: _Spool(os.path.expanduser(data_dir)) for split in SPLITS}
 
     def generate(self, split: str, skipped: list[str]) -> Iterator[dict[str, Any]]:
-        """Yields the records of a split; unusable rows are refused, or noted in `skipped`."""
+        """Yields a split's records; an unusable row raises, or has its error added to `skipped`."""
         spool = self._spools[split]
         for index, row in enumerate(self._rows):
             if row.split != split:
@@ -68,7 +68,10 @@ class Preparation:
         return indices
 
     def _read_file(self, due: int) -> bytes | str:
-        """Reads all rows of a row's file; returns the samples of that one, or its fault."""
+        """Decodes all rows that share a file with row `due`, and spools the others for later.
+
+        Returns the 16-bit samples of row `due`, or its error message.
+        """
         indices = self._indices_by_path[self._rows[due].path]
         result = ""
         for number, outcome in _read_rows([self._rows[index] for index in indices], self._reading):
@@ -80,7 +83,7 @@ class Preparation:
 
 
 class _Spool:
-    """Keeps the samples or the faults of rows that were read before their turn."""
+    """A temporary file for the samples or error messages of rows that were decoded early."""
 
     def __init__(self, folder: str):
         self._folder = folder
@@ -129,7 +132,7 @@ def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
 
 
 def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:
-    """Yields the index of each row of one file, with its 16-bit samples or its fault."""
+    """Yields the index of each row of one file, with its 16-bit samples or an error message."""
     path = rows[0].path
     ends_early = not reading.whole_media and joined_files.is_media_container(path)
     channels = (reading.channel if row.channel is None else row.channel for row in rows)
@@ -153,7 +156,7 @@ def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, byt
 
 
 def _describe_shortness(row: Row, num_samples: int, reading: Reading) -> str | None:
-    """Says that a row's audio is too short to train on, if it is."""
+    """Returns an error message if a row's audio is too short to train on, else None."""
     seconds = num_samples / reading.sample_rate
     if num_samples < reading.min_seconds * reading.sample_rate:
         return f"{seconds:.3f} s are less than the least of {reading.min_seconds:g} s; leave it out"

@@ -62,7 +62,7 @@ def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
-    # What earlier releases have prepared stays in use, unless they may have left out sound.
+    # Data prepared by earlier releases keep their digest, unless they may lack some audio.
     paths = {row.path for row in rows}
     if reading.whole and any(map(containers.may_end_early, paths)):
         digest.update(b"whole")
@@ -79,6 +79,7 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
 
 
 def _describe_state(path: pathlib.Path) -> bytes:
+    """Returns a file's size and modification time, for a digest; empty if it is missing."""
     if not path.is_file():
         return b""
     state = path.stat()
@@ -86,7 +87,7 @@ def _describe_state(path: pathlib.Path) -> bytes:
 
 
 def _may_fail_checks(rows: Sequence[Row]) -> bool:
-    """Tells by the headers whether `Reading.checks_recordings` can make a difference."""
+    """Whether, judging by file headers, any row might fail `Reading.checks_recordings`."""
     find_seconds = functools.cache(duration.find_sure_seconds)
     for row in rows:
         seconds = find_seconds(row.path)

@@ -66,7 +66,7 @@ def write(path: str | os.PathLike[str], alternatives: Alternatives) -> None:
 
 
 def check(alternatives: Alternatives, vocabulary: Vocabulary) -> None:
-    """Refuses alternatives with unknown characters."""
+    """Raises `ValueError` if an alternative has characters outside the vocabulary."""
     for name, texts in alternatives.items():
         for text in texts:
             if unknown := vocabulary.unknown(text):
@@ -86,10 +86,10 @@ def join(pieces: Iterable[tuple[str, Sequence[str]]], separator: str) -> list[st
     Returns:
         As many texts as the longest n-best list has.
     """
-    texts, others = zip(*pieces, strict=True)
+    references, nbest_lists = zip(*pieces, strict=True)
     return [
-        separator.join(texts[i] if part is None else part for i, part in enumerate(parts))
-        for parts in zip_longest(*others)
+        separator.join(references[i] if part is None else part for i, part in enumerate(parts))
+        for parts in zip_longest(*nbest_lists)
     ]
 
 

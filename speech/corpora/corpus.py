@@ -106,7 +106,7 @@ class Utterances(Sequence[Utterance]):
 
 
 class _Chosen(NamedTuple):
-    """Loads by the indices of a selection."""
+    """A picklable `Utterances.read` for a subset, given by `indices` into the original."""
 
     read: Callable[[int], Utterance]
     indices: Sequence[int]
@@ -116,7 +116,7 @@ class _Chosen(NamedTuple):
 
 
 class _Joined(NamedTuple):
-    """Loads from a concatenation of parts."""
+    """A picklable `Utterances.read` for the concatenation of `parts`."""
 
     parts: tuple[Utterances, ...]
 
@@ -343,7 +343,7 @@ def prepare_manifest(
     vocabulary: Vocabulary | None,
     data_dir: str | os.PathLike[str] | None = None,
 ) -> Corpus:
-    """Opens the recordings of a parsed manifest, which are prepared first unless they are."""
+    """Opens a parsed manifest's recordings, after decoding and caching them if necessary."""
     name, rows = pathlib.Path(path).stem, listed.rows
     corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=listed.skipped)
     return dataclasses.replace(
@@ -396,16 +396,17 @@ def _read_words(path: pathlib.Path, rows: Sequence[records.Row]) -> tuple[tuple[
         for line in csv.DictReader(file, delimiter="\t"):
             word = Word(line["word"], float(line["start"]), float(line["end"]))
             words_by_recording.setdefault(line["name"], []).append(word)
-    return tuple(
-        tuple(
-            Word(word.text, word.start - (row.start or 0.0), word.end - (row.start or 0.0))
-            for word in words_by_recording[
-                row.path.relative_to(path.parent).with_suffix("").as_posix()
-            ]
-            if (row.start or 0.0) - 0.01 < word.start < (row.end or math.inf)
+
+    def words_of(row: records.Row) -> tuple[Word, ...]:
+        recording = row.path.relative_to(path.parent).with_suffix("").as_posix()
+        start, end = row.start or 0.0, row.end or math.inf
+        return tuple(
+            Word(word.text, word.start - start, word.end - start)
+            for word in words_by_recording[recording]
+            if start - 0.01 < word.start < end
         )
-        for row in rows
-    )
+
+    return tuple(map(words_of, rows))
 
 
 def load_rows(
@@ -455,7 +456,7 @@ def open_prepared(
 
 
 def number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
-    """Numbers the files and channels of some rows; see `Corpus.sides`."""
+    """Maps each utterance's name to a number for its conversation side: its file and channel."""
     numbers: dict[tuple[pathlib.Path, int | None], int] = {}
     sides = {}
     for row in rows:
@@ -464,7 +465,7 @@ def number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
 
 
 def _stored_name(row: records.Row) -> str:
-    """The name of a row as its utterance has it."""
+    """A row's name as it is stored, with characters that UTF-8 cannot encode escaped."""
     return row.name.encode(errors="backslashreplace").decode()
 
 
@@ -475,14 +476,14 @@ def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:
     reader = _Stored(folder.open(split), sample_rate)
     index = folder.path / f"index-{split}.json"
     try:
-        facts = json.loads(index.read_text(encoding="utf-8"))
+        summary = json.loads(index.read_text(encoding="utf-8"))
     except (OSError, ValueError):
         stored = map(reader, range(len(reader.source)))
         pairs = [(len(utterance.waveform), utterance.text) for utterance in stored]
-        facts = dict(zip(("samples", "texts"), zip(*pairs, strict=True), strict=True))
+        summary = dict(zip(("samples", "texts"), zip(*pairs, strict=True), strict=True))
         with contextlib.suppress(OSError):  # a folder that others prepared
-            whole_file.write_text(index, json.dumps(facts, ensure_ascii=False))
-    return Utterances(reader, np.array(facts["samples"]) / sample_rate, tuple(facts["texts"]))
+            whole_file.write_text(index, json.dumps(summary, ensure_ascii=False))
+    return Utterances(reader, np.array(summary["samples"]) / sample_rate, tuple(summary["texts"]))
 
 
 class _Stored(NamedTuple):

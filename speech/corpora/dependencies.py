@@ -1,4 +1,4 @@
-"""Digests by which what was kept of a corpus is known to be still valid."""
+"""Digests of code and file states, which show whether a cached corpus is still valid."""
 
 import functools
 import hashlib

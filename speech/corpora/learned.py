@@ -1,11 +1,11 @@
-"""The record of what a model has learned, by which its training rows are known in any manifest.
+"""A model's record of its training data, which keeps that data out of its evaluation.
 
-A recording is known by its content, so its row may be corrected, renamed, reordered or moved. A
-speaker is known by a recording, or else by name.
+A recording is identified by its content, so its row may be corrected, renamed, reordered or moved.
+A speaker is identified by a recording, or else by name.
 
-The record travels with the model, and tells neither paths nor names. A plain hash of a name could
-be found by trying names, so names are hashed with a key that only the corpus's recordings unlock.
-This also keeps "speaker 1" of an unrelated corpus from being taken for the model's.
+The record is stored with the model, and reveals neither paths nor names. A plain hash of a name
+could be found by trying names, so names are hashed with a key that only the corpus's recordings
+unlock. This also keeps "speaker 1" of an unrelated corpus from being taken for the model's.
 
 A record is a JSON list with one `_Training` for each run, the earliest first. An empty string
 stands for a model that has none.
@@ -30,7 +30,7 @@ from .records import SPLITS, Row
 
 _HEAD_BYTES = 2**20  # of a file are hashed, with its size: a whole clip, or half a minute
 _DIGITS = 16  # of each hexadecimal digest and of the key; 64 bits do not collide by chance
-_UNLOCKING = 256  # recordings unlock the key, at most; a copy of the key for each doubles the size
+_UNLOCKING = 256  # maximum of recordings that unlock the key; a copy for each would double the size
 _CACHE = "fingerprints.json"  # in the folder of the prepared recordings
 
 
@@ -46,7 +46,7 @@ class Source:
 
     @property
     def recording(self) -> str:
-        """What stands for the recording in a record."""
+        """The recording's identifier in a record: a hash of its fingerprint."""
         return _name_recording(self.fingerprint)
 
 
@@ -106,6 +106,7 @@ def describe(sources: Sequence[Source]) -> str:
                 for part in parts
             ]
 
+    # Speakers are hashed with `key`, which is stored only encrypted, once per unlocking recording.
     key = _hash("key", *(parts[0].fingerprint for parts in by_recording.values()))
     unlocking = list(by_recording.items())[:_UNLOCKING]
     locked_keys = {name: _toggle_lock(key, parts[0].fingerprint) for name, parts in unlocking}
@@ -126,7 +127,7 @@ def join(*records: str) -> str:
 
 
 def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -> list[str] | None:
-    """Divides the rows of a manifest so that nothing that a model has learned is held out.
+    """Splits a manifest's rows so that none of a model's training data is in dev or test.
 
     Rows of learned recordings and speakers go to "train". If the manifest `has_splits`, the others
     keep theirs. Otherwise the model's validation rows go to "dev", and all the rest to "test".
@@ -162,10 +163,12 @@ def _find_earlier_splits(
 ) -> list[str | None]:
     """Finds the split that each row's audio had in a run; None for audio that is new to it."""
     whole = {name: split for split, names in run.recordings.items() for name in names}
-    timelines = {
-        recording: {split: _Timeline([x[:2] for x in parts if x[2] == split]) for split in SPLITS}
-        for recording, parts in run.segments.items()
-    }
+    timelines = {}
+    for recording, parts in run.segments.items():
+        timelines[recording] = {
+            split: _Timeline([(start, end) for start, end, label in parts if label == split])
+            for split in SPLITS
+        }
 
     def find(source: Source) -> str | None:
         recording = source.recording
@@ -191,7 +194,7 @@ class _Timeline:
         self._latest_ends = list(itertools.accumulate((end for _, end in self._segments), max))
 
     def holds(self, source: Source) -> bool:
-        """Whether one of the segments has the speech of a row."""
+        """Whether a row's audio overlaps enough with one of the segments to be the same speech."""
         first = bisect.bisect_left(self._latest_ends, source.start)
         last = bisect.bisect_right(self._starts, source.end)
         return any(_is_same_speech(source, *self._segments[i]) for i in range(first, last))
@@ -206,13 +209,13 @@ def _is_same_speech(source: Source, start: float, end: float) -> bool:
 def _find_speakers(
     run: _Training, sources: Sequence[Source], earlier_splits: Sequence[str | None]
 ) -> tuple[set[str], set[str]]:
-    """Finds the speakers of a manifest that a run only trained on, and those it held out too."""
+    """Returns the manifest's speakers that a run only trained on, and those it also held out."""
     pairs = list(zip(sources, earlier_splits, strict=True))
     trained = {source.speaker for source, split in pairs if split == "train"}
     trained -= {source.speaker for source, split in pairs if split in ("dev", "test")}
     shared = set()
     unlocking = next((source for source in sources if source.recording in run.locked_keys), None)
-    if unlocking is not None:  # then names count too, whichever of their rows are left
+    if unlocking is not None:  # With the key, speakers also match by name, whichever rows remain.
         key = _toggle_lock(run.locked_keys[unlocking.recording], unlocking.fingerprint)
         names = {_hash(key, speaker): speaker for speaker in {x.speaker for x in sources}}
         trained |= {names[digest] for digest in run.trained_speakers if digest in names}
@@ -221,7 +224,7 @@ def _find_speakers(
 
 
 def _digest_files(paths: Sequence[Path], prepared: Path | None) -> list[str]:
-    """Digests files, or reads their digests from a folder whose name changes when they do."""
+    """Returns each file's digest, cached in `prepared`, whose name changes when the files do."""
     if prepared is None:
         return [*map(_digest_file, paths)]
     with contextlib.suppress(OSError, ValueError):
@@ -233,7 +236,7 @@ def _digest_files(paths: Sequence[Path], prepared: Path | None) -> list[str]:
 
 
 def _digest_file(path: Path) -> str:
-    """Digests a file's size and beginning; empty without content, as anyone could guess that."""
+    """Hashes a file's size and first bytes; "" for an empty file, whose hash is guessable."""
     try:
         with path.open("rb") as file:
             head = file.read(_HEAD_BYTES)
@@ -257,7 +260,7 @@ def _hash(*parts: str) -> str:
 
 
 def _toggle_lock(key: str, fingerprint: str) -> str:
-    """Locks a key with a recording's one-time pad, or unlocks it again."""
+    """XORs a key with a pad derived from a recording, which both encrypts and decrypts it."""
     pad = _hash("pad", fingerprint)
     return f"{int(key, 16) ^ int(pad, 16):0{_DIGITS}x}"
 

@@ -78,7 +78,7 @@ def record_lookups() -> Iterator[set[str]]:
 
 
 def _note_lookup(path: str | os.PathLike[str]) -> str:
-    """Returns a path whose presence or listing decides what a manifest means, and records it."""
+    """Records that parsing depends on `path`, for `record_lookups`; returns it as a string."""
     if (paths := _lookups.get()) is not None:
         paths.add(os.fspath(path))
     return os.fspath(path)
@@ -161,7 +161,7 @@ def _is_recording(file: pathlib.Path) -> bool:
 
 
 def _tell_left_out(path: pathlib.Path, names: Sequence[str], reason: str) -> None:
-    """Counts the recordings or utterances that a corpus has and does not give, if any."""
+    """Reports how many recordings or utterances are left out, and why, if there are any."""
     if names:
         text_file.tell(path, f"{len(names)} left out {reason}, such as {names[0]:.200}.")
 
@@ -205,12 +205,13 @@ def _parse_object(line: str) -> Columns:
 
 
 def _rename(record: Columns) -> Columns:
-    """Drops null values. Other toolkits' names become ours, unless the line has ours too."""
-    return {
-        alias if (alias := ALIASES.get(name, name)) not in record else name: value
-        for name, value in record.items()
-        if value is not None
-    }
+    """Renames other toolkits' columns to ours, unless the line has both; drops null values."""
+    renamed = {}
+    for name, value in record.items():
+        if value is not None:
+            alias = ALIASES.get(name, name)
+            renamed[name if alias in record else alias] = value
+    return renamed
 
 
 def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
@@ -273,10 +274,10 @@ def _set_points(lines: list[Columns]) -> None:
 
 
 def _start_at_zero(columns: Columns) -> None:
-    """Lets the ``duration`` of a line with an empty ``start`` count, in place.
+    """Sets a missing ``start`` to 0 in place, so that the line's ``duration`` takes effect.
 
-    A list with no such column at all has whole recordings, and their lengths in any unit. To NeMo,
-    a duration of 0 means the whole recording too.
+    A manifest without any ``start`` lists whole recordings, with durations in any unit. In NeMo,
+    a duration of 0 also means the whole recording.
     """
     if "end" not in columns and columns.get("duration", 0) not in (0, "0", "0.0"):
         columns.setdefault("start", 0.0)
@@ -329,18 +330,12 @@ def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
     # The names in the list have no suffix, so the folder tells it. Recordings come last, and so
     # win over labels and features of the same name.
     files_by_stem = {file.stem: file for file in sorted(folder.iterdir(), key=_is_recording)}
-    files = [
-        (
-            number,
-            files_by_stem.get(name, folder / name),
-            rules.drop_break_hints(texts[-1]) if texts else "",
-        )
-        for number, (name, *texts) in cells
-    ]
-    return [
-        (number, {"name": str(file), "audio": os.path.abspath(file), "text": text})
-        for number, file, text in files
-    ]
+    parsed = []
+    for number, (name, *texts) in cells:
+        file = files_by_stem.get(name, folder / name)
+        text = rules.drop_break_hints(texts[-1]) if texts else ""
+        parsed.append((number, {"name": str(file), "audio": os.path.abspath(file), "text": text}))
+    return parsed
 
 
 def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:

@@ -162,7 +162,7 @@ def choose_language(columns: Columns, language: str) -> str:
 
 
 def _may_be_damaged(text: str, stated_language: str) -> bool:
-    """Whether English rules change a text that its column ``language`` does not call English."""
+    """Whether English normalization may corrupt a text that is not labeled as English."""
     if stated_language == "en":
         return False
     text = remove_marks(text)
@@ -243,7 +243,7 @@ def make_row(
 
 
 def normalize_by_rules(text: str, language: str, rules: TableRules) -> str:
-    """Normalizes a text as the release did that began a run on it."""
+    """Normalizes a text by `rules`, so that a resumed run keeps the texts that it began with."""
     if not rules.ignores_soft_hyphens:
         text = INVISIBLE.sub(" ", text)
     if rules.reads_numerals:
@@ -278,7 +278,7 @@ def _parse_channel(value: Any) -> int | None:
 
 def _choose_split(text: str, seed: int) -> str:
     """Train, dev or test with probability 0.8, 0.1, 0.1, by a hash of the text."""
-    tenth = _hash(seed, text) * 10 >> 64
+    tenth = _hash(seed, text) * 10 >> 64  # uniform in 0..9
     return {0: "test", 1: "dev"}.get(tenth, "train")
 
 
@@ -298,6 +298,7 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
         key=lambda i: (sizes[names[i]], _hash(seed, names[i]), _hash(seed, lines[i][-1])),
     )
     num_held_out = max(2, len(lines) // 5)
+    # Extend the held-out part to the end of its last group, but never into the largest group.
     while (
         names[order[num_held_out]] == names[order[num_held_out - 1]]
         and num_held_out < len(lines) - 1
@@ -311,6 +312,5 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
 
 def _hash(seed: int, name: str) -> int:
     """A 64-bit hash."""
-    return int.from_bytes(
-        hashlib.sha256(f"{seed}:{name}".encode(errors="surrogatepass")).digest()[:8], "big"
-    )
+    digest = hashlib.sha256(f"{seed}:{name}".encode(errors="surrogatepass")).digest()
+    return int.from_bytes(digest[:8], "big")

@@ -46,7 +46,7 @@ class Request:
 
 @dataclasses.dataclass(frozen=True)
 class Opened:
-    """A corpus, with what it would take another pass over its rows to find out."""
+    """A corpus, with the facts about it that would take another pass over its rows."""
 
     corpus: Corpus
     language: str  # by which its texts were normalized
@@ -55,7 +55,7 @@ class Opened:
 
 @dataclasses.dataclass(frozen=True)
 class _Outcome:
-    """What opening a manifest gave, apart from its rows."""
+    """The cached result of parsing a manifest, apart from its rows."""
 
     paths: list[str]  # of the recordings, and of whatever else the parser looked for
     states: str  # their `dependencies.digest_states`
@@ -130,6 +130,7 @@ def _record_notices() -> Iterator[io.StringIO]:
 
 
 def _keep(opened: Corpus, key: str, outcome: _Outcome) -> None:
+    """Caches a parsed manifest's rows and outcome in the folder of its prepared recordings."""
     assert opened.prepared is not None
     listed = {"rows": opened.rows, "speakers": opened.speakers}
     whole_file.write_text(
@@ -150,6 +151,7 @@ def _read_valid(file: Path, key: str) -> _Outcome | None:
 
 
 def _reopen(request: Request, prepared: Path, key: str, outcome: _Outcome) -> Opened:
+    """Opens a corpus from its cached outcome, and repeats the parser's notices."""
     sys.stderr.write(outcome.notices)
     opened = corpus.open_prepared(
         request.path.stem,

@@ -12,13 +12,13 @@ _LETTERS_PER_WIDE = 2  # a character of Chinese, Japanese or Korean is a syllabl
 
 
 def describe_excess(text: str, seconds: float) -> str | None:
-    """Says that a text cannot be spoken in some seconds, if that is so."""
-    most = _MAX_LETTERS_PER_SECOND * (seconds + _CLIPPED_SECONDS)
+    """Returns an error message if `text` is too long to be spoken in `seconds`, else None."""
+    max_letters = _MAX_LETTERS_PER_SECOND * (seconds + _CLIPPED_SECONDS)
     # Nearly all texts are so short that they need no closer look.
-    if len(text) * (1 if text.isascii() else _LETTERS_PER_WIDE) <= most:
+    if len(text) * (1 if text.isascii() else _LETTERS_PER_WIDE) <= max_letters:
         return None
     letters = [x for x in text if unicodedata.category(x)[0] in "LMN"]
     weights = (_LETTERS_PER_WIDE if unicodedata.east_asian_width(x) == "W" else 1 for x in letters)
-    if sum(weights) <= most:
+    if sum(weights) <= max_letters:
         return None
     return f"nobody speaks the {len(letters)} letters of its text in {seconds:.2f} s"
