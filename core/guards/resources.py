@@ -61,7 +61,7 @@ def describe_processor() -> str:
         key.strip(): value.strip()
         for key, _, value in (line.partition(":") for line in lines if line)
     }
-    if "model name" not in fields:
+    if not {"model name", "cpu family", "model"} <= fields.keys():  # as on Arm
         return platform.machine()
     return f"{fields['model name']} (family {fields['cpu family']}, model {fields['model']})"
 

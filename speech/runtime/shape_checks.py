@@ -1,5 +1,6 @@
 """Parameter shapes implied by configurations, to validate packed files; without JAX."""
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -28,7 +29,8 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
     layers = {name.split("/")[0] for name in params}
     for name, shape in shapes.items():
         # A clipping threshold belongs to a known layer, and is a scalar or one per direction.
-        if name.startswith("clips/") and (name.split("/")[1] not in layers or shape > (2,)):
+        fits = math.prod(shape) <= 2
+        if name.startswith("clips/") and (name.split("/")[1] not in layers or not fits):
             raise ValueError(f"the header has no place for {name} of the shape {shape}")
 
 

@@ -138,3 +138,9 @@ def test_four_ray_actors_share_the_available_cores(join_cgroup, limits, threads)
         run = mock.Mock(_engine="ray", _actors={}, _num_learners=4, _environment=None)
         rounds.Rounds._submit(run, 0, 0, None)
     assert ray().remote.call_args.kwargs["runtime_env"]["env_vars"]["NPROC"] == str(threads)
+
+
+def test_a_processor_without_a_family_is_named_by_its_architecture():
+    of_arm = "processor\t: 0\nmodel name\t: ARMv8 Processor rev 1 (v8l)\nCPU part\t: 0xd08\n"
+    with mock.patch.object(resources.Path, "read_text", return_value=of_arm):
+        assert resources.describe_processor() == os.uname().machine
