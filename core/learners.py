@@ -86,6 +86,7 @@ def parallelize(
         >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
     """
+    # A step in two parts, gradient and update, is mapped and compiled part by part.
     if isinstance(function, split_step.SplitStep) and not static_argnums:
         options: Any = {"engine": engine, "axis_name": axis_name, "devices": devices, "mesh": mesh}
         map_part = functools.partial(parallelize, num_learners=num_learners, **options)
@@ -131,10 +132,12 @@ def parallelize(
 
         if engine == "vmap":
             return simulate()
+        # "auto" has chosen several replicas per device.
         if num_devices < num_learners:
             assert isinstance(axis_name, str)  # A tuple comes with a mesh of one device for each.
             of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
             return _share_or_simulate(lambda: over_all(of_device)(*arrays), simulate)
+        # `shard_map` leaves each device a leading axis of size 1, whereas `pmap` removes it.
         if placement is not None:
             return over_all(_without_leading_axis(per_learner))(
                 *_shard_leading_axis(arrays, placement)
@@ -144,6 +147,7 @@ def parallelize(
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
     if placement is None:
         return jitted
+    # On a CPU cluster, this caches the executables on disk; elsewhere it changes nothing.
     jitted = keep_programs(jitted, placement.mesh, static)
     mapped: Any = _MovingArguments(jitted, placement, static) if is_auto else jitted
     mapped.learner_sharding = placement  # by which `training.fit` reads only this host's rows
@@ -179,6 +183,7 @@ def place(
     others = _list_other_axes(sharding.mesh, axis_name)
 
     def put(leaf: Any) -> jax.Array:
+        # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf)[1:], others)
         spec = jax.sharding.PartitionSpec(axis_name, *inside) if any(inside) else sharding.spec
         return processes.put(leaf, sharding.update(spec=spec))
@@ -213,6 +218,7 @@ def learner_sharding(
         (1, 32, 3)
     """
     mesh = _find_mesh_of_axes(axis_name, mesh, "shard_map")
+    # Without either, use the mesh of `jax.set_mesh`; without that, make one with a single axis.
     if mesh is None and devices is None:
         mesh = _find_current_mesh()
     if mesh is None:
@@ -296,6 +302,7 @@ def replicate(
             keys = jax.vmap(lambda key: jax.random.split(key, num_learners))(x.reshape(-1))
             return keys.T.reshape(num_learners, *x.shape)
         _check_is_array(x)
+        # Only a sharded array whose mesh has the replica axis is copied to the replicas' devices.
         mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
         if mesh is None or _count_along(mesh, axis_name) != num_learners:
             return jnp.stack([x] * num_learners)
@@ -320,6 +327,7 @@ def _replicate_on_mesh(tree: Any, mesh: jax.sharding.Mesh, axis_name: AxisName) 
         if _is_key(leaf):
             keys = replicate(leaf, num_learners)
             return processes.put(keys, jax.NamedSharding(mesh, jax.P(axis_name)))
+        # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf), _list_other_axes(mesh, axis_name))
         on_mesh = processes.put(jnp.asarray(leaf), jax.NamedSharding(mesh, inside))
         return copy_to_learners(on_mesh, mesh, axis_name, inside)
@@ -381,6 +389,7 @@ def average(params: Any) -> Any:
     if multi_device[0].is_fully_addressable:
         # Via the host: many separate cross-device means can starve the threads of a CPU.
         return means(jax.device_get(params))
+    # The arrays span several processes, each of which needs a full copy of the result.
     replicated = jax.sharding.NamedSharding(
         multi_device[0].sharding.mesh, jax.sharding.PartitionSpec()
     )
@@ -432,7 +441,8 @@ def _check_has_learners(arrays: list[Any]) -> None:
         )
     # Square matrices pass that check. Simulated replicas may be on any mesh, so this only warns.
     placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
-    are_learners = _spec_of(placed)[:1] == ("learner",)  # several to a device
+    # An axis that is sharded over "learner" is the replica axis, even with several per device.
+    are_learners = _spec_of(placed)[:1] == ("learner",)
     if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
         user_warnings.warn(
             f"`average` treats the first dimension of each array as {len(placed)} learners "
@@ -493,6 +503,7 @@ class _MovingArguments:
         return self._jitted.trace(*arguments, **keywords)
 
     def __getattr__(self, name: str) -> Any:
+        # `self._jitted` would recurse into this method while that attribute is not yet set.
         return getattr(object.__getattribute__(self, "_jitted"), name)
 
     def _call(self, function: Callable[..., Any], arguments: Sequence[Any], keywords: Any) -> Any:
@@ -536,6 +547,7 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
 
     before = weights()
     result = function(*arguments)
+    # An in-place update replaces a weight's array, so identity shows what changed and is returned.
     kept = {id(leaf) for leaf in jax.tree.leaves(result)}
     changed = (new for new, old in zip(weights(), before, strict=True) if new is not old)
     if any(id(leaf) not in kept for leaf in changed):
@@ -565,6 +577,7 @@ def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
     shardings = [x for x in (jax.typeof(leaf).sharding for leaf in leaves) if any(x.spec)]
     if not shardings or not shardings[0].mesh.explicit_axes:
         return mapped(*arguments)
+    # The results' replica axis is sharded like that of the first sharded argument.
     rows = jax.sharding.PartitionSpec(shardings[0].spec[0])
     placement = jax.sharding.NamedSharding(shardings[0].mesh, rows)
     return jax.sharding.auto_axes(mapped, out_sharding=placement)(*arguments)

@@ -196,6 +196,7 @@ class CompressionConfig:
         """Refuses learners that do not send what is to be compressed."""
         if self.scheme != "none" and not self.rate >= 1:
             raise ValueError(f"`compression.rate` must be at least 1, got {self.rate}.")
+        # Whether replicas exchange weights with their neighbors in every step.
         gossips = learners.algorithm == "dpsgd" and learners.local_steps == 1
         if self.gossip_bits < 32 and (learners.asynchronous or not gossips):
             raise ValueError(
@@ -224,6 +225,7 @@ class CompressionConfig:
             "learners.local_steps": learners.local_steps > 1,
             "learners.diagnose_every": learners.diagnose_every > 0,
         }
+        # A class attribute, such as `LearnersConfig.local_steps`, is the option's default.
         if self.scheme in ("diloco", "muloco"):
             for name in ("local_steps", "outer_learning_rate", "outer_momentum"):
                 if getattr(learners, name) != getattr(LearnersConfig, name):
@@ -233,6 +235,7 @@ class CompressionConfig:
                         "steps; leave it out."
                     )
         if given := [name for name in is_given if is_given[name]]:
+            # The closest scheme that only compresses, and so accepts these options.
             plain = "power_sgd" if self.scheme.startswith("low_rank") else "scalecom"
             raise ValueError(
                 f"`{given[0]}` does not go with `compression.scheme` {self.scheme}; leave it out, "

@@ -90,7 +90,9 @@ def join(
         partition_index=partition_index,
         local_device_ids=local_device_ids,
     )
+    # CPU collectives (gloo) must use the network interface that reaches the first process.
     gloo_address.use_coordinator_route()
+    # With several CPU devices, XLA needs spare threads, or its collectives can hang.
     simulated_devices.reserve_threads()
     if _have_only_cpus():
         jax_cache.turn_off("cached executables can hang in multi-process runs on CPUs")
@@ -126,6 +128,7 @@ def _have_only_cpus() -> bool:
     if platforms:
         return platforms.split(",")[0] == "cpu"
     plugins = importlib.metadata.entry_points(group="jax_plugins")
+    # Accelerators come as plugins: by an entry point, or as one of these packages.
     packages = ("jax_plugins", "libtpu")
     return not plugins and not any(map(importlib.util.find_spec, packages))
 
@@ -197,7 +200,7 @@ def _confine_to_loopback(address: str) -> dict[str, str]:
         is_loopback = host.lower() == "localhost"
     if not is_loopback or "JAX_COORDINATOR_BIND_ADDRESS" in os.environ:
         return {}
-    os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
+    os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")  # the loopback interface, for GPU collectives
     return {"coordinator_bind_address": address}
 
 
@@ -267,6 +270,7 @@ def exchange(topic: str, value: Any, seconds: float) -> list[Any] | None:
     prefix, deadline = f"gossamer/exchange/{topic}/", time.monotonic() + seconds
     client.key_value_set(f"{prefix}{jax.process_index()}", json.dumps(value))
     pause = 0.002
+    # Poll the coordinator's store, with growing pauses, until it has a value of every process.
     while _GIVEN_UP not in (texts := dict(client.key_value_dir_get(prefix))).values():
         if len(texts) == jax.process_count():
             by_index = {int(key.rpartition("/")[2]): text for key, text in texts.items()}
@@ -288,6 +292,7 @@ def give_up(topic: str) -> None:
 
 def collect(value: Any) -> list[Any]:
     """Returns the JSON values of all processes, by process index; all must call it."""
+    # The topic must be new and equal on all processes: the largest of their random numbers.
     values = exchange(str(largest(secrets.randbits(31))), value, math.inf)
     assert values is not None
     return values
@@ -353,6 +358,7 @@ def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
         data = put(jax.random.key_data(leaf), sharding)
         return jax.random.wrap_key_data(data, impl=jax.random.key_impl(leaf))
     values = np.asarray(leaf)
+    # Each process transfers only the shards of its own devices.
     return jax.make_array_from_callback(values.shape, sharding, lambda index: values[index])
 
 

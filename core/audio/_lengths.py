@@ -27,12 +27,14 @@ def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
     """Offset, declared size and actual size of a WAV file's data chunk, in bytes."""
     end = file.seek(0, 2)
     file.seek(0)
+    # Chunks follow a header of 12 bytes. A file that is no WAV, or has no data chunk, gives zeros.
     if file.read(12)[:4] not in (b"RIFF", b"RF64"):
         return 0, 0, 0
     while len(head := file.read(8)) == 8:
         name, size = struct.unpack("<4sI", head)
         if name == b"data":
             return file.tell(), size, end - file.tell()
+        # Chunks are padded to an even length.
         file.seek(size + size % 2, 1)
     return 0, 0, 0
 
@@ -43,9 +45,11 @@ def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
     start, declared, present = find_wave_data(file)
     file.seek(0)
     head = file.read(36)
+    # RF64 keeps its two 64-bit sizes in bytes 20 to 35, within the chunk "ds64".
     if head.startswith(b"RF64") and head[12:16] == b"ds64" and not any(head[20:]):
         sizes = struct.pack("<QQ", len(span) - 8, present)  # of the file, and of its data
         return [span[:20], sizes, span[36:]]
+    # WAV keeps the size of the data in the four bytes before them.
     if declared == 0 and 0 < present < UNKNOWN:
         return [span[: start - 4], struct.pack("<I", present), span[start:]]
     return [span]
@@ -64,14 +68,17 @@ def describe_surplus(source: BinaryIO, file: soundfile.SoundFile) -> str | None:
     position = start + declared
     while end - position > MAX_STRAY_BYTES:
         source.seek(position)
+        # `measure_tag` needs 32 bytes, and a padding byte may precede them.
         head = source.read(33)
         if position % 2 and head[0] == 0:  # pads a chunk of odd length, which not all writers do
             position, head = position + 1, head[1:]
+        # If this is a chunk, it has a 4-byte name and a 4-byte size before its content.
         size = 8 + int.from_bytes(head[4:8], "little")
         if tag_size := measure_tag(head):
             position += tag_size
         elif _CHUNK_NAME.match(head) and position + size <= end:
             position += size
+        # Neither a tag nor a chunk: anything but zeros may be audio.
         elif any(head) or any(source.read(_SILENCE_BYTES)):
             return (
                 f"its header ends the sound after {file.frames / file.samplerate:.1f} s, and the "

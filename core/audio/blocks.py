@@ -75,6 +75,8 @@ class Joined:
         rate, channels = self.samplerate, self.channels
         to_skip = first  # frames that are still to be passed over
         for part in self.parts:
+            # A part that is resampled or of unknown length is decoded from its start, and the loop
+            # below drops the frames to skip. Any other part seeks, or is skipped entirely.
             if part.samplerate != rate:
                 source_blocks = part.read(0, max(1, size * part.samplerate // rate))
                 blocks = resample(self.path, source_blocks, part.samplerate, rate)
@@ -111,6 +113,7 @@ class Window:
 
     def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
         """Yields blocks ``[frames, channels]`` from frame `first` on; `size` is ignored."""
+        # Drop the blocks that end by `first`, since no later read starts before it.
         while self._kept or self._decode():
             if self._start + len(self._kept[0]) > first:
                 break
@@ -212,4 +215,5 @@ def resample(
             resampler = soxr.ResampleStream(file_rate, sample_rate, channels, quality="HQ")
         yield resampler.resample_chunk(np.ascontiguousarray(block))
     if resampler is not None:
+        # An empty last block flushes the samples that the resampler's filter still holds.
         yield resampler.resample_chunk(block[:0], last=True)

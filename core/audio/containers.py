@@ -74,11 +74,12 @@ def open_audio(
         file = None
         try:
             source = stack.enter_context(path.open("rb"))
+            # Only FFmpeg can select a later stream.
             if audio_stream in (None, 1):
                 open_file = _open_whole if whole else _open_as_released
                 with contextlib.suppress(soundfile.LibsndfileError):  # FFmpeg may know the format
                     file = open_file(path, source, stack)
-        except TypeError:  # of a name in .raw
+        except TypeError:  # soundfile demands a sample rate for a name that ends in .raw
             raise AudioError(
                 f"{path}: not readable as audio: of no known format; convert it to FLAC or WAV."
             ) from None
@@ -109,6 +110,7 @@ def needs_ffmpeg(path: pathlib.Path) -> bool:
     try:
         with path.open("rb") as source:
             head = skip_tags(source).read(joined_files.SIGNATURE_BYTES)
+            # libsndfile reads the formats with these signatures, Ogg, and MP3 (tested below).
             if joined_files.find_signature(head) or head.startswith(ogg_chains.MARK):
                 return False
             source.seek(0)
@@ -130,6 +132,7 @@ def may_end_early(path: pathlib.Path) -> bool:
                 return True
     except OSError:  # which reading the sound will report
         return False
+    # A WAV file may wrap MP3 frames, which the format tag in its first chunk shows.
     is_mpeg_in_wave = head[12:16] == b"fmt " and head[20:22] in _MPEG_FORMAT_TAGS
     return is_mpeg_in_wave or joined_files.read_size(head) not in (None, size)
 
@@ -197,6 +200,7 @@ def _mend(
     """Reopens a file whose header has no length or that cannot seek; reports truncation."""
     _report_cut(path, source, file)
     if file.frames == 0:
+        # `_open_span` fills in the length that the header lacks.
         whole_span = range(path.stat().st_size)
         return stack.enter_context(_open_span(source, whole_span))
     if file.frames > MOST_FRAMES or not file.seekable():
@@ -208,18 +212,21 @@ def _open_media(
     path: pathlib.Path, source: BinaryIO, audio_stream: int | None, *, is_upload: bool, whole: bool
 ) -> Joined:
     """Opens with FFmpeg a format or an audio stream that libsndfile does not read."""
+    # A NIST SPHERE file that libsndfile has rejected gets advice on how to convert it.
     if remedy := sphere.find_remedy(path):
         raise AudioError(f"{path}: not readable as audio: {remedy}.")
     spans = joined_files.split(path, source)
     if len(spans) > 1 and not whole:
         _warn(path, "only the first of its joined files is read, as when this run began")
         spans = spans[:1]
+    # Cached, since the first file is needed twice: for its streams, and as a part.
     open_span = functools.cache(functools.partial(_read_header, path, source, is_upload=is_upload))
     first = open_span(spans[0])
     number = first.default_stream if audio_stream is None else audio_stream
     parts = _open_parts(path, spans, lambda span: open_span(span).as_part(number))
     if audio_stream is None:
         streams.log_unread(path, first.num_streams, number)
+    # The subtype is nominal: it keeps `reading.convert` from inferring a scale, as for float files.
     return Joined(path, parts, FFMPEG, "PCM_16")
 
 
@@ -263,6 +270,7 @@ def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
             yield from read_blocks(file, first, None, size)
 
     with _open_span(source, span) as file:
+        # Only for Ogg: the checks of WAV and SPHERE would read the header of the first file.
         if file.format == "OGG":
             _report_cut(path, source, file)
         return Part(file.samplerate, file.channels, file.frames, read)
@@ -272,6 +280,7 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
     """Opens a byte range of a file as a recording of its own."""
     pieces = _lengths.fill_in(source, span)
     file = soundfile.SoundFile(Spliced(source, pieces))
+    # A recording of unknown length, or one that cannot seek, is reopened to be read front to back.
     if file.frames <= MOST_FRAMES and file.seekable():
         return file
     file.close()

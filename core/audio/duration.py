@@ -23,7 +23,8 @@ def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | 
             return file.frames / file.samplerate if 0 < file.frames < MOST_FRAMES else None
     except (OSError, AudioError):  # which reading the sound will report
         return None
-    except (soundfile.LibsndfileError, TypeError):  # the latter for a name in .raw
+    except (soundfile.LibsndfileError, TypeError):  # the latter for a name that ends in .raw
+        # libsndfile does not know the format, so ask FFmpeg, for each of the concatenated files.
         headers = containers.read_headers(path, is_upload=is_upload)
         return sum(header.seconds or 0 for header in headers) or None
 

@@ -48,6 +48,7 @@ class Spliced(io.BytesIO):
     def read(self, size: int | None = -1) -> bytes:
         """See `io.BufferedIOBase.read`."""
         end = self._size if size is None or size < 0 else min(self._position + size, self._size)
+        # The last of `_starts` is where the pieces end. Only a seek leads beyond it.
         if self._position > self._starts[-1]:
             zeros = bytes(max(0, end - self._position))
             self._position += len(zeros)
@@ -78,6 +79,7 @@ def search[Found](path: pathlib.Path, find: Callable[..., Found], *arguments: ob
     thousands of segments of one file.
     """
     state = path.stat()
+    # Part of the cache key, so that a changed file is searched again.
     version = state.st_ino, state.st_size, state.st_mtime_ns, state.st_ctime_ns
     run = _search_once if state.st_size >= _REMEMBERED_BYTES else _search
     return run(path, version, find, *arguments)
@@ -115,10 +117,12 @@ def measure_tag(head: bytes) -> int:
         # ID3v2 stores its size in four bytes of 7 bits each.
         size = sum(byte << 7 * (3 - place) for place, byte in enumerate(head[6:10]))
         has_footer = bool(head[5] & 0x10)
+        # That size excludes the header and the optional footer, of 10 bytes each.
         return 10 + size + 10 * has_footer
-    if head.startswith(b"TAG"):
+    if head.startswith(b"TAG"):  # ID3v1, which has a fixed size
         return 128
     if head.startswith(b"APETAGEX") and len(head) >= 32:
         is_header = bool(head[23] & 0x20)  # otherwise it is the footer, which ends the tag
+        # Header and footer have 32 bytes each. The stored size counts all but the header.
         return 32 + is_header * int.from_bytes(head[12:16], "little")
     return 0

@@ -43,6 +43,7 @@ def read_size(head: bytes) -> int | None:
     """Reads the size in bytes that a WAV or AIFF file declares; None for other formats."""
     if head[:4] not in (b"RIFF", b"FORM"):
         return None
+    # The size excludes the 8 bytes of the name and of itself. AIFF ("FORM") is big-endian.
     return 8 + int.from_bytes(head[4:8], "little" if head[:4] == b"RIFF" else "big")
 
 
@@ -107,6 +108,7 @@ def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes])
 def _find_movie_starts(content: mmap.mmap) -> list[int]:
     """Follows the boxes of MP4 or QuickTime to each `ftyp`, which begins a file."""
     starts, position = [], 0
+    # A box begins with its 4-byte size and its 4-byte name.
     while len(head := content[position : position + 16]) == 16:
         if _is_movie(head):
             starts.append(position)

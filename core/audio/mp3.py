@@ -127,6 +127,7 @@ def as_part(source: BinaryIO, stream: Stream) -> Part:
             length = min(length, file.frames)  # without what the encoder added
 
     def read(first: int, size: int) -> Iterator[np.ndarray]:
+        # `first` counts samples. Decoding starts some MPEG frames earlier, to fill the reservoir.
         first_frame = max(0, first // kind.samples - _WARM_UP_FRAMES)
         skipped = first_frame * kind.samples
         with _open(source, stream, first_frame) as file:
@@ -142,6 +143,7 @@ def _has_valid_count(stream: Stream) -> bool:
 
 def _open(source: BinaryIO, stream: Stream, first_frame: int) -> Sequential:
     """Starts a decoder at a frame of a stream."""
+    # Silent copies replace the first frames, whose data lie in frames that the decoder never sees.
     muted = _mute_incomplete(source, stream, first_frame)
     starts = np.asarray(stream.starts)[first_frame + len(muted) :]
     ends = np.asarray(stream.ends)[first_frame + len(muted) :]
@@ -162,18 +164,20 @@ def _mute_incomplete(source: BinaryIO, stream: Stream, first_frame: int) -> list
     The decoder would silence them too, but drop their reservoir, and complain of the next frames.
     """
     muted, reservoir = [], 0  # in bytes
-    if stream.kind.layer != 3:
+    if stream.kind.layer != 3:  # Only layer 3 has a bit reservoir.
         return muted
-    pointer_bits = 9 if stream.kind.samples == 1152 else 8  # of `main_data_begin`, which is first
+    # A frame's side information starts with the pointer `main_data_begin`: how many bytes earlier
+    # its data begin. It has 9 bits in MPEG-1, whose frames have 1152 samples, and else 8.
+    pointer_bits = 9 if stream.kind.samples == 1152 else 8
     for index in range(first_frame, len(stream.starts) - 1):
         source.seek(stream.starts[index])
         frame = source.read(stream.ends[index] - stream.starts[index])
         header = _parse(frame[:4])
         assert header is not None
-        checksum_bytes = 0 if frame[1] & 0b1 else 2
+        checksum_bytes = 0 if frame[1] & 0b1 else 2  # A cleared protection bit announces a CRC.
         side_start, side_end = 4 + checksum_bytes, header.data_offset + checksum_bytes
         pointer = int.from_bytes(frame[side_start : side_start + 2], "big") >> 16 - pointer_bits
-        if pointer <= reservoir:
+        if pointer <= reservoir:  # The frames so far hold this frame's data.
             break
         # Side information that is all zeros, except for a pointer to the reservoir so far.
         new_pointer = (reservoir << 16 - pointer_bits).to_bytes(2, "big")
@@ -189,6 +193,8 @@ def _without_size(source: BinaryIO, xing: range) -> bytes:
     frame = source.read(len(xing))
     header = _parse(frame[:4])
     assert header is not None
+    # "Xing" is followed by 4 bytes each of flags, frame count and byte count. The result clears the
+    # flag of the byte count, omits that field, and is padded to the frame's former size.
     flags = header.data_offset + 7  # its lowest bits announce the counts of frames and of bytes
     if not frame[flags] & 0b10:
         return frame
@@ -203,6 +209,7 @@ def _find_layout(content: mmap.mmap) -> Layout:
     kind = None  # of the last frame, if nothing but tags has come since
     while position < len(content):
         header = _parse(content[position : position + 4])
+        # Other bytes can look like a header, so it must continue the last frames or begin a series.
         if header and (header.kind == kind or _is_confirmed(content, position)):
             if position + header.size > len(content):
                 break
@@ -213,6 +220,8 @@ def _find_layout(content: mmap.mmap) -> Layout:
         elif _skip_zeros(content, position) == len(content):
             break
         else:
+            # Unknown bytes: resume at the next possible frame or tag. They count as stray only
+            # after the first frame.
             found = _SYNC_OR_TAG.search(content, _skip_zeros(content, position + 1))
             end = found.start() if found else len(content)
             stray_bytes += end - position if streams else 0
@@ -225,6 +234,8 @@ def _add_frame(streams: list[Stream], content: mmap.mmap, start: int, header: _H
     """Appends a frame to the last stream, or begins a new one with it."""
     end = start + header.size
     data = content[start + header.data_offset : end][:16]
+    # A frame with a Xing header ("Info" at a constant bit rate) has no audio, and begins a stream.
+    # The lowest bit of its flags tells whether a frame count follows them.
     if header.kind.layer == 3 and data[:4] in (b"Xing", b"Info") and len(data) == 16:
         declared = int.from_bytes(data[8:12], "big") if data[7] & 0b1 else 0
         streams.append(Stream(header.kind, range(start, end), declared))
@@ -254,18 +265,22 @@ def _is_confirmed(content: bytes | mmap.mmap, position: int) -> bool:
 @functools.lru_cache(maxsize=1024)
 def _parse(head: bytes) -> _Header | None:
     """Parses four bytes; None if they are no header, or one of a free bit rate."""
+    # The fields and their widths in bits: sync 11, version 2, layer 2, protection 1, bit rate 4,
+    # sample rate 2, padding 1, private 1, channel mode 2.
     if len(head) < 4 or head[0] != 0xFF or head[1] < 0xE0:
         return None
     version, layer = head[1] >> 3 & 0b11, 4 - (head[1] >> 1 & 0b11)
     bit_rate_index, rate_index, padding = head[2] >> 4, head[2] >> 2 & 0b11, head[2] >> 1 & 0b1
+    # Bit rate index 0 means a free bit rate; the other rejected values are reserved.
     if version not in _RATE_DIVISORS or layer == 4 or bit_rate_index in (0, 15) or rate_index == 3:
         return None
     is_mpeg1, is_mono = version == 0b11, head[3] >> 6 == 0b11
     bit_rate = 1000 * _BIT_RATES[is_mpeg1, layer][bit_rate_index - 1]
     sample_rate = _SAMPLE_RATES[rate_index] // _RATE_DIVISORS[version]
     samples = {1: 384, 2: 1152, 3: 1152 if is_mpeg1 else 576}[layer]
-    slot_bytes = 4 if layer == 1 else 1
+    slot_bytes = 4 if layer == 1 else 1  # A frame's size is a whole number of these units.
     slots = samples * bit_rate // (8 * slot_bytes * sample_rate) + padding
+    # The size of layer 3's side information, which follows the 4 bytes of the header.
     side_bytes = (17 if is_mono else 32) if is_mpeg1 else (9 if is_mono else 17)
     kind = _Kind(layer, sample_rate, 1 if is_mono else 2, samples)
     return _Header(kind, slots * slot_bytes, 4 + side_bytes)

@@ -149,6 +149,7 @@ def convert(
     """
     check_rate(path, file.samplerate)
     blocks = read_finite(path, file, first, last, channels, size)
+    # libsndfile scales integer samples to [-1, 1], but returns floats as they were stored.
     if file.subtype in ("FLOAT", "DOUBLE"):
         blocks = _scale(path, blocks, first, last, channels)
     if file.samplerate != sample_rate:
@@ -187,6 +188,7 @@ def convert_samples(
                 f"samples must be [samples] or [samples, channels], got {block.shape}."
             )
         if block.dtype in (np.int16, np.int32):
+            # Full scale is the magnitude of the most negative integer.
             block = block / -float(np.iinfo(block.dtype).min)
         if block.dtype.kind != "f" or not (np.abs(block) <= LOUDEST).all():
             raise AudioError(
@@ -244,6 +246,7 @@ def _find_range(
     if is_known:
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:
+        # The extra second lets `read_part` notice a recording that is too long.
         last = first + math.floor((max_seconds + 1) * file.samplerate)
     is_past = is_known and end is not None and end > seconds + TIME_ROUNDING
     if first < 0 or (last is not None and last <= first) or is_past:
@@ -279,6 +282,8 @@ def _scale(
 ) -> Iterator[np.ndarray]:
     """Scales float samples to [-1, 1], inferring full scale from the whole recording."""
     scale = None
+    # A file is read a second time to find its scale. A source that can be read only once, such as a
+    # pipe, must already be in range.
     if path.is_file():
         with open_audio(path) as again:
             scale = _find_scale(path, read_finite(path, again, first, last, channels))
@@ -300,6 +305,7 @@ def _find_scale(path: pathlib.Path, blocks: Iterable[np.ndarray]) -> float:
         raise AudioError(
             f"{path}: has samples of up to {loudest:g}, which should be within -1 and 1; scale it."
         )
+    # Full scale of signed 16-, 24- and 32-bit integers; 2^128 exceeds every float32.
     return next(2.0**bits for bits in (15, 23, 31, 128) if loudest <= 2.0**bits)
 
 

@@ -56,8 +56,9 @@ def read(
             well beyond the end of an MP3 file; and to accept a rounded length of the full file.
     """
     pending = collections.deque(sorted(range(len(segments)), key=lambda i: segments[i].start or 0))
-    losses: list[str] = []
+    losses: list[str] = []  # reports of audio that the file lacks, such as a truncated end
     has_refused = False
+    # Each pass opens the file once; the `break` below starts another pass.
     while pending:
         with contextlib.ExitStack() as stack:
             try:
@@ -77,11 +78,14 @@ def read(
                 except AudioError as error:
                     result, has_refused = error, True
                 yield index, result
+                # libsndfile's decoder is not reused after an error, nor for a lossy format, where
+                # its state would carry over a seek into the next segment.
                 is_failed = isinstance(result, AudioError)
                 if isinstance(file, soundfile.SoundFile) and (
                     is_failed or file.format in _LOSSY_FORMATS
                 ):
                     break  # to open it anew, which costs little here
+    # With `checks_end`, the error of a rejected segment takes the place of this warning.
     if losses and not (checks_end and has_refused):
         user_warnings.warn(f"{losses[0]}.")
 
@@ -89,6 +93,7 @@ def read(
 def _allow_seeking(file: OpenRecording, stack: contextlib.ExitStack) -> OpenRecording:
     """Wraps a recording in a `Window` if it can only be read from its beginning."""
     if isinstance(file, Joined):
+        # `Joined.read_from` decodes a part from its start if it is resampled or of unknown length.
         can_seek = file.frames < MOST_FRAMES and len({x.samplerate for x in file.parts}) == 1
     else:
         can_seek = isinstance(file, soundfile.SoundFile) and file.seekable()
@@ -109,6 +114,7 @@ def _read_one(
     segment's end is checked, as `checks_end` of `read` describes.
     """
     start, end, channel = segment
+    # `reading.read_part` expects the file at its beginning.
     if isinstance(file, soundfile.SoundFile) and file.tell():
         file.seek(0)
     if losses is None:
@@ -125,6 +131,7 @@ def _read_one(
         end = None  # `end` is just the file's length, rounded up.
     waveform = reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
     reached = (start or 0) + len(waveform) / sample_rate
+    # A segment that reaches the end of a truncated file may lack words of its transcript.
     if (end is None or _ends_by(file, reached + _ROUNDING_SECONDS)) and losses:
         raise AudioError(f"{losses[0]}; copy it again, or leave it out.")
     if end is not None and end > reached + _MP3_EXCESS_SECONDS:

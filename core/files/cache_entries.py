@@ -70,8 +70,10 @@ def make_private(root: Path) -> None:
     entries = {folder for folder, _ in _find_entries(root, cache_kinds.KINDS)}
     for folder in entries:
         permissions.close_to_others(folder)
+    # `places` are glob patterns for entries; their first parts name gossamer's top-level folders.
     own_names = {place.partition("/")[0] for kind in cache_kinds.KINDS for place in kind.places}
     is_all_ours = all(path in entries or path.name in own_names for path in root.iterdir())
+    # The sticky bit marks a folder that users share.
     is_for_all_users = root.stat().st_mode & stat.S_ISVTX  # such as an empty /tmp
     if is_all_ours and not is_for_all_users:
         permissions.close_to_others(root)

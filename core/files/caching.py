@@ -28,9 +28,9 @@ def cache_dir() -> Path:
         if permissions.is_open_to_others(folder):
             _make_private_once(folder.absolute())
         return folder
-    of_all_programs = os.path.expanduser(os.environ.get("XDG_CACHE_HOME", ""))
-    is_valid = os.path.isabs(of_all_programs)  # the XDG specification ignores a relative path
-    folder = Path(of_all_programs if is_valid else "~/.cache", "gossamer").expanduser()
+    cache_home = os.path.expanduser(os.environ.get("XDG_CACHE_HOME", ""))
+    is_valid = os.path.isabs(cache_home)  # the XDG specification ignores a relative path
+    folder = Path(cache_home if is_valid else "~/.cache", "gossamer").expanduser()
     permissions.close_to_others(folder)
     return folder
 
@@ -40,6 +40,7 @@ def digest_file(path: Path) -> str:
     status = path.stat()
     # No program can set the time of the last change, st_ctime, back.
     identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    # The digest is remembered in a small file, which is named after the file's identity.
     note = cache_dir() / "digests" / hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
     with contextlib.suppress(OSError, ValueError):
         if re.fullmatch("[0-9a-f]{64}", remembered := note.read_text("ascii")):
@@ -82,8 +83,10 @@ def open_program_folder(root: Path, version: str) -> Path | None:
     """
     if not hasattr(os, "geteuid"):  # Windows, whose permissions `is_private` cannot read
         return None
+    # `version` is a hexadecimal digest of the code. The user ID keeps users' folders apart.
     folder = root / f"{os.geteuid()}-{version[:16]}"
     try:
+        # Others could have changed the programs of a folder that is not private, so start afresh.
         if folder.exists() and not is_private(folder.lstat()):
             _remove_own_programs(folder)
         if not folder.exists():

@@ -40,7 +40,7 @@ def preparing(folder: pathlib.Path) -> Iterator[None]:
     with locks.one_at_a_time(folder, "prepares the same data"):
         try:
             yield
-        except Exception:  # refused data leave nothing behind
+        except Exception:  # Data that were rejected must leave no empty entry behind.
             cache_entries.abandon(folder, cache_kinds.PREPARED)
             raise
 

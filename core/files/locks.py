@@ -64,6 +64,7 @@ def is_busy(folder: Path) -> bool:
         with filelock.FileLock(folder / LOCK, blocking=False):
             return False
     except OSError as error:
+        # `Timeout` is an OSError too, and the only one that means that the lock is held.
         return isinstance(error, filelock.Timeout)
 
 
@@ -169,7 +170,9 @@ def _temporary_lock(path: Path, refusal: str) -> Iterator[None]:
         raise
     with contextlib.ExitStack() as stack:
         stack.callback(lock.release)
-        os.truncate(path, 0)  # A dead holder's lease would make this process look frozen.
+        # `runs.folder_lock` writes a lease into this file, and takes over if that is not renewed.
+        # A dead holder's lease would thus make this process look frozen.
+        os.truncate(path, 0)
         locked = path.stat()
         try:
             yield

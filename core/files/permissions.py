@@ -19,6 +19,7 @@ def inherit(path: Path, former: os.stat_result) -> None:
         try:
             os.chown(path, -1, former.st_gid)
         except OSError:  # The new group gets no more than its members had, as other users.
+            # Keep only those group bits that are also set for other users, 3 places lower.
             mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
     if mode != stat.S_IMODE(status.st_mode):  # File systems without modes may refuse `chmod`.
         path.chmod(mode)

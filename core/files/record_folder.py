@@ -104,6 +104,7 @@ def read(folder: Path) -> RecordFolder:
 
 def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
     with tempfile.TemporaryDirectory(prefix="incomplete.", dir=folder.parent) as private:
+        # The draft is on the same file system, so one rename makes it appear complete.
         draft = Path(private, VERSION)
         draft.mkdir()
         with data_folder.system_errors(folder):

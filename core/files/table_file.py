@@ -91,6 +91,7 @@ def read(
     choices = [[column] for column in columns]
     if any_of:
         choices.append(list(any_of))
+    # For each column that the header needs, all names that it may have, aliases included.
     required = [
         {*names, *(alias for alias, usual in aliases.items() if usual in names)}
         for names in choices
@@ -138,11 +139,14 @@ def read_table(
     searched = _HEADER_LINES if titles else 1
 
     def rate_sheet(rows: list[Row]) -> int:
+        # Rates a workbook's sheet by the required columns that one row names. Earlier releases
+        # looked only at the first row.
         top_rows = rows[: searched if rules.prefers_shown_sheet else 1]
         return max(_count_named(cells, required) for _, cells in top_rows)
 
     source = table_source.open_source(path, rate_sheet, rules=rules)
     if isinstance(source, table_source.Cells):
+        # Parquet and JSON name their columns, as row 0, so no other row can be the header.
         has_own_names = bool(source.rows) and source.rows[0][0] == 0
         top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else searched]]
     else:
@@ -167,6 +171,7 @@ def fold_name(name: str) -> str:
 def _resolve_aliases(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
     names = [fold_name(cell) for cell in cells]
     present = set(names)
+    # An alias gets the usual name, unless the table has a column of that name as well.
     return [name if aliases.get(name, name) in present else aliases[name] for name in names]
 
 
@@ -201,9 +206,11 @@ def _split_top(
             continue
         line = line.rstrip("\r\n")
         if is_first:
+            # Too many columns in the first line are an error; later lines like it are skipped.
             limits.check_cells(path, 1, 1 + max(map(line.count, separators)))
         is_first = False
         uncommented = line.lstrip("# ")  # NumPy writes the header as a comment
+        # The order decides a tie: whether "#" marks a comment, or belongs to the first name.
         spellings = (uncommented, line) if rules.knows_comments else (line, uncommented)
         readings = [
             _Candidate(number, table_source.split_line(written, separator), line, separator)
@@ -228,6 +235,7 @@ def _find_header(
         if first_plain in complete:
             header = first_plain
     above = top[: top.index(header)]
+    # Data rows above the header, as after sorting a sheet, must not be dropped as titles.
     if rows_above := _find_rows_above(above, header):
         if _count_filled(header.cells) == 1:  # a list of texts, one of which is a column's name
             return None
@@ -246,7 +254,10 @@ def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_C
     for distance, line in enumerate(reversed(above), start=1):
         if line.number != header.number - distance:  # a blank line sets titles apart
             break
+        # Text is split again, by the header's separator. A workbook's row has only cells.
         cells = table_source.split_line(line.text, header.separator) if line.text else line.cells
+        # A title such as "Reviews, 2024" splits into cells too, but has a space after each
+        # separator, unlike the header.
         is_sentence = (
             len(cells) > 1
             and bool(line.text)
@@ -274,6 +285,7 @@ def _read_rows(
 ) -> list[Row]:
     """The rows below the header of a file of text, without comments."""
     width = len(header.cells)
+    # The text after the header's line; empty if there is none.
     body = "".join(text.split("\n", header.number)[header.number :])
     rows, comments, doubtful, faults = [], [], [], []
     # Where the header has a space after each separator, a row looks like a sentence too.
@@ -282,11 +294,14 @@ def _read_rows(
         cells = [cell.strip() for cell in written]
         if not any(cells):
             continue
+        # Surplus cells are harmless if they are empty.
         fits = len(cells) >= width and not any(cells[width:])
         has_further_cells = any(cells[1:])
         has_mark = bool(_COMMENT.match(cells[0]))
         # A space follows the commas of a sentence, but seldom those between cells.
         is_sentence = all(cell[:1] in ("", " ") for cell in written[1:])
+        # A sentence after "# " is a comment if it does not fit the columns, or if only its own
+        # commas make it fit.
         if has_mark and is_sentence and (not fits or (can_tell_sentences and has_further_cells)):
             comments.append(number)
         elif fits:
@@ -312,12 +327,15 @@ def _split_body(
 ) -> Iterable[Row]:
     """Cells by line; a record whose quotes hold line breaks has the number of its first line."""
     first, width = header.number + 1, len(header.cells)
+    # Under the oldest rules, quotes are ordinary characters, and rows are padded or cut to fit.
     if header.separator == "\t" and not rules.reads_quotes:
         # Release 0.1.0 also took lines of any length.
         split = (line.split("\t") for line in body.split("\n"))
         return enumerate(((cells + [""] * width)[:width] for cells in split), start=first)
     if header.separator == "\t":  # whose texts seldom have their quotes escaped
         lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
+        # Splitting at every tab is right unless some lines then have the wrong number of cells.
+        # Those suggest tabs or line breaks within quotes, which need the CSV parser.
         others = [cells for cells in lines if len(cells) != width and any(cells)]
         # With quotes about, what looks like a comment may be a line of a quoted text.
         has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)

@@ -110,7 +110,8 @@ def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None)
     """Decodes Unicode, or else `otherwise`; without that, a ValueError names the foreign lines."""
     forms = (name for name, beginning in _BEGINNINGS.items() if re.match(beginning, content))
     encoding = next(forms, "utf-8")
-    # UTF-16 in other scripts can be valid UTF-8 too. Its first line break gives it away.
+    # UTF-16 in other scripts can be valid UTF-8 too. Its first line break gives it away, by
+    # a zero byte before or after it.
     if encoding == "utf-8" and re.match(rb"[^\n\0]*+\n?\0", content):
         raise ValueError(
             f"{path}: has zero bytes, so it is no text, or UTF-16 without a byte-order mark; "

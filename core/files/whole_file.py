@@ -51,10 +51,11 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
             if former:
                 permissions.inherit(part, former)
             initial = part.stat()  # to return to, since some writers make files private
+            # The draft of a read-only file must be writable until it is complete.
             if not initial.st_mode & stat.S_IWUSR:
                 part.chmod(initial.st_mode | stat.S_IWUSR)
             yield part
-            for hook in _rename_hooks.get():
+            for hook in _rename_hooks.get():  # see `before_each_rename`
                 hook(target, part)
             # The user may have changed the permissions during a long write.
             permissions.inherit(part, target.stat() if target.exists() else initial)
@@ -62,6 +63,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         finally:
             part.unlink(missing_ok=True)
     except OSError as error:
+        # The message should name the user's file, not the draft.
         if error.errno and error.filename in (None, os.fspath(part)):
             error.filename = os.fspath(path)
         raise

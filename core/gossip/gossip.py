@@ -115,6 +115,7 @@ def mix(
     """
 
     def pull(weights, step):
+        # `mix_by` calls this only if there is an axis. `across_nodes` may map it to a mesh axis.
         axis = surroundings.resolve(str(axis_name))
         # AWC's one message travels beside the gradient. ATC would wait while it is being packed.
         return mixing.pull(weights, topology, step, axis, together=order == "awc")
@@ -145,21 +146,28 @@ def mix_by(
 
     def init(params):
         del params
+        # An enclosing `optax.MultiSteps` must skip the same steps on all replicas.
         surroundings.announce(axis_name)
         return MixState(step=jnp.zeros([], jnp.int32))
 
     def update(updates, state, params=None, *, known_specs=None, **extra_args):
+        # `across_nodes` passes `known_specs`: how each array is sharded within a node, by name.
         del extra_args
         next_state = MixState(step=jnp.asarray(optax.safe_increment(state.step)))
         if axis_name is None:
             surroundings.warn_if_averaged(updates)
             return updates, next_state
+        # Raises if `params` is None, or if a later transform would change the average.
         params = surroundings.check_average(params)
-        axis = surroundings.resolve(axis_name)
+        axis = surroundings.resolve(axis_name)  # `across_nodes` may map it to a mesh axis.
         mixing.check_learners(params, num_learners, axis)
+        # Raises if the mapped step treats the parameters as equal on all replicas.
         unmapped.check(axis, state, own_weights=params)
-        savings.note_gradients(updates, axis)
+        savings.note_gradients(updates, axis)  # for `measure_traffic`
+        # A non-finite update becomes zero. `rounded` keeps XLA from fusing the update's last
+        # multiplication with the sum, which would round differently under `vmap` and on devices.
         updates = jax.tree.map(reductions.rounded, non_finite.leave_out_bad(updates))
+        # Frozen arrays are not sent, and keep their updates.
         mixed = exchange(frozen.hide(updates), frozen.hide(params), state.step, known_specs, axis)
         return frozen.put_back(mixed, updates), next_state
 
@@ -189,9 +197,10 @@ def mix_by(
 
 def _count_chunks(params: optax.Params, axis_name: str) -> int:
     """Counts the chunks in which a node sends its parameters, so no full copy is ever received."""
+    # Chunks are used only under `across_nodes`, and not for replicas that `vmap` simulates.
     if not surroundings.are_nodes() or surroundings.are_simulated(axis_name):
         return 1
-    num_devices = math.prod(shards.inner_axes(axis_name).values())
+    num_devices = math.prod(shards.inner_axes(axis_name).values())  # of one node
     return pieces.count(sum(x.size for x in jax.tree.leaves(params)) // num_devices)
 
 
@@ -212,9 +221,11 @@ def _in_chunks(
             # Packing makes each chunk a single message, however many layers there are.
             return list(zip(add_pull(changes, weights, step, packed=True), weights, strict=True))
 
+        # Loops over the chunks, with the arrays reshaped to rows outside the loop to avoid copies.
         return pieces.as_rows(functools.partial(pieces.on_all_pieces, per_chunk, num_chunks), pairs)
 
     pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
+    # Each device of a node exchanges its own shard of every (update, parameter) pair.
     pairs = pieces.on_devices(per_device, specs, axis_name, pairs, step)
     return jax.tree.structure(updates).unflatten(change for change, _ in pairs)
 
@@ -320,19 +331,23 @@ def all_reduce(
 
     def init(params):
         del params
+        # An enclosing `optax.MultiSteps` must skip the same steps on all replicas.
         surroundings.announce(axis_name)
         return MeanState()
 
     def update(updates, state, params=None):
         del params
-        axis = surroundings.resolve(axis_name)
-        surroundings.check(axis)
+        axis = surroundings.resolve(axis_name)  # `across_nodes` may map it to a mesh axis.
+        surroundings.check(axis)  # Raises if the axis is unbound, or a replica could skip this.
+        # These two notes tell `measure_traffic` what is sent, and why nothing is saved.
         savings.note_gradients(updates, axis)
         savings.note_cause(
             "`all_reduce` sends the full gradients in every step", updates, axis, warns=False
         )
         updates = non_finite.leave_out_bad(updates)
+        # Frozen arrays are not sent. The devices of a node each send a different part of the rest.
         means = reductions.divided_mean(frozen.hide(updates), axis, dtype)
+        # Inside a wrapper's `cond`, the means need the same `shard_map` types as the gradients.
         return branches.match_types(frozen.put_back(means, updates), updates), state
 
     return optax.GradientTransformation(init, update)
@@ -421,6 +436,7 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
         >>> gradient_params(state, jnp.ones(2)).tolist()
         [1.0, 1.0]
     """
+    # Flatten the state in the order of the chain, but keep these two kinds of state whole.
     kinds = MixState | DelayState
     nodes = jax.tree.leaves(opt_state, is_leaf=lambda node: isinstance(node, kinds))
     place = next((i for i, node in enumerate(nodes) if isinstance(node, DelayState)), None)
@@ -428,7 +444,9 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
         return params
     # Flax and `across_nodes` wrap the state's arrays, so restore the structure of `params`.
     previous = jax.tree.structure(params).unflatten(jax.tree.leaves(nodes[place]))
-    if not isinstance(nodes[place - 1], MixState):  # Without it, there is no step counter.
+    # `delay_by_one` chains `_remember` directly after `mix`, so the preceding node is the
+    # `MixState` with the step counter. Only a state that was assembled otherwise lacks it.
+    if not isinstance(nodes[place - 1], MixState):
         return previous
     # The user may have loaded pretrained weights after `init`, so step 0 uses `params`.
     (step,) = jax.tree.leaves(nodes[place - 1])

@@ -37,10 +37,13 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
     edges = (matrix > 0.0).astype(int)
     degree = int(max(edges.sum(axis=0).max(), edges.sum(axis=1).max()))
     non_identity = [exchange for exchange in mixing if exchange.sources != tuple(learners.tolist())]
+    # No decomposition has fewer than `degree` messages, so the given permutations may do already.
     if len(non_identity) <= degree:
         return tuple(
             Message(sources, (weight,) * len(learners)) for sources, weight in non_identity
         )
+    # Add edges of weight zero until every replica sends and receives `degree` times. Such a regular
+    # graph has a perfect matching, and stays regular when that is removed.
     edges += _fill(degree - edges.sum(axis=1), degree - edges.sum(axis=0))
     messages = []
     for _ in range(degree):

@@ -74,6 +74,9 @@ def pull(
         else:
             messages = find_messages(mixing)
             move = functools.partial(_pull_to_neighbors, messages=messages, axis_name=axis_name)
+        # Three ways to send: all arrays in one message, on request or between CPU processes (gloo);
+        # only the small ones together, if each replica has one device; else array by array, with no
+        # element sent by two devices of a node.
         is_packed = together and not is_uniform and have_devices(axis_name)
         if is_packed or collectives.use_gloo(axis_name):
             return functools.partial(map_packed, move, axis_name=axis_name)
@@ -84,6 +87,7 @@ def pull(
     if surroundings.are_simulated(axis_name) and (table := _tabulate_senders(topology)) is not None:
         return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
     if not surroundings.are_simulated(axis_name) and trees.count_bytes(tree):
+        # Reports it if this topology sends at least as much as all-reducing the gradients would.
         copies = [_count_copies(tree, mixing, axis_name) for mixing in topology.mixings]
         savings.check_gossip(tree, float(np.mean(copies)), axis_name)
     return choose(branch, topology, step, axis_name)(tree)
@@ -190,6 +194,7 @@ def _count_copies(tree: Any, mixing: tuple[Exchange, ...], axis_name: str) -> fl
     if _is_uniform(mixing, num_learners) and _prefers_all_reduce(tree, axis_name):
         return _wide_all_reduce_bytes(tree, num_learners) / trees.count_bytes(tree)
     receivers = np.arange(num_learners)
+    # A replica that is its own source in a message sends nothing.
     return sum(float(np.mean(receivers != x.sources)) for x in find_messages(mixing))
 
 
@@ -220,6 +225,7 @@ def _pull_to_neighbors(
     for weights, group in itertools.groupby(pairs, key=lambda pair: pair[0].weights):
         differences = [other.astype(wide) - x.astype(wide) for _, other in group]
         weight = weights[0]
+        # `weights` has one entry per receiver; where they differ, each replica picks its own.
         if len(set(weights)) > 1:
             weight = jnp.asarray(weights, wide)[jax.lax.axis_index(axis_name)]
         terms.append(rounded(weight * functools.reduce(jnp.add, differences)))

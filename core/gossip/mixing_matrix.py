@@ -69,7 +69,7 @@ def _find_bottleneck_permutation(matrix: np.ndarray) -> np.ndarray | None:
         middle = (low + high) // 2
         allowed = csr_array(matrix >= thresholds[middle])
         columns = csgraph.maximum_bipartite_matching(allowed, perm_type="column")
-        if columns.min() >= 0:
+        if columns.min() >= 0:  # An unmatched row has -1.
             best, low = columns, middle + 1
         else:
             high = middle

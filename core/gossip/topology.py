@@ -251,6 +251,7 @@ def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
     mixings = []
     for _ in range(check_positive(period, "period")):
         order = generator.permutation(check_positive(num_learners, "num_learners"))
+        # `order` lists the replicas around the ring, and `positions` gives each one's place in it.
         positions = np.argsort(order)
         mixings.append([np.roll(order, shift)[positions] for shift in (0, 1, -1)])
     return _sequence(mixings)
@@ -310,6 +311,7 @@ def hierarchical(across: Topology, learners_per_node: int) -> Topology:
 
     def spread(exchange: Exchange) -> list[Exchange]:
         """Expands an exchange between nodes into one exchange per member of the source node."""
+        # The first replica of each node's source node, [nodes, 1].
         first = size * np.array(exchange.sources)[:, None]
         shifted = [(first + np.roll(members, -shift)).ravel() for shift in range(size)]
         return [Exchange(tuple(s.tolist()), exchange.weight / size) for s in shifted]

@@ -18,6 +18,7 @@ _LARGEST_CHUNK = 2**31 - 1  # elements; an index into a larger array would overf
 def dense_mean(arrays: list[jax.Array], specs: list[jax.P], axis_name: str) -> list[jax.Array]:
     """Averages uncompressed arrays. Small arrays share one message; large arrays stay sharded."""
     mean = functools.partial(reductions.packed_mean, axis_name=axis_name)
+    # Without inner axes, no automatic mesh axis shards a replica over several devices.
     if all(x.size < _PACKED for x in arrays) or not shards.inner_axes(axis_name):
         return mean(arrays)
     if surroundings.are_nodes():  # `across_nodes` has already sharded the large arrays.
@@ -28,11 +29,13 @@ def dense_mean(arrays: list[jax.Array], specs: list[jax.P], axis_name: str) -> l
 def shard_by_shard(reduce: Reduce, specs: list[jax.P]) -> Reduce:
     """Wraps a stateless compressor's `reduce`, so that each device compresses only its shards."""
     reduce = _in_chunks(reduce)
+    # Nothing is sharded, or there is no mesh.
     if not any(axis for spec in specs for axis in spec) or jax.sharding.get_abstract_mesh().empty:
         return reduce
 
     def call(arrays, rates, memory, step, axis_name):
         def on_shards(arrays, step):
+            # Only the mean and the unsent rest; `memory`, the compressor's state, is empty.
             return reduce(arrays, rates, memory, step, axis_name)[:2]
 
         mean, rest = shards.on_shards(on_shards, (specs, jax.P()), (specs, specs))(arrays, step)

@@ -12,6 +12,7 @@ def add_residuals(template: optax.OptState, stored: optax.OptState, state_type: 
     stored_leaves = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
 
     def extend(start: jax.tree_util.KeyPath, state: Any) -> Any:
+        # `start` is the path of `state` in `template`, and `path` continues it within the state.
         def as_stored(path: tuple[object, ...], default: object) -> object:
             """Returns zeros like the checkpoint's leaf at `path`, or `default` without one."""
             stored_leaf = stored_leaves.get(_name((*start, *path)))

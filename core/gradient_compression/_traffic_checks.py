@@ -35,6 +35,7 @@ def report(gradients: optax.Updates, rates: list[float], compressor: Compressor,
             "the compressed messages are hardly smaller than the full gradients. Increase the "
             "compression ratio `rate`, or use a different compressor"
         )
+    # No warning if all ratios are 1, since the user then asked for no compression.
     savings.note_cause(cause, leaves, axis, warns=any(rate > 1 for rate in rates))
 
 

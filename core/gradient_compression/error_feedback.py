@@ -122,20 +122,24 @@ def error_feedback(
         raise ValueError(f"`warmup_steps` must be at least 0, got {warmup_steps}.")
 
     def init(params):
+        # An enclosing `optax.MultiSteps` must skip the same steps on all replicas.
         surroundings.announce(axis_name)
         leaves, tree = jax.tree.flatten(params)
         rates = resolve_rates(params, rate, dense)
+        # An uncompressed array (ratio 1) needs no residual; others get zeros in float32 or wider.
         residuals = [
             optax.MaskedNode() if r == 1 else trees.wide_zeros(x)
             for x, r in zip(leaves, rates, strict=True)
         ]
         memory = compressor.init(*compressed(leaves, rates))
+        # `optax.tree.map_params` calls `init` with a placeholder, to learn the state's structure.
         if trees.is_placeholder(params) and isinstance(memory, list):
             memory = 0  # For `optax.tree.map_params`, a leaf matches a list of any length.
         return ErrorFeedbackState(jnp.zeros([], jnp.int32), tree.unflatten(residuals), memory)
 
     def update(updates, state, params=None, *, compress=True, known_specs=None, **extra_args):
         del extra_args
+        # Frozen arrays are not sent: `_skip_frozen` calls this function again without them.
         if any(frozen.find(updates)):
             options = {"compress": compress, "known_specs": known_specs}
             _check_memory(compressor, state)
@@ -144,15 +148,20 @@ def error_feedback(
         if axis_name is None:
             surroundings.warn_if_averaged(updates)
             return updates, state._replace(step=next_step)
-        axis = surroundings.resolve(axis_name)
+        axis = surroundings.resolve(axis_name)  # `across_nodes` may map it to a mesh axis.
+        # Both raise if arrays that must differ between replicas are treated as replicated.
         unmapped.check_own(updates if params is None else params, axis)
         unmapped.check(axis, state, own_state=state.residual)
         leaves, tree = jax.tree.flatten(non_finite.leave_out_bad(updates))
+        # By default the state decides what is uncompressed, since a restored one may have residuals
+        # for small arrays too.
         lacks_residual = jax.tree.map(is_masked, state.residual, is_leaf=is_masked)
         rates = resolve_rates(updates, rate, lacks_residual if dense is None else dense)
         gradients, gradient_rates = compressed(leaves, rates)
         gradients = [g.astype(trees.wide_dtype(g)) for g in gradients]
+        # Unbatched under `vmap`, so that only one branch of the `cond` below runs.
         step = collectives.share_step(state.step, axis)
+        # How each array is sharded within a replica; `across_nodes` passes `known_specs`.
         if specs is None:
             leaf_specs = shards.find_specs(updates, known_specs or {}, axis)
         else:
@@ -164,11 +173,13 @@ def error_feedback(
             return reductions.divided_mean(gradients, axis), residuals, memory
 
         def warmup_step(*arguments):
+            # Tells `measure_traffic` that only the first steps send this much.
             with notes.at_the_start():
                 return dense_step(*arguments)
 
         def compressed_step(gradients, residuals, memory):
             reduce = compressor.reduce
+            # A compressor without state can work on each device's shard separately.
             if not jax.tree.leaves(memory):
                 reduce = _sharded_arrays.shard_by_shard(reduce, compressed(leaf_specs, rates)[0])
             beta_t: Any = beta(step) if callable(beta) else beta
@@ -193,6 +204,7 @@ def error_feedback(
         all_means = interleave(means, dense_means, rates)
         merged = [mean.astype(x.dtype) for mean, x in zip(all_means, leaves, strict=True)]
         residuals = jax.tree.unflatten(jax.tree.structure(state.residual), residuals)
+        # Inside a wrapper's `cond`, the means need the same `shard_map` types as the gradients.
         merged = branches.match_types(merged, leaves)
         return tree.unflatten(merged), ErrorFeedbackState(next_step, residuals, memory)
 
@@ -224,6 +236,7 @@ def _skip_frozen(
 ) -> tuple[optax.Updates, ErrorFeedbackState]:
     """Runs `update` on the trainable arrays; frozen arrays and their state pass through."""
     is_frozen, memory = frozen.find(state.residual), state.memory
+    # `memory` is the compressor's state. A list has one entry per residual; any other is shared.
     memory = frozen.select(is_frozen, memory) if isinstance(memory, list) else memory
     of_trainable = ErrorFeedbackState(state.step, frozen.hide(state.residual), memory)
     means, (step, residual, memory) = update(frozen.hide(updates), of_trainable, params)

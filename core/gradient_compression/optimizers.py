@@ -203,6 +203,7 @@ def low_rank_adamw(
             for Distributed Optimization", 2019, arXiv:1905.13727.
         K. Ahn et al., "Dion: Distributed Orthonormalized Updates", 2025, arXiv:2504.05295.
     """
+    # `dense=False` compresses small arrays too.
     is_dense = _find_dense(rate, dense=False, axis_name=axis_name)
 
     def gets_adam(params: Any) -> Any:
@@ -283,13 +284,13 @@ def sparse_sgd(
     if isinstance(momentum, int | float) and not 0 <= momentum < 1:
         raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")
     is_dense = _find_dense(rate, dense, axis_name)
-    links = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
+    transforms = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
     if momentum is not None:
         trace = optax.trace(momentum, nesterov, accumulator_dtype)
         # Compressed arrays use no momentum. Scaling by 1 / (1 - momentum), the sum of the geometric
         # series, keeps the effective learning rate of SGD with momentum.
-        links.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
-    return optax.chain(*links, optax.scale_by_learning_rate(learning_rate))
+        transforms.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
+    return optax.chain(*transforms, optax.scale_by_learning_rate(learning_rate))
 
 
 def _find_dense(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
@@ -327,6 +328,7 @@ def _compressed_mean(
             "ScaleCom's top-k sparsification."
         )
     mean = error_feedback(compressor, rate, axis_name=axis_name, dense=is_dense, specs=specs)
+    # The gradients of frozen arrays are zeroed first, so that those arrays cost nothing.
     return frozen.with_zero_gradients(mean)
 
 
@@ -354,8 +356,10 @@ def _scale_by_factored_rms(
         def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
             return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))
 
+        # Shapes [..., 1] and [1, ..., 1, last axis]; the slice keeps a scalar's moment a scalar.
         rows = jax.tree.map(lambda x: zeros(x, (*x.shape[:-1], 1)[: x.ndim]), params)
         columns = jax.tree.map(lambda x: zeros(x, (1,) * (x.ndim - 1) + x.shape[-1:]), params)
+        # They inherit their weights' sharding annotations, but an axis of size 1 cannot be sharded.
         rows, columns = annotations.unshard_single_elements((rows, columns))
         return FactoredState(jnp.zeros([], jnp.int32), rows, columns)
 
@@ -384,6 +388,7 @@ def _scale_by_factored_rms(
         step = jnp.asarray(optax.safe_increment(state.step))
         # Match the trees by leaf order, since their sharding annotations may differ.
         leaves = map(jax.tree.leaves, (updates, state.rows, state.columns))
+        # Like `map`, but an accelerator processes arrays of equal shape in one call.
         scaled = stacks.map_alike(lambda *arrays: scale(*arrays, step), *leaves)
         directions = jax.tree.structure(updates).unflatten(x.direction for x in scaled)
         rows = jax.tree.structure(state.rows).unflatten(x.rows for x in scaled)

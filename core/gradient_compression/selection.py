@@ -73,6 +73,7 @@ def largest_in_chunks(x: jax.Array, chunk: int) -> jax.Array:
     dtype = offset_dtype(chunk)
     x = x.reshape(-1)
     columns = x.size // chunk
+    # Each column of `head` is one strided chunk. `tail`, the remainder, is one more column.
     head, tail = x[: chunk * columns].reshape(chunk, columns), x[chunk * columns :]
     parts = [_largest(part) for part in (head, tail[:, None]) if part.size]
     return jnp.concatenate(parts).astype(dtype)

@@ -165,6 +165,8 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
         def broadcast(x):  # The other replicas add zeros to the leader's indices.
             return collectives.psum(jnp.where(is_leader, x, jnp.zeros_like(x)), axis_name)
 
+        # On accelerators, arrays of equal type and ratio are stacked, to launch fewer kernels.
+        # `groups.map` passes each group's ratio as the last argument.
         groups = stacks.Groups(arrays, rates)
         stacked = groups.stack(arrays)
         indices = buckets.map_packed(broadcast, groups.map(selection.choose, stacked), axis_name)
@@ -264,6 +266,7 @@ def gtop_k() -> Compressor:
         own_positions = _choose(SORTED, arrays, rates)
         positions, values = own_positions, _values(arrays, own_positions)
         for bit in range(n.bit_length() - 1):
+            # In each round, replicas whose indices differ in this bit swap their selections.
             partners = tuple(i ^ (1 << bit) for i in range(n))
             swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
             received = zip(
@@ -313,6 +316,7 @@ def random_k(seed: int = 0) -> Compressor:
             selection.random_in_chunks(key, x.size, selection.to_chunk(rate))
             for key, x, rate in zip(keys, arrays, rates, strict=True)
         ]
+        # On accelerators, arrays of equal type and ratio are stacked, to launch fewer kernels.
         groups = stacks.Groups(arrays, rates)
         stacked = groups.stack(arrays)
         return _mean_at(CHUNKWISE, groups.stack(indices), stacked, groups, memory, axis_name)
@@ -357,6 +361,7 @@ def _mean_at(
 
     `indices` and `arrays` are the stacks of `groups`, whose labels are the compression ratios.
     """
+    # `groups.map` calls a function for each array, with the ratio as its last argument.
     positions = groups.map(
         lambda x, own, rate: selection.locate(own, x.size, rate), arrays, indices
     )

@@ -64,6 +64,7 @@ def require(extra: str, *modules: str) -> None:
 def describe(module: str, extra: str) -> str:
     """Returns one line that names a missing module, and ends with the command to run."""
     need = f"this needs {module}, from the extra `{extra}`"
+    # Only on these systems can a missing wheel be the cause.
     is_new_or_windows = sys.version_info >= (3, 15) or sys.platform == "win32"
     if module in _WITHOUT_WHEEL and is_new_or_windows:
         need += f" (it has no wheel for {_WITHOUT_WHEEL[module]})"

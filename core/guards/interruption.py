@@ -64,6 +64,7 @@ class Interruption:
         is_repeated = any(context.received for context in _active)
         for context in _active:
             context.received = context.received or signal.Signals(number)
+        # Ctrl-C after an earlier signal acts at once: restore the former handlers, and resend it.
         if is_repeated and number == signal.SIGINT:
             for context in reversed(_active):
                 context._restore()
@@ -106,9 +107,11 @@ def exit_with_parent() -> None:
         # At exit, `multiprocessing` sends SIGTERM to its daemons and waits without a timeout.
         while signal.sigwaitinfo([signal.SIGTERM]).si_pid != parent.pid:
             pass
-        os._exit(128 + signal.SIGTERM)
+        os._exit(128 + signal.SIGTERM)  # the shell's status for death by a signal
 
     threading.Thread(target=wait_for_death, daemon=True).start()
+    # Blocking no signal just reads the mask. If `shield_children` has blocked SIGTERM, the parent's
+    # SIGTERM takes effect only through this thread.
     if sys.platform == "linux" and signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, []):
         threading.Thread(target=wait_for_terminate, daemon=True).start()
 
@@ -147,9 +150,11 @@ def closed_pipe() -> Iterator[None]:
         finally:
             show(end="")  # Python's own flush at the end could only complain
     except OSError as error:
+        # Without a file name, the failed write was to an open stream such as standard output.
         is_full = error.errno == errno.ENOSPC and not error.filename
         if not is_full and not isinstance(error, BrokenPipeError):
             raise
+        # Python flushes both streams again at exit, which would fail once more.
         nowhere = os.open(os.devnull, os.O_WRONLY)
         for stream in (sys.__stdout__, sys.__stderr__):
             if stream is not None:

@@ -107,11 +107,13 @@ def _find_cgroups(controller: str) -> Iterator[Path]:
     """Yields the directories of this process's cgroup and its visible ancestors; see cgroups(7)."""
     memberships = {}  # the cgroup's path, by file system type
     for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _read(_PROC_SELF / "cgroup")):
+        # Each line is "ID:controllers:path", and version 2 lists no controllers.
         if not controllers:
             memberships["cgroup2"] = Path(path)
         elif controller in controllers.split(","):
             memberships["cgroup"] = Path(path)
     for line in _read(_PROC_SELF / "mountinfo").splitlines():
+        # Each line is "ID parent device root mount-point ... - type source options".
         mount, _, file_system = line.partition(" - ")
         kind, options = file_system.partition(" ")[0], file_system.rpartition(" ")[2].split(",")
         if kind not in memberships or (kind == "cgroup" and controller not in options):

@@ -46,7 +46,7 @@ def names_of(node: Any) -> Names:
         return ()
     if is_named_array(node):
         return node.axis_names
-    if not is_variable(node):
+    if not is_variable(node):  # linen's `Partitioned`
         return tuple(node.names or ())
     metadata = node.get_metadata()
     return _as_names(next((metadata[key] for key in _KEYS if metadata.get(key)), ()))
@@ -60,7 +60,7 @@ def rename(box: Any, change: Callable[[Names], Names]) -> Any:
     """Returns a copy of a box in which each annotation is changed. Its array stays where it is."""
     if is_named_array(box):
         return type(box)(box.array, change(box.axis_names))
-    if not is_variable(box):
+    if not is_variable(box):  # linen's `Partitioned`
         return box.replace(names=change(names_of(box)))
 
     def changed(annotation: Any) -> Any:
@@ -71,6 +71,7 @@ def rename(box: Any, change: Callable[[Names], Names]) -> Any:
         return jax.P(*names) if isinstance(annotation, jax.P) else names
 
     metadata = box.get_metadata()
+    # An NNX variable may have annotations under several keys, depending on the version of flax.
     given = {key: metadata[key] for key in (*_KEYS, _OPTIMIZER_KEY) if metadata.get(key)}
     given.setdefault("out_sharding", names_of(box))
     return with_metadata(box, {key: changed(annotation) for key, annotation in given.items()})
@@ -119,6 +120,7 @@ def apply_rules(names: Names) -> Names:
     spmd = sys.modules.get("flax.core.spmd")
     rules = spmd.get_logical_axis_rules() if spmd else ()
     logical = {name for name, _ in rules or ()}
+    # A logical name stays unsharded (None) unless a rule below gives it mesh axes.
     entries = [None if name in logical else name for name in names]
     is_unresolved = [name in logical for name in names]
     # As in flax, an earlier rule goes first, and a mesh axis shards only one dimension.

@@ -71,6 +71,7 @@ def interpret(
         return of_constant(variable, variable.val) if is_literal else values[variable]
 
     for equation in jaxpr.eqns:
+        # A stand-in for an equation has no source line or scopes to restore.
         is_of_jax = isinstance(equation, JaxprEqn)
         with context_of(equation) if is_of_jax else contextlib.nullcontext():
             results = rule(equation, [*map(read, equation.invars)])
@@ -118,7 +119,7 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
     @functools.cache  # A function that is called twice is still compiled once.
     def of_jaxpr(jaxpr: Any) -> Any:
         inner, _ = open_jaxpr(jaxpr)
-        if inner is not jaxpr:
+        if inner is not jaxpr:  # A closed jaxpr keeps its constants.
             return jaxpr.replace(jaxpr=of_jaxpr(inner))
         return jaxpr.replace(eqns=list(map(of_equation, jaxpr.eqns)))
 
@@ -131,6 +132,7 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
     """Splits the operands of a scan into its constants, its carry and its scanned inputs."""
+    # `ft_in` is JAX's record of how the flat operands fall into these three groups.
     return [*map(list, options["ft_in"].update(operands).unpack())]
 
 
@@ -142,8 +144,11 @@ def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]
 
 def called_jaxpr(equation: JaxprEqn) -> Any:
     """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
+    # A choice between a native kernel and XLA counts as a call of its XLA branch, "plain", unless
+    # it declares its batch axes itself.
     if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
         return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
+    # This primitive only attaches a derivative, and returns its first operands.
     if equation.primitive.name == DERIVATIVE_OF:
         return identity_jaxpr(equation)
     if equation.primitive.name not in CALLS:

@@ -49,6 +49,7 @@ def lasting_jvp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ())
         outputs = body(*_insert(static, jax.lax.stop_gradient(operands)))
         values, output_structure = jax.tree.flatten(outputs)
         arrays, structure = jax.tree.flatten(operands)
+        # The primitive remembers `function`, so that its JVP rule can use the custom derivative.
         call = _Call(function, static, structure)
         results = _derivative_of.bind(*values, *arrays, call=call, num_values=len(values))
         return output_structure.unflatten(results)
@@ -108,6 +109,7 @@ def _differentiate(
 
     That rule recomputes the primal values, which the compiler drops as unused.
     """
+    # The primitive's inputs are the body's `num_values` results, then the function's operands.
     operand_tangents = [*map(ad.instantiate_zeros, tangents[num_values:])]
     _, value_tangents = jax.jvp(call, [*primals[num_values:]], operand_tangents)
     return _derivative_of.bind(*primals, call=call, num_values=num_values), value_tangents

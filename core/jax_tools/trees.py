@@ -27,6 +27,7 @@ def run_once(function: Callable[..., Any], *arguments: Any) -> Any:
 
     On a CPU, backend optimization is turned off, which halves the time.
     """
+    # A new array is a tracer only inside another `jit`.
     if isinstance(jnp.zeros(()), Tracer) or jax.default_backend() != "cpu":
         return jax.jit(function)(*arguments)  # part of another program, which has its own options
     options = {"xla_backend_optimization_level": 0}
@@ -48,6 +49,7 @@ def normal_like(key: jax.Array, tree: Any) -> Any:
     if not leaves:
         return tree
     sizes = [math.prod(jnp.shape(leaf)) for leaf in leaves]
+    # The draw has `PARTS` equal parts, whose size is rounded up to cover all leaves.
     part, dtype = -(-sum(sizes) // PARTS), jnp.result_type(*leaves)
     keys = jax.random.split(key, PARTS)
     drawn = jax.lax.map(lambda key: jax.random.normal(key, (part,), dtype), keys).reshape(-1)

@@ -31,6 +31,7 @@ def unrolled_scan[Carry](
 
     def indexed_step(state: tuple[jax.Array, Carry], _: None) -> tuple[Any, Any]:
         index, carry = state
+        # The index is never negative, so JAX need not add code that wraps it around.
         options = {"keepdims": False, "allow_negative_indices": False}
         x = jax.tree.map(lambda x: jax.lax.dynamic_index_in_dim(x, index, **options), inputs)
         carry, outputs = step(carry, x)

@@ -134,6 +134,7 @@ def _can_vary_further(tree: Any) -> bool:
 def _is_checked() -> bool:
     """Returns whether this is inside a `shard_map` whose types record how arrays vary."""
     axes = _manual_axes()
+    # A probe: with type checks, a constant that is marked as varying shows that in its type.
     return bool(axes) and any(_trace_axes(lambda: over(0, axes)))
 
 

@@ -22,6 +22,8 @@ def single_threaded() -> Iterator[None]:
 
     A generator must not yield within it, since the user's code would run there.
     """
+    # The argument is no option but a cache key: once SciPy has loaded its own BLAS, the cached
+    # list of libraries is out of date, and the search runs again.
     libraries = _find_libraries(any(name in sys.modules for name in _LOADERS_OF_SCIPY))
     with contextlib.ExitStack() as stack:
         with _LOCK:

@@ -22,6 +22,7 @@ def register() -> bool:
     """Registers the native kernels as XLA FFI targets; False if they are missing or refused."""
     if not library.is_built() and jax.default_backend() != "cpu":
         return False  # without the warning of `load`, since an accelerator does not miss them
+    # `code` has the kernels for this processor, and `calls` the handlers by which XLA runs them.
     code, calls = library.load(), library.load("calls")
     if code is None or calls is None:
         return False
@@ -52,6 +53,7 @@ def register() -> bool:
 
 def use(code: ctypes.CDLL) -> None:
     """Points the FFI targets at the library of one instruction set."""
+    # In the order of the parameters of `use` in calls.cpp.
     functions = code.project, code.lstm_forward, code.lstm_backward, code.attend, code.convolve
     functions += code.convolve_depthwise, code.sweep_spins, code.normalize
     pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)

@@ -53,10 +53,12 @@ def native_on_cpu(
             `per_node` calls the kernel for those of each node. With none, it takes `plain`.
         **branches: functions without arguments that serve other platforms, by their names.
     """
+    # A `Partial` is a pytree, so the arrays that it binds become operands too, after `arrays`.
     functions = [x if isinstance(x, Partial) else Partial(x) for x in (native, plain)]
     operands, structure = jax.tree.flatten((arrays, functions))
     num_batched = len(jax.tree.leaves(arrays))
     shared = (None,) * (len(operands) - num_batched)
+    # For each batch axis, its position in every operand; None in the bound arrays.
     axes = tuple((axis,) * num_batched + shared for axis in range(batch_rank))
 
     def call(index: int, *operands: Any) -> Any:
@@ -75,6 +77,7 @@ def native_on_cpu(
 def can_call_kernels(context: mlir.LoweringRuleContext) -> bool:
     """Tells a lowering rule for the CPU whether its program may call a native kernel."""
     devices: Any = context.module_context.axis_context
+    # Count the devices among which XLA would have to partition the call.
     if hasattr(devices, "manual_axes"):  # inside a `shard_map`, which may leave axes to XLA
         sizes = (
             size for axis, size in devices.mesh.shape.items() if axis not in devices.manual_axes
@@ -127,6 +130,8 @@ def _map(
 ) -> tuple[list[Any], list[int]]:
     """The batching rule: maps both branches, and records the mapped axis as a batch axis."""
     mapped = tuple(mapped)
+    # Without a `Batch`, only the traced jaxprs exist. With one, the mapped axis becomes the first
+    # batch axis, and the earlier ones move aside for it.
     if batch is None:
         functions, axes = (jaxpr_as_fun(native), jaxpr_as_fun(plain)), ()
     else:

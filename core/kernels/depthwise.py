@@ -66,9 +66,11 @@ def _suits(x: Any, kernel: Any, options: Any) -> bool:
     A tap is one spatial position of the kernel. `x` and `kernel` are abstract values.
     """
     _, inputs_axis, *tap_axes = options["dimension_numbers"].rhs_spec
+    # Only the first axis of `x`, usually the batch, may have a symbolic size.
     sizes = *x.shape[1:], *kernel.shape
     return (
         all(isinstance(size, int) for size in sizes)  # else it may be a symbol
+        # Depthwise: several groups of features, each with a single input channel.
         and kernel.shape[inputs_axis] == 1 == options["batch_group_count"]
         and options["feature_group_count"] > 1
         and 0 < math.prod(kernel.shape[axis] for axis in tap_axes) <= _MAX_TAPS
@@ -85,8 +87,10 @@ def _with_channels_last(
 
     `form` takes inputs ``[batch, ..., in]`` and a kernel ``[..., out]``.
     """
+    # `image_axes` and `result_axes` list the positions of batch, channels and spatial axes.
     image_axes, (outputs_axis, inputs_axis, *tap_axes), result_axes = options["dimension_numbers"]
     x = x.transpose(image_axes[0], *image_axes[2:], image_axes[1])
+    # The kernel's input axis has size 1, and is dropped.
     kernel = kernel.transpose(*tap_axes, inputs_axis, outputs_axis).squeeze(-2)
     y = form(x, kernel, options)
     # [batch, ..., out] -> [batch, out, ...] -> the order that was asked for.
@@ -95,6 +99,7 @@ def _with_channels_last(
 
 def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
     """Returns the spatial shape of the result, for operands with channels last."""
+    # In XLA's options, "lhs" is the input and "rhs" the kernel.
     dilated_input = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
     padded = dilated_input + np.sum(options["padding"], axis=1)
     dilated_kernel = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1
@@ -168,6 +173,7 @@ def _run_compiled(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
     """The batching rule: like XLA's convolution, but a CPU loops over batched kernels."""
     in_xla = jax.vmap(functools.partial(_in_xla, **options), tuple(axes))
+    # With one kernel for all, only the batch grows, and the convolution stays depthwise.
     if axes[1] is None:
         return _run_specialized(in_xla, *operands), 0
 
@@ -197,6 +203,7 @@ def _transpose(cotangent: Any, x: Any, kernel: Any, **options: Any) -> tuple[Any
     if ad.is_undefined_primal(x) and kernel.shape[outputs_axis] == groups:
         # With one output for each channel, this is a depthwise convolution again.
         return _run_specialized(functools.partial(transpose, in_xla), cotangent), None
+    # Any other gradient transposes the sum of shifted inputs on a CPU, and else XLA's convolution.
     on_cpu, elsewhere = (functools.partial(transpose, form) for form in (as_sum, in_xla))
     gradient = jax.lax.platform_dependent(cotangent, cpu=on_cpu, default=elsewhere)
     return (gradient, None) if ad.is_undefined_primal(x) else (None, gradient)

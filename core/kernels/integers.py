@@ -192,6 +192,7 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
     plain = functools.partial(sums, dtype=jnp.float32)
     if largest > MAX_IN_BFLOAT16:
         return plain(x, w)
+    # A bound of 128 stands for the range -128 ... 127.
     fits_int8 = jnp.issubdtype(w.dtype, jnp.integer) and largest <= 128
     narrow = functools.partial(sums, dtype=jnp.int8 if fits_int8 else jnp.bfloat16)
     return jax.lax.platform_dependent(x, w, cpu=plain, default=narrow)
@@ -212,6 +213,7 @@ def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
         flaws = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
         return total + flaws.reshape((1,) * (total.ndim - flaws.ndim) + flaws.shape)
     if len(parts) > 2 and length * math.prod(bounds) < 2**31:  # floats would round several times
+        # Add the exact parts in int32, and round once. `0 * total` below keeps a NaN of the floats.
         whole = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
         return whole.astype(jnp.float32) + 0 * total
     return total
@@ -249,6 +251,7 @@ def _check_codes(codes: np.ndarray, bits: int) -> None:
 def _packed_length(length: int, bits: int) -> int:
     """Bytes of the smallest number of groups, each lcm(8, bits) bits long, that hold the codes."""
     group = math.lcm(8, bits)
+    # `-(-a // b)` divides and rounds up.
     return -(-length * bits // group) * group // 8
 
 

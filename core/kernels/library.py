@@ -69,8 +69,10 @@ def load(instructions: str | None = None) -> ctypes.CDLL | None:
     plain = _open("plain")
     if plain is None:
         return None
+    # The generic library, the last of `SETS`, tells which SIMD sets this processor can run.
     supported = [name for name in SETS[:-1] if plain.runs(name.encode())]
     best = next(filter(None, map(_open, supported)), plain)
+    # SIMD libraries were built, but none of those that this processor could use has loaded.
     if best is plain and supported and any(map(is_built, SETS[:-1])):
         _warn_once(
             "gossamer's native kernels were compiled for another processor, so slower code does "
@@ -161,11 +163,13 @@ class Recurrence:
             _check_lines(recurrent)
         else:
             numbers = np.ascontiguousarray(recurrent, np.float32)
+            # A width of 32 bits tells the kernel that these are floats.
             recurrent = Packed(numbers, 32, recurrent.shape)
         self._size = size = recurrent.shape[0]
         _check_shape("recurrent", recurrent.shape, (size, 4 * size))
         scale = np.ascontiguousarray(np.broadcast_to(scale, 4 * size), np.float32)
         self._arrays = recurrent.lines, scale  # keeps their addresses valid
+        # The first arguments of the kernel `lstm`; `run_lstm` describes `site`.
         self._weight = _at(recurrent.lines), recurrent.bits, _at(scale), *map(ctypes.c_float, site)
 
     def __call__(
@@ -184,6 +188,7 @@ class Recurrence:
         results = np.empty((2 + frames, rows, size), np.float32)
         results[0], results[1] = hidden, cell
         first, stride = results.ctypes.data, results.strides[0]
+        # The addresses of the hidden state, the cell state and the first frame's output.
         places = [ctypes.c_void_p(first + index * stride) for index in range(3)]
         library.lstm(*self._weight, _at(projected), frames, rows, size, *places)
         return results[2:], results[0], results[1]
@@ -211,6 +216,7 @@ class Projection:
             _check_shape("bias", bias.shape, (outputs,))
         sizes = weight.bits, inputs, outputs, inputs // groups
         self.lines, self.scale, self.bias = weight.lines, scale, bias  # keeps the addresses valid
+        # None: this weight has no `steps`, the integer scales that groups of inputs may have.
         self.pointer = ctypes.byref(_Weight(_at(weight.lines), None, _at(scale), _at(bias), *sizes))
         self.threads = _cores()
 
@@ -227,6 +233,7 @@ def _project(x: np.ndarray, weight: Projection, kind: int) -> np.ndarray:
     x = np.ascontiguousarray(x, np.float32)
     _check_shape("x", x.shape, (len(x), inputs))
     y = np.empty((len(x), outputs), np.float32)
+    # The inputs are neither smoothed (None) nor rotated (a block size of 1).
     rows = ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1))
     library.project_alone(weight.pointer, rows, _at(y), weight.threads)
     return y
@@ -240,9 +247,10 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     """
     *leading, inputs, outputs = codes.shape
     blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
-    halves = 8 // bits
+    halves = 8 // bits  # values in a byte
     missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
     codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
+    # The kernels expect unsigned values, offset by 8 or 128; the sum wraps around.
     unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
     if arrays is np:  # which views only contiguous rows as words
         unsigned = np.ascontiguousarray(unsigned)
@@ -263,7 +271,7 @@ def _align(lines: np.ndarray) -> np.ndarray:
     # NumPy asks Linux for huge pages from this size on, and gets them for the aligned part only.
     boundary = HUGE_PAGE if lines.size >= 2 * HUGE_PAGE else LINE
     room = np.empty(lines.size + boundary, np.uint8)
-    start = -room.ctypes.data % boundary
+    start = -room.ctypes.data % boundary  # bytes up to the next multiple of `boundary`
     aligned = room[start : start + lines.size].reshape(lines.shape)
     aligned[...] = lines
     return aligned
@@ -305,6 +313,7 @@ def _open(name: str) -> ctypes.CDLL | None:
         return None
     try:
         library = ctypes.CDLL(os.fspath(path))
+        # The build stores a digest of the C++ sources in the library, as the symbol `sources`.
         if ctypes.c_char_p.in_dll(library, "sources").value == _digest_sources().encode():
             return library
         warn_unusable(f"{path} is older than its sources")

@@ -23,6 +23,7 @@ def suits(recurrent: Tensor, state: LSTMState, clips: Params, quantizer: Quantiz
     """Whether the native kernel is available and supports this layer; see `run`."""
     if state[0].dtype != jnp.float32 or not calls.register():
         return False
+    # The kernel reads unpacked weights, with at most one scale per output: none per input group.
     if isinstance(recurrent, Quantized):
         has_groups = recurrent.scale.ndim > 1 and recurrent.scale.shape[-2] > 1
         if isinstance(recurrent.codes, PackedCodes) or has_groups:
@@ -75,8 +76,11 @@ def _forward(projected, recurrent, lengths, state, clips, quantizer):
 
 def _backward(quantizer, residuals, gradients):
     """Calls the backward kernel; XLA then sums the weight and clip gradients over frames."""
+    # `clips` are the clipping thresholds of the hidden state's quantizer.
     recurrent, lengths, cell, clips, previous_hidden, cells, gates = residuals
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
+    # `differentiate` expects [time, ..., batch, size], so each frame of each example becomes one
+    # time step with a batch of 1.
     frame_shape = (
         previous_hidden.shape[0] * previous_hidden.shape[1],
         previous_hidden.shape[2],
@@ -87,11 +91,13 @@ def _backward(quantizer, residuals, gradients):
         quantizer, clips, previous_hidden.reshape(frame_shape)
     )
     saved = cells, gates, None if slope is None else slope.reshape(previous_hidden.shape)
+    # The gradients of the gates' inputs z, of the quantized hidden states, and of the first state.
     dz, dquantized, dstate = recurrence_calls.backward(weights, lengths, cell, saved, gradients)
     quantized = quantized.reshape(previous_hidden.shape)
     dweights = jnp.stack(
         [_sum_products(quantized[:, :, i], dz[:, :, i]) for i in range(len(weights))]
     )
+    # One gradient for each argument of `run`: z is `projected` plus a matmul; `lengths` has none.
     return dz, *weights_vjp(dweights), None, dstate, clips_vjp(dquantized.reshape(frame_shape))
 
 
@@ -110,6 +116,7 @@ def _operands(recurrent, state, clips, quantizer):
     if isinstance(recurrent, Quantized):
         weights, scale = recurrent.codes.astype(jnp.float32), scale * recurrent.scale
     directions, _, gates = recurrent.shape
+    # `site` [directions, 1, 3] has what the kernel needs to quantize the hidden state.
     quantizer_params = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
     site = jnp.concatenate(
         [jnp.broadcast_to(end, (directions, 1, 1)) for end in quantizer_params], axis=-1

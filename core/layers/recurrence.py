@@ -66,6 +66,7 @@ def lstm_scan(
     Returns:
         The unquantized hidden states ``[time, ..., batch, size]``, and the final state.
     """
+    # Under `shard_map`, a custom gradient needs operands that vary over the same mesh axes.
     operands = varying.alike(projected, recurrent, state, clips)
     with jax.named_scope(REFERENCE):  # `quantize` must reach the product with the hidden state.
         outputs: Any = _scan(*operands, quantizer, name)
@@ -95,6 +96,7 @@ def flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
     """
     if frames.shape[2] == 1:
         return frames
+    # The scope tells readers of the jaxpr that the custom gradient equals that of the body.
     with jax.named_scope(REFERENCE):
         flipped: Any = _flip_second(*varying.alike(frames, lengths))
     return flipped
@@ -239,6 +241,7 @@ def _scan_backward(quantizer, name, residuals, gradients):
     hidden_gradients, dlast = gradients
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
     previous_hidden = jnp.concatenate([first_hidden[None], hidden[:-1]])
+    # Q(h), its elementwise derivative, and the VJP for the quantizer's clipping thresholds.
     quantized, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
     dfirst, (dz, dquantized) = jax.lax.platform_dependent(
         jnp.swapaxes(weights, -1, -2),
@@ -247,6 +250,7 @@ def _scan_backward(quantizer, name, residuals, gradients):
         cpu=_backward_on_cpu,
         default=_backward_unrolled,
     )
+    # dW_h = sum of Q(h)^T dz over time t and batch b; h is the hidden size, z the gates' size.
     dweights = jnp.einsum(
         "t...bh,tb...z->...hz",
         quantized.astype(weights.dtype),
@@ -254,6 +258,7 @@ def _scan_backward(quantizer, name, residuals, gradients):
         out_sharding=jax.typeof(weights).sharding,  # the batch may be sharded
     )
     (drecurrent,) = weights_vjp(dweights)
+    # dz, with its batch axis moved back, is the gradient of `projected`.
     return jnp.moveaxis(dz, 1, -2), drecurrent, dfirst, clips_vjp(dquantized)
 
 
@@ -299,6 +304,7 @@ def _backward_unrolled(transposed, dlast, frames):
 
     dh, dc = (jnp.stack([x] * 4, axis=-3) for x in dlast)
     frames = hidden_gradients, jnp.concatenate(derivatives, axis=-1), slopes
+    # The four terms must add up to dh, so each starts as a quarter of it.
     (terms, dc), gradients = unrolled_scan(step, (dh / 4, dc), frames, reverse=True)
     return (terms.sum(axis=-3), dc[..., 0, :, :]), gradients
 
@@ -308,6 +314,7 @@ def _add_up_for_each_gate(terms: jax.Array) -> jax.Array:
 
     XLA fuses these additions into their reader, but gives a broadcast sum a kernel of its own.
     """
+    # On a 2 x 2 grid, adding the mirror image along each axis leaves the total in every cell.
     pairs = terms.reshape(*terms.shape[:-3], 2, 2, *terms.shape[-2:])
     pairs += jnp.flip(pairs, -4)
     pairs += jnp.flip(pairs, -3)
@@ -337,6 +344,7 @@ def differentiate(
     def apply(clips, hidden):
         return dequantize(quantize_frames(quantizer, clips, hidden))
 
+    # Quantization is elementwise, so a tangent of ones gives each element's derivative.
     rounded, slope = jax.jvp(lambda x: apply(clips, x), (hidden,), (jnp.ones_like(hidden),))
 
     def clips_vjp(gradient):

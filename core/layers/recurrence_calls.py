@@ -39,6 +39,7 @@ def forward(
     weights: Weights, lengths: jax.Array, projected: jax.Array, state: LSTMState
 ) -> tuple[Frames, LSTMState]:
     """Runs the recurrence; returns all frames, and the state after the last one."""
+    # Returns `projected` unchanged, but makes a second derivative raise a clear error.
     projected = _refuse_derivative(projected, (weights, state))
     branches = Partial(_forward_in_kernel, weights), Partial(_forward_in_xla, weights)
     frames, last = native_on_cpu(*branches, lengths, projected, _swap((*state,)), batch_rank=1)
@@ -66,6 +67,7 @@ def backward(
         The gradients of the gates' inputs, of the quantized hidden states, and of the first state.
     """
     dhidden, dlast = gradients
+    # Returns `dhidden` unchanged, but makes a second derivative raise a clear error.
     dhidden = _refuse_derivative(dhidden, dlast)
     branches = Partial(_backward_in_kernel, matrices), Partial(_backward_in_xla, matrices)
     arrays = lengths, _swap(first_cell), *saved, dhidden, _swap(dlast)
@@ -100,6 +102,7 @@ def _forward_in_kernel(weights, lengths, projected, state):
     """Calls the native forward kernel; states come and go as ``[batch, directions, size]``."""
     hidden, cell = _swap(state)
     frames = (*projected.shape[:3], hidden.shape[-1])
+    # The results: the four fields of `Frames`, then the last hidden and cell state.
     shapes = frames, frames, frames, projected.shape, hidden.shape, cell.shape
     results = _call(calls.LSTM_FORWARD, shapes, lengths, projected, *weights, hidden, cell)
     return Frames(*results[:4]), _swap(tuple(results[4:]))
@@ -109,6 +112,8 @@ def _backward_in_kernel(matrices, lengths, first_cell, cells, gates, slope, dhid
     """Calls the native backward kernel, to which an empty `slope` means no quantizer."""
     cell = _swap(first_cell)
     slope = jnp.zeros([0]) if slope is None else slope
+    # The results: the gradients of the gates' inputs, of the quantized hidden states, and of the
+    # first hidden and cell state.
     shapes = gates.shape, cells.shape, cell.shape, cell.shape
     operands = lengths, matrices, cell, cells, gates, slope, dhidden, *_swap(dlast)
     dz, dquantized, *dfirst = _call(calls.LSTM_BACKWARD, shapes, *operands)
@@ -124,7 +129,7 @@ def _forward_in_xla(weights, lengths, projected, state):
     """Computes the same as `_forward_in_kernel`, with a scan."""
 
     def multiply(hidden):  # [batch, directions, size]
-        if not weights.site.size:
+        if not weights.site.size:  # The hidden state is not quantized.
             return jnp.einsum("bdh,dhz->bdz", hidden, weights.matrices)
         inverse_scale, low, high = jnp.split(_swap(weights.site), 3, axis=-1)
         codes = jnp.clip(jnp.round(hidden * inverse_scale), low, high)
@@ -149,6 +154,7 @@ def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, dhidden
         derivatives = linearize_cell(jnp.split(gates, 4, axis=-1), jnp.tanh(cell), previous_cell)
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
         dz = jnp.concatenate(by_gate, axis=-1)
+        # dz is the gradient of the gates' inputs; `slope` is the derivative of the quantizer.
         dquantized = jnp.einsum("bdz,dhz->bdh", dz, matrices)
         return (dquantized if slope is None else dquantized * slope, dc), (dz, dquantized)
 

@@ -44,9 +44,12 @@ def find_given(arrays: Mapping[Path, Any]) -> Given:
     """Finds the concrete values of the tracers that are unmodified ``jax.jit`` arguments."""
     value_of: dict[int, Any] = {}  # by the identity of a tracer, which its frame keeps alive
     for tracer, value, _ in _list_arguments():
+        # Outer calls come first, so a value that is itself a tracer is already resolved.
         value_of[id(tracer)] = value_of.get(id(value), value)
     found = {path: value_of.get(id(array), array) for path, array in arrays.items()}
     values = {path: value for path, value in found.items() if not isinstance(value, Tracer)}
+    # JAX enters through `cache_miss` when a jitted function is called, but not when it is only
+    # traced or lowered. `callers` lists the innermost frame first.
     entries = [x.f_code.co_name for x in chain_order.callers() if _module_of(x) == _JIT]
     return Given(values, is_call=entries[-1:] == ["cache_miss"])  # the outermost
 
@@ -83,6 +86,7 @@ def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
         for field in "primal", "val":  # of the tracers of autodiff, and of `vmap`
             if isinstance(inner := getattr(array, field, None), jax.Array | np.ndarray):
                 return trace_back(inner)
+        # A tracer of `jit` knows the equation that produced it.
         equation = getattr(array, "parent", None)
         keeps_values = equation is not None and equation.primitive.name in _KEEP_VALUES
         return trace_back(equation.in_tracers[0]) if equation and keeps_values else None
@@ -95,6 +99,8 @@ def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
     """Lists the arguments of each ``jax.jit`` that is being traced, the outermost first."""
     arguments: list[_Argument] = []
     passed: list[tuple[Any, Any]] = []  # to the latest `jax.jit`, until their tracers are found
+    # From the outermost frame inward: a frame of `jit` or `shard_map` holds the passed values, and
+    # the next tracing frame their tracers. The names below are JAX's own local variables.
     for frame in reversed(list(chain_order.callers())):
         module = _module_of(frame)
         variables = frame.f_locals if module in (_JIT, _TRACING) else {}

@@ -52,13 +52,14 @@ def make_mesh(
         _ask_for_cpu_devices(size)
     devices = jax.devices()
     machines = number_machines(devices)
-    if not machines.any():
+    if not machines.any():  # All devices are on machine 0.
         mesh = jax.make_mesh(shape, names, kinds, devices=_enough_devices(size))
         _warn_of_idle_hosts(mesh, devices)
         return mesh
 
     by_machine = [list(np.array(devices)[machines == x]) for x in range(machines.max() + 1)]
     counts, node_size = list(map(len, by_machine)), size // shape[0]
+    # Either each machine holds a whole number of nodes, or each node several equal machines.
     machines_hold_nodes = all(count % node_size == 0 for count in counts)
     nodes_hold_machines = shape[0] > 1 and len(set(counts)) == 1 and len(counts) % shape[0] == 0
     if size != len(devices) or not (machines_hold_nodes or nodes_hold_machines):
@@ -91,6 +92,7 @@ def find_slow_axis(mesh: jax.sharding.Mesh) -> str:
     if DEFAULT_AXIS in mesh.axis_names:
         return DEFAULT_AXIS
     machines = number_machines(list(mesh.devices.flat)).reshape(mesh.devices.shape)
+    # An axis spans machines if the machine number changes along it.
     spanning = [name for i, name in enumerate(mesh.axis_names) if np.diff(machines, axis=i).any()]
     candidates = spanning or mesh.axis_names
     data_axes = [name for name in candidates if name in _DATA_AXES]
@@ -103,6 +105,7 @@ def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
     num_nodes = mesh.shape[axis_name]
     if not 1 < num_machines < num_nodes:
         return
+    # The suggested mesh: a new first axis of machines, and the old axes within one machine.
     inside = {**mesh.shape, axis_name: -(-num_nodes // num_machines)}
     new_axis = "machine" if DEFAULT_AXIS in inside else DEFAULT_AXIS
     user_warnings.log(
@@ -142,6 +145,7 @@ def _tile(shape: Sequence[int], by_machine: Sequence[Sequence[Any]]) -> np.ndarr
     """
     grid: list[int] = []  # the machines along each axis
     for size in shape:
+        # This axis takes as many of the machines still to be placed as divide its size.
         grid.append(math.gcd(size, len(by_machine) // math.prod(grid)))
     block_shape = [size // number for size, number in zip(shape, grid, strict=True)]
     blocks = np.empty(grid, dtype=object)

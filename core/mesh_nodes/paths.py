@@ -70,6 +70,7 @@ def show_all(paths: Iterable[Path]) -> str:
     """Joins paths for a message, with ``*`` for layer numbers so that similar paths appear once."""
     groups: dict[Path, list[Path]] = {}
     for path in paths:
+        # The first two keys and the last one stay as they are; only those between get a `*`.
         middle = (re.sub(r"\d+", "*", key) for key in path[2:-1])
         pattern = *path[:2], *middle, *path[2:][-1:]
         groups.setdefault(pattern, []).append(path)

@@ -86,6 +86,7 @@ class _Marked(dict[str, Any]):
     @classmethod
     def tree_unflatten(cls, axis_name: str, children: Iterable[Any]) -> "_Marked":
         (child,) = children
+        # A spec whose first entry was dropped gets the node axis back, unless it uses it elsewhere.
         has_free_first_dimension = isinstance(child, jax.P) and child[:1] == (None,)
         if has_free_first_dimension and not any(annotations.restrict(child, (axis_name,))):
             child = jax.P(axis_name, *child[1:])
@@ -186,6 +187,8 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.
     inside = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
     spec = jax.P(axis_name, *inside)  # of [nodes, ...]
+    # A box of NNX or haliax stays around the copies. Of a Linen box only the structure is kept, and
+    # `_Marked` guards the node axis against Linen's rules.
     if annotations.is_variable(node):
         variable = _annotate(jax.tree.map(lambda _: copies, node), axis_name, tuple(inside))
         return {PER_NODE: Stacked(variable, spec, placement)}
@@ -219,6 +222,7 @@ def _fit_names(named: Any, spec: jax.P) -> Any:
     an array by its names, and needs one for each dimension.
     """
     num_dimensions = getattr(named.array, "ndim", None)  # a tree of flags or specs keeps its names
+    # The names by rank: with the node axis, which is first in `spec`, or without it.
     fitting = {len(spec): tuple(spec), len(spec) - 1: tuple(spec[1:])}
     if num_dimensions not in fitting:
         return named
@@ -250,6 +254,7 @@ def _unmark(tree: Any) -> Any:
 
 def _register_with_flax() -> None:
     """Registers `Stacked` with Linen's sharding and serialization, if Flax is imported."""
+    # `issubclass` is true once this function has run, so nothing is registered twice.
     meta, serialization = (sys.modules.get(f"flax.{x}") for x in ("core.meta", "serialization"))
     if meta is None or serialization is None or issubclass(Stacked, meta.AxisMetadata):
         return

@@ -34,5 +34,6 @@ def is_guarded_softmax(equation: JaxprEqn) -> bool:
     # Under `vmap` the name stays, but the mapped axis may be the last.
     sums = [x.params["axes"] for x in body.eqns if x.primitive.name == "reduce_sum"]
     is_transposed = any(x.primitive.name == "transpose" for x in body.eqns)
+    # The file that defines the body tells `softmax_or_zeros` from other custom JVPs.
     is_ours = body.debug_info.func_filename == __file__
     return is_ours and not is_transposed and sums == [(body.invars[0].aval.ndim - 1,)]

@@ -33,6 +33,7 @@ def keep_programs(
         if any(isinstance(x, Tracer) for x in leaves):  # part of another program
             return jitted(*arguments)
         static = tuple(x for i, x in enumerate(arguments) if i in static_argnums)
+        # As in `jax.jit`: one executable for each set of static values, structure and array types.
         key = static, tree, *map(_describe, leaves)
         if key not in programs:
             programs[key] = compiled.load_lowered(_find_root(), jitted.lower(*arguments), devices)

@@ -117,6 +117,7 @@ class ProgramCache:
             def flat(leaves: list[Any], *inputs: Any) -> Any:
                 return transformed(weights.unflatten(leaves), *inputs)
 
+            # The key on disk must also tell apart what is constant within one `ProgramCache`.
             name = f"{key} {self._transform is None} {self._variant}"
             arguments = weights.leaves, *inputs
             self._programs[key] = load(self._root, self._sources, name, flat, arguments, donate)
@@ -150,6 +151,7 @@ def load(
     def compile_anew() -> jax.stages.Compiled:
         return jax.jit(function, donate_argnums=donate).lower(*inputs).compile()
 
+    # Without a folder that only this user can write, no executable is stored or loaded.
     if (folder := caching.open_program_folder(root, _digest_code(sources))) is None:
         return compile_anew()
     leaves, tree = jax.tree.flatten((tuple(inputs), {}))  # JAX's pair of arguments and keywords
@@ -177,6 +179,7 @@ def load_lowered(
         lowered: the lowered computation.
         devices: all devices that it runs on, in the order of its mesh.
     """
+    # The lowered text is the cache key, so no source files need to be hashed.
     text = lowered.as_text()
     folder = caching.open_program_folder(root, _digest_code(()))
     if folder is None or "callback" in text:  # a function of Python is known to one process only
@@ -189,6 +192,7 @@ def load_lowered(
     if program := _read(path, key.digest(), lowered.in_tree, lowered.out_tree, devices):
         return program
     program = lowered.compile()
+    # The structure of the outputs need not be stored, since `lowered` has it.
     _write(path, key.digest(), program, outlines=False)
     return program
 
@@ -205,6 +209,7 @@ def _read(
         # Loading runs code. The open file is checked, since its path could change meanwhile.
         if not caching.is_private(os.fstat(file.fileno())):
             return None
+        # Three parts: a checksum, the outputs' structure in JSON (`outline`), and the executable.
         digest, _, content = file.read().partition(b"\n")
         if digest == _sign(key, content):
             outline, _, program = content.partition(b"\n")

@@ -46,6 +46,8 @@ def find_sites(
     Weights that would share a site name get separate names. Raises if an activation rule matches no
     site, or contradicts the quantizer that a weight was deployed with.
     """
+    # `sites` maps a weight's name to its site's. The default, `site_of`, gives the weights of one
+    # layer the same name, so each also has a unique one. A custom mapping is used as it is.
     shared = {name: sites(name) for name in names}
     unique = {name: own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
@@ -56,10 +58,12 @@ def find_sites(
                 f"{', '.join(known[:20]) or 'created only for quantized weights'}. A site names "
                 "the input of a quantized layer. Correct the pattern or remove the rule."
             )
+    # `users` counts the weights with each site name.
     users, by_weight = collections.Counter(shared.values()), {}
     for name in names:
         site_name = unique[name] if users[shared[name]] > 1 else shared[name]
         site = Site(site_name, find_quantizer(policy, sites, name), shared[name])
+        # `stored` has the weights that are already quantized, which remember their input quantizer.
         by_weight[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
     return by_weight
 
@@ -74,17 +78,27 @@ def find_quantizer(policy: Policy, sites: Callable[[str], str], name: str) -> Qu
 
 
 def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
-    """Returns the input clipping thresholds for one matmul; of stacked layers, that layer's."""
+    """Returns the input clipping thresholds for one matmul; of stacked layers, that layer's.
+
+    Args:
+        site: the name and the quantizer of the weight's input.
+        clips: the thresholds of all sites, by site name.
+        layout: the weight's `Layout`, which arranges it as a stack of matrices.
+        use: the matmul: its input, and the part of the weight that it reads.
+    """
     if site.quantizer is None:
         return {}
     expected = _shapes(site, use)
+    # Without thresholds of its own, a weight uses those that its layer's weights share.
     given = clips.get(site.name) or clips.get(site.shared, {})
+    # Every expected threshold must be there; further ones are ignored.
     if given.keys() != expected.keys() and not given.keys() > expected.keys():
         raise ValueError(
             f"`clips` must contain the clipping thresholds {', '.join(expected)} for the "
             f"activation site {site.name}, got {', '.join(given) or 'nothing'}. Pass the `clips` "
             "that `init` returned."
         )
+    # A threshold with an extra leading axis has one entry for each stacked layer.
     return {
         name: jnp.asarray(given[name])[_layer(layout, use)]
         if jnp.ndim(given[name]) > like.ndim
@@ -107,13 +121,16 @@ def calibrate(
     users = collections.Counter(site.name for site in sites.values())
     initial, layers = {}, {}
     for name, site in sites.items():
+        # The weight's first matmul; other uses, such as lookups, have no `axes`.
         use = next((use for use in uses.get(name, ()) if use.axes), None)
         if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
             continue
+        # Stacked layers get separate thresholds, unless other weights share the site.
         is_by_layer = users[site.name] == 1 and is_layered(layouts[name], uses[name])
         num_matrices = np.prod(layouts[name].matrices[:-2])
         layers[name] = (num_matrices,) if is_by_layer else ()  # the thresholds' leading shape
         zeros = {key: jnp.zeros(layers[name] + x.shape, x.dtype) for key, x in shapes.items()}
+        # What the run carries for each site: its thresholds so far, and whether all was finite.
         initial[site.name] = zeros, jnp.array(True)
 
     def watch(use: Use, notes: dict[str, Any]) -> dict[str, Any]:
@@ -121,6 +138,7 @@ def calibrate(
         site = sites[use.name]
         if use.axes is None or site.quantizer is None or not use.x.size:
             return notes
+        # `use.x` is the matmul's input. `place` selects this layer's thresholds, or all of them.
         (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
         place = _layer(layouts[use.name], use) if layers[use.name] else ...
         needed = site.quantizer.measure(jnp.where(finite, use.x, 0))
@@ -133,6 +151,7 @@ def calibrate(
             return of_devices.all(0)
         return _wider(of_devices.min(0), of_devices.max(0))
 
+    # `run` calls `watch` at each use of these weights, and returns (outputs, final notes).
     notes = run(watched=layers, watch=watch, notes=initial, merge=merge)[1] if initial else {}
     for site in initial:
         if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
@@ -143,7 +162,8 @@ def calibrate(
     clips = {site: notes[site][0] for site in initial}
     for site in (sites[name].name for name, stack in layers.items() if stack):
         clips[site] = jax.tree.map(_fill_unseen, clips[site])
-    # Only now, since the zeros of one product, such as a first hidden state, must widen nothing.
+    # A range that is still empty would saturate all later inputs, so it gets a default. This comes
+    # last, since the zeros of one matmul, such as a first hidden state, must widen nothing.
     for site in sites.values():
         if site.quantizer is not None and site.name in clips:
             clips[site.name] = site.quantizer.widen_empty(clips[site.name], ACTIVATION_LIMIT)
@@ -157,6 +177,7 @@ def own_site(name: str) -> str:
 
 def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
     """Returns the site that a weight was deployed with; raises if the policy contradicts it."""
+    # The weight was deployed without an input quantizer, so the policy's applies.
     if stored.activation is None:
         if site.quantizer is None and not stored.site and clips.get(site.shared):
             raise ValueError(
@@ -179,6 +200,8 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
     blocks = site.quantizer.blocks
     # One row stands for all: there may be none.
     x = jax.ShapeDtypeStruct(tuple(max(size, 1) for size in use.x.shape), use.x.dtype)
+    # `blocks` says which elements share a scale. These kinds exist only for weights. Scales per
+    # channel are supported only if computed on the fly, that is, with no stored thresholds.
     is_for_weights = blocks.kind in ("group", "gate", "filter")
     shapes = {} if is_for_weights else jax.eval_shape(site.quantizer.init, x)
     if is_for_weights or (blocks == CHANNEL and shapes):
@@ -191,6 +214,7 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
 
 def _layer(layout: Layout, use: Use) -> Any:
     """The index of the first stacked matrix that a product uses."""
+    # The matrix, row and column indices of the elements that it reads; None if they are irregular.
     located = layout.locate(use.view)
     return elements(located[0], ()) if located else 0
 

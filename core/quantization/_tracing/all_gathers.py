@@ -26,6 +26,8 @@ def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View
     The gather replaces the dynamic index by the device's position with a static axis over all
     devices.
     """
+    # `options` are the gather's parameters. A pick is a dynamic index into the weight; its
+    # `mesh_axes` name the axes along which it is the device's position.
     # An index of unknown origin may differ among the devices.
     if options["axis_index_groups"] or any(pick.mesh_axes is None for pick in view.picks):
         return None
@@ -33,8 +35,10 @@ def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View
     gathered = [pick for pick in view.picks if {*names} & {*(pick.mesh_axes or ())}]
     if options["axis_size"] == 1:
         return view.reshape(shape)
+    # Exactly one pick must select the shard, by exactly the gathered mesh axes.
     if [pick.mesh_axes for pick in gathered] != [names]:
         return None
+    # Where each device's shard begins in the flattened weight. These offsets form the new axis.
     of_devices = np.arange(options["axis_size"]) * gathered[0].stride
     offsets = (*view.offsets[:axis], of_devices, *view.offsets[axis:])
     others = tuple(pick for pick in view.picks if pick is not gathered[0])
@@ -72,6 +76,7 @@ def find_specs(
     for name, view, options in gathers:
         names, shape = tuple(options["axis_name"]), shapes[name]
         spec = [*specs.get(name, [None] * len(shape))]
+        # Skip a gather over an axis of an inner `shard_map`, or over one that the spec already has.
         if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in names):
             continue
         whole = View.whole(whole_shape(shape, known.get(name)))

@@ -89,7 +89,9 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
     leaves = dict(named_leaves(params))
     large = [name for name, x in leaves.items() if is_large(x)]
     program = Program.of(apply, params, batch)
+    # The survey records how the traced function uses each large parameter.
     survey = program.survey([*leaves.values()], batch, large)
+    # Routers choose the experts of a mixture of experts, a choice that quantization would change.
     in_float = routers.find_routers(program.jaxpr, program.names)
     kinds = find_constants(leaves)
     judged = {
@@ -101,7 +103,8 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
         name: candidate
         for name, candidate in judged.items()
         if isinstance(candidate, Candidate) and not is_filter(name, survey, kinds.get(name))
-        # Calibration would fill such zeros, even without a rotation.
+        # A triangular or banded matrix stays in float: calibration would fill its zeros, even
+        # without a rotation.
         if not (candidate.is_multiplied and has_structural_zeros(leaves[name]))
     }
 
@@ -137,7 +140,9 @@ def judge(
     """
     if not (uses := survey.uses.get(name)):
         return UNUSED
+    # Only a use in a matmul or convolution has `axes`.
     products = [use for use in uses if use.axes]
+    # The edition is the release whose rules apply, so that stored models keep their behavior.
     is_multiplied, edition = bool(products), survey.find_edition(name)
     if edition.recognizes_buffers and (reason := _find_buffer_evidence(name, survey, constant)):
         return reason
@@ -145,14 +150,17 @@ def judge(
     # exact, and floats give the same outputs up to the rounding of that scale.
     if skips_gains and is_multiplied and all(map(_contracts_nothing, products)):
         return GAIN
+    # How the parameter's axes form matrices [..., in, out]; None if its uses imply no such form.
     layout = weights.layout_of(shape, uses)
     if not is_multiplied:
         if layout is None:
             return find_obstacle(name, survey) or _NOT_MULTIPLIED
         if shape[-2] < _MIN_TABLE_ROWS:
             return f"an embedding table with fewer than {_MIN_TABLE_ROWS} rows"
+        # A table that is read as `table[:, ids]` needs scales per column, one set for each token.
         if edition.separates_columns:
             layout = _find_column_layout(shape, uses) or layout
+    # `rows` gives a use's input as a matrix, which a grouped convolution does not have.
     if not all(use.rows for use in products):
         return "convolved in groups, as in a depthwise convolution"
     # A weight has one set of codes, so all its products must take it the same way round.
@@ -161,6 +169,7 @@ def judge(
     # Under `jax.jit` no values show that a table is a buffer, but this does.
     if not is_multiplied and name in survey.frozen and edition.recognizes_buffers:
         return "a lookup table under `stop_gradient`, which is treated as a constant"
+    # Whether the parameter's own first axis, unsplit, is the first axis of the stack of matrices.
     has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
     is_layered = has_layers_first and weights.is_layered(layout, uses)
     return Candidate(layout, is_multiplied, is_layered, _find_method(layout, uses))
@@ -194,20 +203,24 @@ def is_lookup(use: Use) -> bool:
 
 def picks_rows(view: View) -> bool:
     """Tells whether a view is chosen by an array of indices, or is one row by a traced index."""
+    # A view has static `offsets` along each axis, and `picks`, its dynamic indices. A row extends
+    # along at most one axis; `picked_axes` are those along which an index array varies.
     is_one_row = sum(offsets.any() for offsets in view.offsets) <= 1
     return bool(view.picked_axes or (view.picks and is_one_row))
 
 
 def _contracts_nothing(use: Use) -> bool:
     """Tells whether a product is elementwise or an outer product, which is no matmul."""
+    # `contraction` is the other operand and its summed axes.
     return use.contraction is not None and not use.contraction[1]
 
 
 def _find_buffer_evidence(name: str, survey: Survey, constant: str | None) -> str | None:
     """Returns why a parameter seems to be a mask or another buffer; None if it is a weight."""
     uses = survey.uses[name]
+    # `constant` is what the values look like. Sparsity alone is no evidence of a buffer.
     constant = None if constant == constants.SPARSE else constant  # see `is_filter`
-    if any(use.axes for use in uses):
+    if any(use.axes for use in uses):  # It is used in a matmul.
         # Weights may be initialized as an identity matrix.
         is_weight = constant in (None, constants.ONE_HOT)
         return None if is_weight else "a mask or a sinusoidal table, judging by its values"
@@ -230,5 +243,6 @@ def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
     """Returns the convolution method: "float" if its uses disagree, "" if any is a matmul."""
     if any(use.axes and not use.is_convolved for use in uses):
         return ""
+    # A method is the fastest way to run one convolution: quantized "pixels" or "patches", or float.
     methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}
     return convolutions.FLOAT if len(methods) > 1 else next(iter(methods), "")

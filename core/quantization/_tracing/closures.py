@@ -51,10 +51,12 @@ def _find_multiplied(program: Program) -> list[Any]:
     def follow(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         """Propagates each operand's tag: the closed-over matrix itself, or an `_Origin`."""
         name = equation.primitive.name
+        # Reshapes, slices, casts and the like keep the tag of their first operand.
         if name in REARRANGING:
             return [operands[0]] * len(equation.outvars)
         if (body := jaxprs.called_jaxpr(equation)) is not None:
             return jaxprs.interpret(body, operands, follow, of_constant)
+        # A matmul or convolution without a parameter: a closed-over factor acts as its weight.
         if name in products.KINDS and not any(x is _Origin.PARAMETER for x in operands):
             found.update({id(x): x for x in operands[:2] if not isinstance(x, _Origin)})
         if name in ("scan", "cond", "shard_map"):
@@ -64,7 +66,9 @@ def _find_multiplied(program: Program) -> list[Any]:
                     jaxprs.interpret(body, arguments, follow, of_constant)
         return [_Origin.OTHER] * len(equation.outvars)
 
+    # The jaxpr takes the parameters first, one for each name, and then the inputs.
     num_inputs = len(program.jaxpr.in_avals) - len(program.names)
     arguments = [_Origin.PARAMETER] * len(program.names) + [_Origin.OTHER] * num_inputs
     jaxprs.interpret(program.jaxpr, arguments, follow, of_constant)
+    # Masks, sinusoidal tables and sparse filters are no weights.
     return [x for x in found.values() if constants.classify(x) is None]

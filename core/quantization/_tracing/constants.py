@@ -34,6 +34,7 @@ def classify(table: Any) -> str | None:
     """
     if not is_at_hand(table):
         return None
+    # The longest axis but the last is taken for that of positions or tokens.
     position_axis = int(np.argmax(table.shape[:-1]))
     rows = np.moveaxis(np.asarray(table), position_axis, 0)
     if len(rows) < _SAMPLE_ROWS:
@@ -42,6 +43,7 @@ def classify(table: Any) -> str | None:
     samples = [rows[start : start + _SAMPLE_ROWS] for start in (2, len(rows) // 2)]
     samples = [sample.reshape(len(sample), -1).astype(np.float64) for sample in samples]
     values = np.unique(np.concatenate(samples))
+    # Zero and one other value: a mask, or one-hot if no row has two nonzero entries.
     if len(values) == 2 and 0 in values and not np.isnan(values).any():
         is_one_hot = np.count_nonzero(np.concatenate(samples), axis=1).max() == 1
         return ONE_HOT if is_one_hot else MASK
@@ -57,6 +59,7 @@ def classify(table: Any) -> str | None:
 def _has_sine_columns(rows: np.ndarray) -> bool:
     """Tests each column for x[n - 1] + x[n + 1] = c x[n], which holds for sines and for lines."""
     middle, neighbors = rows[1:-1], rows[:-2] + rows[2:]
+    # The least-squares fit of c for each column; the floor avoids 0 / 0 for a column of zeros.
     factors = (middle * neighbors).sum(0) / np.maximum((middle**2).sum(0), 1e-300)
     error = np.linalg.norm(neighbors - factors * middle)
     # Against the variation, since a large common offset would pass as a line.

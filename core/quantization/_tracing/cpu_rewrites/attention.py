@@ -62,6 +62,7 @@ class Planner:
         """Implements `plan`, without its cache."""
         if not _has_exponential(closed):  # true of most calls, and quicker to see
             return closed
+        # Attention may span nested calls, so the search runs on one flat list of equations.
         program = inline_calls(closed)
         attentions = find_attention(program)
         if not attentions and not any(map(self.encloses_attention, program.eqns)):
@@ -82,9 +83,11 @@ class AttentionStep:
         self._attention = attention
         equations = attention.equations
         results = {equation.outvars[0] for equation in equations}
+        # The step's inputs are the variables that its equations read but do not compute, each once.
         operands = variables_among([x for equation in equations for x in equation.invars])
         self.invars = [x for x in dict.fromkeys(operands) if x not in results]
         self.outvars: list[Any] = equations[-1].outvars
+        # The replaced equations as a program of their own, without constants.
         self.original = FlatProgram([], [], self.invars, equations, list(self.outvars))
 
     def factors(self, operands: Sequence[Any]) -> list[Any]:
@@ -103,6 +106,7 @@ class AttentionStep:
 
         def native(*arrays: Any) -> jax.Array:
             call = _KernelCall(self._attention, functools.partial(self._value_of, operands=arrays))
+            # The call gets the scopes and the source line of the last equation that it replaces.
             with context_of(self.original.eqns[-1]):
                 return call.run().astype(self.outvars[0].aval.dtype)
 
@@ -142,13 +146,16 @@ class _KernelCall:
     def run(self) -> jax.Array:
         """Calls the kernel; returns its float32 result in the original function's layout."""
         attention = self.attention
-        # The search for broadcasts splits the label of repeated heads, so it comes before all else.
+        # Labels name the axes, as in an einsum. `_varying` is called here for its side effect: its
+        # search for broadcasts splits the label of repeated heads, so it comes before all else.
         terms = [term for each in attention.adjustments for term in (each.operand, each.fill)]
         for operand in filter(None, (attention.key, attention.value, *terms)):
             self._varying(operand)
         axes, query_labels = self._axes_of_queries()
         head_axes = [axis for axis in axes if axis != query_labels]
 
+        # `size_labels` run along one query or key, `value_labels` along one value, and `key_labels`
+        # along the sequence of keys.
         query_layout = (*axes, attention.size_labels)
         query = self._arrange(attention.query, query_layout, finest(*attention.query.layout))
         key, key_axis = self._arrange_sequence(attention.key, head_axes, attention.size_labels)
@@ -168,11 +175,13 @@ class _KernelCall:
             query_axis=np.int32(query_axis),
             key_axis=np.int32(key_axis),
             value_axis=np.int32(value_axis),
-            is_shifted=attention.is_shifted,
+            is_shifted=attention.is_shifted,  # whether the softmax subtracts the maximum
         )
+        # The function zeroes the weights of masked keys, so a query that sees none yields zeros.
         if attention.zeroes_hidden:
             sees_keys = jnp.any(last_mask, axis=-1, keepdims=True)
             output = jnp.where(jnp.moveaxis(sees_keys, -2, query_axis), output, 0)
+        # The function replaces weights of NaN by zero.
         if attention.zeroes_nan:
             # Weights of NaN spoil a whole row, so its first element shows them, at little cost.
             # NaN that comes from the values must stay.
@@ -189,6 +198,7 @@ class _KernelCall:
         """
         attention = self.attention
         value_labels = finest(attention.value_labels)
+        # Labels name axes, as in an einsum. These are the result's, but for those along one value.
         wanted = [label for label in finest(*attention.layout) if label not in value_labels]
         in_memory = self._memory_order(attention.query)
         order = [label for label in wanted if label not in in_memory]
@@ -197,6 +207,7 @@ class _KernelCall:
         # Rows share their keys and values. In a step of decoding they are the heads of a group.
         head_labels = {*self._varying(attention.key), *self._varying(attention.value)}
         sharing = [(label,) for label in order if label not in head_labels]
+        # Without such an axis, one of size 1, which has no labels, is appended.
         return (axes, max(sharing, key=labels.count)) if sharing else ([*axes, ()], ())
 
     def _arrange_sequence(
@@ -204,6 +215,7 @@ class _KernelCall:
     ) -> tuple[jax.Array, int]:
         """Arranges keys or values; also returns their sequence's axis, counted from the end."""
         key_labels, in_memory = finest(self.attention.key_labels), self._memory_order(operand)
+        # To avoid a copy, the sequence's axis goes after the head axes that precede it in memory.
         outer = in_memory[: in_memory.index(key_labels[0])]
         position = max((n + 1 for n, axis in enumerate(head_axes) if axis[0] in outer), default=0)
         layout = (*head_axes[:position], key_labels, *head_axes[position:], size_labels)
@@ -214,6 +226,7 @@ class _KernelCall:
         """Folds the scores' scales, biases and masks into `_Terms`; also returns the last mask."""
 
         def arrange(operand: Operand) -> Any:
+            # A term that varies along any part of the keys' axis must keep all of that axis.
             varying, key_labels = self._varying(operand), finest(self.attention.key_labels)
             along_keys = key_labels if set(key_labels).intersection(varying) else ()
             return self._arrange(operand, layout, (*varying, *along_keys))
@@ -223,6 +236,8 @@ class _KernelCall:
         ones = np.ones([1] * len(layout), np.float32)
         visible, scale, bias, fill = ones > 0, ones, 0 * ones, 0 * ones
         mask = None
+        # `kind` is arithmetic, or says whether a true mask means to "show" or "hide" a key. Only a
+        # mask has `hidden_scores`, the scores that it gives hidden keys.
         for kind, operand, hidden_scores in self.attention.adjustments:
             term = arrange(operand)
             # Arithmetic, which also changes the scores of keys that are hidden.
