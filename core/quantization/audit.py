@@ -112,6 +112,7 @@ def audit(
     """
     params = jax.tree.map(lambda x: x.codes if is_quantized(x) else x, params, is_leaf=is_quantized)
     quantizers = weight_paths(policy, params)
+    # A mark spells a path with dots, since slashes separate name scopes; this maps it back.
     paths = {path.replace("/", "."): path for path, _ in named_leaves(params)}
     program, _ = open_jaxpr(jax.make_jaxpr(function)(*arguments))
     products = _merge(_products(program, paths))
@@ -167,11 +168,13 @@ def _products(
         scope_path = "/".join(filter(None, (scopes, str(equation.source_info.name_stack))))
         name, bits_w, bits_x = _read_mark(scope_path, paths)
         primitive = equation.primitive.name
+        # A depthwise convolution may run as one elementwise product for each kernel position (tap).
         is_tap = primitive == "mul" and scope_path.endswith(TAPS)
         if primitive in ("dot_general", *depthwise.CONVOLUTIONS) or is_tap:
             left, right = map(_shape, equation.invars[:2])
             macs = count * _macs(equation)
             yield Product(name, "product", (left, right), bits_w, bits_x, count, macs, open_ended)
+        # A mark with 0 activation bits labels a lookup. A static `slice` has no operand of indices.
         elif primitive in _LOOKUPS and bits_x == 0:
             rows, indices = (*map(_shape, equation.invars[:2]), ())[:2]
             yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
@@ -200,8 +203,10 @@ def _macs(equation: JaxprEqn) -> int:
     if dimensions is None:  # one tap of a depthwise convolution
         terms = 1
     elif equation.primitive.name == "dot_general":
+        # The sizes of the left operand's contracted axes.
         terms = math.prod(left[axis] for axis in dimensions[0][0])
     else:  # a convolution, whose padding counts too
+        # All axes of the kernel but that of the output channels, `rhs_spec[0]`.
         terms = math.prod(size for axis, size in enumerate(right) if axis != dimensions.rhs_spec[0])
     return terms * math.prod(_shape(equation.outvars[0]))
 

@@ -58,6 +58,7 @@ def mse_clip(x: jax.Array, axes: Axes = None, *, bits: int) -> jax.Array:
     top = max_clip(x, axes)
 
     def error(fraction):
+        # `positive` floors the scale, so that an all-zero block causes no division by zero.
         scale = positive(fraction * top * (1 / levels))
         restored = jnp.clip(jnp.round(x * (1 / scale)), -levels, levels) * scale
         return jnp.mean(jnp.square(x - restored), axis=axes, keepdims=axes is not None)

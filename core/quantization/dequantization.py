@@ -61,6 +61,7 @@ def _splits_group(recipe: Recipe) -> bool:
 def _dequantize(weight: Any) -> jax.Array:
     """Quantizes a weight if it is trainable, and returns its values as floats."""
     if is_trainable(weight) and isinstance(weight.rounding, Recipe):
+        # The values are only dequantized, so `for_products=False` skips packing them.
         stored = weight.rounding.round(weight.weight, weight.weight_clips, for_products=False)
     else:
         stored = as_stored(weight)

@@ -83,6 +83,7 @@ class Granularity:
         if scale.ndim == 0:  # a constant clip is the same for all blocks
             return scale
         if self.kind == "gate":
+            # Repeat each gate's scale for all outputs of that gate.
             *leading, inputs, gates, _ = scale.shape
             wide = jnp.broadcast_to(scale, (*leading, inputs, gates, shape[-1] // gates))
             return wide.reshape(*leading, inputs, shape[-1])

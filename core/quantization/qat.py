@@ -189,6 +189,7 @@ def quantize(
     """
     options = {"weight_bits": weight_bits, "activation_bits": activation_bits, "keep": keep}
     given: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
+    # Three cases follow: a model whose own layers apply the policy, any other module, a function.
     if (module := named_policies.quantize(function, policy, **given)) is not None:
         return module
     if policy is None:
@@ -220,6 +221,7 @@ def quantize(
             f"`(params, *inputs)`, got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
+    # A `QuantizedFunction` makes its own plan, which needs the choice for `lora` too.
     quantized.plan.lora = plan.lora
     network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
     # `jax.jit` resolves `static_argnames` with `inspect.signature`, which follows this attribute.
@@ -253,6 +255,8 @@ class QuantizedFunction:
         try:
             traced = self._trace(params, {}, inputs, keywords)
         except NEEDS_VALUES:
+            # The function's Python code reads array values. It can run operation by operation only
+            # outside `jit`, and without merging LoRA adapters, which needs the whole jaxpr.
             if not eager.is_eager() or self.plan.merges_lora:
                 raise
             return self._call_eagerly(params, inputs, keywords)
@@ -266,8 +270,11 @@ class QuantizedFunction:
 
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
         """See `QuantizedNetwork.init`."""
+        # Note the parameters whose values look like masks, sinusoids or sparse filters.
         self.plan.constants = candidates.find_constants(_name_arrays(params))
         traced = self._trace(params, None, inputs, keywords, is_init=True)
+        # `pack_model` reports these for `straight_through`, since they may be stale batch
+        # statistics.
         self.closed_over_shapes = traced.list_closed_over_shapes()
         clips = traced.calibrate()
         self._has_clips |= bool(clips)
@@ -296,6 +303,7 @@ class QuantizedFunction:
         known = clips or {}
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
+            # Settle the decisions, and check the final values for zeros that a rotation would fill.
             self.plan.complete(shapes)
             self.plan.find_zeros(_name_arrays(params), again=True)
             self.plan.examine(_name_arrays(params), again=True)
@@ -325,10 +333,12 @@ class QuantizedFunction:
         plan = self.plan
         plan.note_call(_name_arrays(params))
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
+        # Decisions that only `init` has made may be overruled by a later call on shards.
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
         if not has_weights(params):
             plan.check(traced.types)
         for name, parameter in traced.types.items():
+            # A matrix that is too small to quantize may be the shard of a large one.
             plan.note_small(name, parameter)
         is_first_call = bool(traced.decisions) and not plan.has_decisions
         if is_first_call:
@@ -336,6 +346,7 @@ class QuantizedFunction:
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
         if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
             plan.log_hidden_uses(traced.survey, {name: name for name in traced.types})
+        # Warns of weights whose zeros the rotation destroys.
         plan.examine(_name_arrays(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
@@ -346,6 +357,7 @@ class QuantizedFunction:
         quantized = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if not quantized:
             self.plan.check(_name_arrays(params))
+        # This is a real call, so the decisions are no longer those of `init` alone.
         self.plan.is_provisional = False
 
         def run(_: Any, arrays: Mapping[str, Any]) -> Any:

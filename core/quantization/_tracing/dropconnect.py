@@ -26,10 +26,13 @@ from .operands import Dropout, WeightView, is_matrix, is_tracked
 
 def find_operand(equation: JaxprEqn, operands: Sequence[Any]) -> WeightView | None:
     """Returns the weight that an equation scales or masks as DropConnect does, if any."""
+    # Exactly one operand must be a tracked weight; the mask and the probability are plain arrays.
     weight, *others = [x for x in operands if is_tracked(x)] or [None]
     if others or not isinstance(weight, WeightView) or not is_matrix(weight):
         return None
     result: Any = equation.outvars[0].aval
+    # The division by the probability comes first, and `select_n` (`jnp.where`) masks its result.
+    # `weight.dropout` is the stage that the weight has passed, and None before the division.
     if equation.primitive.name == "div":
         is_dropout = weight is operands[0] and not weight.dropout and _is_probability(operands[1])
     else:
@@ -40,6 +43,8 @@ def find_operand(equation: JaxprEqn, operands: Sequence[Any]) -> WeightView | No
 def advance(weight: WeightView, values: jax.Array) -> WeightView:
     """Moves a weight's view to the next DropConnect stage (scaled, then masked), with `values`."""
     dropout = Dropout.MASKED if weight.dropout else Dropout.SCALED
+    # The view of a quantized weight has no `floats`; `WeightView.values` then reads the other
+    # field.
     field = "gradient_source" if weight.floats is None else "floats"
     return dataclasses.replace(weight, dropout=dropout, **{field: values})
 
@@ -51,6 +56,7 @@ def may_mask(equation: Any) -> bool:
     if equation.primitive.name in PLAIN_CALLS:  # such as `jnp.where`
         steps = open_jaxpr(called_jaxpr(equation))[0].eqns
         return any(step.primitive.name == "select_n" for step in steps)
+    # `pvary` only marks an array as varying across the devices of a `shard_map`.
     return equation.primitive.name in ("select_n", "pvary")
 
 

@@ -151,6 +151,7 @@ class WeightTrace(Trace):
             raise NeedsTracing
         with _IS_RECORDED(False):
             results = getattr(self.parent, rule)(*arguments, **options)
+        # The parent trace has run the body, so the recording gets one placeholder for the call.
         self._record(_OPAQUE, {}, arguments[-1], results)
         return results
 
@@ -172,6 +173,7 @@ class WeightTrace(Trace):
         jaxpr = closed.jaxpr
         program = FlatProgram([], [], [*jaxpr.constvars, *jaxpr.invars], jaxpr.eqns, jaxpr.outvars)
         results = [*map(self._wrap, self.evaluator.evaluate(program, given))]
+        # A recording, if one is active, gets the whole jaxpr as one call.
         self._record(closed_call_p, {"call_jaxpr": program}, arrays, results)
         return results
 

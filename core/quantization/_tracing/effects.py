@@ -34,6 +34,8 @@ class Effects:
         self._before = _take_snapshot(nodes)
         self._after: list[tuple[Any, objects.Contents]] = []  # while the changes are undone
         self._trace_states = _find_trace_states(nodes)
+        # One function for each generator or array, which restores its present state. The two
+        # modules stand for their global generators.
         self._resets = (
             [*filter(None, map(_save_state, [*nodes, random, np.random]))] if may_restart else []
         )
@@ -51,6 +53,7 @@ class Effects:
 
     def replace_leaves(self, tree: Any, replace: Callable[[Any], Any]) -> Any:
         """Maps the leaves of a pytree, and copies only the containers in which one changes."""
+        # By id: each visited object, kept so that no other object gets its id, and its replacement.
         results: dict[int, tuple[Any, Any]] = {}
 
         def visit(node: Any) -> Any:
@@ -64,6 +67,8 @@ class Effects:
                 if not objects.are_same(before, after):
                     result = objects.rebuild(node, after)
                     if objects.is_mutable(node):
+                        # `commit` carries what the function writes into the copy over to the
+                        # caller's container.
                         self.add_copy(node, result)
             results[id(node)] = node, result
             return result
@@ -74,7 +79,9 @@ class Effects:
         """Calls a function inside a trace; returns the tracers that it returned or stored."""
         self._move_to_current_trace()
         self.outputs = function()
+        # A tracer may be in the outputs, in the caller's objects, or in the copies of `add_copy`.
         nodes = objects.walk([self.outputs, self._roots, [x for _, x, _ in self._copies.values()]])
+        # The function may have created NNX objects, which must later move to the caller's trace.
         self._trace_states += _find_trace_states(nodes)
         with take_current_trace() as trace:
             self.tracers = [x for x in nodes if isinstance(x, Tracer) and x._trace is trace]
@@ -82,6 +89,7 @@ class Effects:
 
     def undo(self) -> None:
         """Restores the caller's objects to their state before the call; `commit` may follow."""
+        # Save the changed contents first, for `commit` to write back.
         self._after = _take_snapshot([node for node, _ in self._before])
         for node, contents in self._before:
             objects.write(node, contents)
@@ -97,10 +105,14 @@ class Effects:
         for node, contents in self._after:
             objects.write(node, contents)
         replacements = dict(values)
+        # The function saw copies of some containers. References to a copy become references to its
+        # original, which also gets the changes that were made to the copy.
         for original, copy, before in self._copies.values():
             replacements[id(copy)] = lambda original=original: original
             if not objects.are_same(before, after := objects.read(copy)):
                 objects.write(original, _apply_changes(objects.read(original), before, after))
+        # In a list, since `substitute` edits in place and may have to replace the outputs
+        # themselves.
         everything = [self.outputs, self._roots]
         objects.substitute(everything, replacements)
         self._move_to_current_trace()
@@ -116,6 +128,8 @@ def _apply_changes(
     original: objects.Contents, before: objects.Contents, after: objects.Contents
 ) -> objects.Contents:
     """Returns `original` with the changes that turned its copy from `before` into `after`."""
+    # An entry that the call left alone keeps the original's value, since the copy may hold a tracer
+    # in its place. Entries that the call deleted are dropped.
     changed = {
         key: original[key] if key in before and value is before[key] else value
         for key, value in after.items()

@@ -36,7 +36,11 @@ class Layout:
     def of_columns(cls, shape: Sequence[int], view: View) -> "Layout | None":
         """A table whose embeddings are its columns; None unless a lookup takes columns."""
         last = len(shape) - 1
+        # The parameter's axes that a dynamic index (a pick) selects along, such as that of the
+        # tokens.
         picked = {_picked_axis(shape, pick.stride) for pick in view.picks if pick.stride}
+        # The axes that the view steps through statically lie within one embedding; they are the
+        # inputs.
         moves = [_moves(shape, view.start, offsets) for offsets in view.offsets]
         inputs = tuple(n for n in range(len(shape)) if any(move[n].any() for move in moves))
         if last not in picked or last in inputs or not inputs:
@@ -53,6 +57,7 @@ class Layout:
     @classmethod
     def of_product(cls, shape: Sequence[int], view: View, axes: Axes) -> "Layout | None":
         """Infers a parameter's layout from a matmul that uses `view` with `axes`, or None."""
+        # Split the parameter's axes where the view does, so that each part can have a single role.
         sizes = _split_axes(shape, view)
         displacements = [_moves(sizes, view.start, offsets) for offsets in view.offsets]
 
@@ -64,12 +69,14 @@ class Layout:
         stack, inputs, outputs = map(moved_by, axes)
         if len({*stack, *inputs, *outputs}) < len(stack + inputs + outputs):  # an axis in two roles
             return None
+        # The axes that a dynamic index (a pick) selects along, such as the layer of a scan.
         picked = {_picked_axis(sizes, pick.stride) for pick in view.picks if pick.stride}
         # Axes that the view holds fixed, such as that of layers, join the stack.
         rest = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
         if not outputs:  # with a single column, the remaining axes are outputs, not a stack
             outputs, rest = [n for n in rest if n not in picked], [n for n in rest if n in picked]
         layout = cls(tuple(sizes), Axes((*rest, *stack), tuple(inputs), tuple(outputs)))
+        # The inference holds only if the view consists of submatrices of this layout.
         return layout if layout.find(view, axes) else None
 
     @property
@@ -112,6 +119,7 @@ class Layout:
             if pick.fill_value is not None:  # it moves no element
                 continue
             axis = _picked_axis(self.shape, pick.stride)
+            # A dynamic index must move by whole steps along one axis.
             step, remainder = divmod(pick.stride, math.prod(self.shape[axis + 1 :]))
             if remainder:
                 return None
@@ -165,10 +173,12 @@ class Layout:
             return None
         cuts = {}
         for axis in (*axes.inputs, *axes.outputs):
+            # The matrix index of each position along this axis, relative to the first position.
             matrices = located[0].offsets[axis]
             starts = (np.flatnonzero(np.diff(matrices)) + 1).tolist()
             if starts and len(starts) + 1 == len(np.unique(matrices)):  # each in one piece
                 cuts[axis] = starts
+        # Cutting helps only if the part before all first cuts can be multiplied as it is stored.
         first_ends = [cuts[axis][0] if axis in cuts else None for axis in range(len(view.shape))]
         first_part = view.cut([slice(end) for end in first_ends])
         if cuts and first_part and self.find(first_part, axes):
@@ -189,6 +199,7 @@ def elements(view: View, axes: Sequence[int]) -> Any:
     flat = np.array(view.start)
     for axis in axes:
         flat = np.add.outer(flat, view.offsets[axis])
+    # Add the dynamic indices. Those that are arrays are reduced to `axes` like the offsets.
     for indices, stride, *_ in view.picks:
         if indices.ndim:
             others = [axis for axis in range(indices.ndim) if axis not in axes]
@@ -199,6 +210,8 @@ def elements(view: View, axes: Sequence[int]) -> Any:
 
 def _split_axes(shape: Sequence[int], view: View) -> list[int]:
     """Splits a parameter's axes at the view's strides, such as features into (heads, size)."""
+    # The row-major strides of the parameter's axes, and its size. A stride of the view joins them
+    # only if it nests with all of them; the ratios of neighbors are then the new axis sizes.
     boundaries = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
     strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
     strides += [abs(pick.stride) for pick in view.picks]

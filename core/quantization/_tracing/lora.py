@@ -47,6 +47,7 @@ class Update:
 
     def of_layer(self, layer: int) -> "Update":
         """Returns the update of ``weight[layer : layer + 1]``, whose first axis is of layers."""
+        # Where the weight's axis 0 lies among the leading (stack) axes of the factors.
         axis = self.layout.axes.stack.index(0)
         down, up = (
             jax.lax.slice_in_dim(x, layer, layer + 1, axis=axis) for x in (self.down, self.up)
@@ -59,6 +60,7 @@ class Update:
         placement = jax.typeof(weight).sharding
         if not placement.mesh.explicit_axes:
             return _merge(self, weight)
+        # Explicit mesh axes may reject the reshapes of the merge, so the compiler shards these.
         automatic: Any = auto_axes(_merge, out_sharding=placement)
         return automatic(self, weight)
 
@@ -88,10 +90,12 @@ class Adapter(NamedTuple):
         is_same_scale = have_same_scale(self.scale, other.scale)
         if not (self.has_dropout or other.has_dropout) or not is_same_scale:
             return self == other
+        # With dropout, the scales may differ by a rounding error; all other fields must be equal.
         return self._replace(scale=other.scale, has_dropout=other.has_dropout) == other
 
     def as_merged(self, base: str) -> MergedAdapter:
         """Returns what the packed weight with the path `base` records of this adapter."""
+        # The record has paths relative to the deepest parent that W, A and B have in common.
         parents = ["", *(base[: n + 1] for n, letter in enumerate(base) if letter == "/")]
         start = max(len(x) for x in parents if self.down.startswith(x) and self.up.startswith(x))
         return MergedAdapter(base[start:], self.down[start:], self.up[start:], self.scale)
@@ -168,9 +172,11 @@ def bind_for_gradients(
     downs = {x.down for x in adapters.values()}
     ups = {x.up for x in adapters.values() if x.down in names and x.up in names}
     pairs = [*zip(arrays, names, strict=True)]
+    # `x - stop(x)` has the value zero and the tangent of x. This pass has A = 0.
     results = bind(call, [x - stop(x) if name in downs else x for x, name in pairs])
     if not ups:
         return results
+    # The second pass has B = 0, and all other operands stopped, so it adds only B's tangent.
     for_ups = bind(call, [x - stop(x) if name in ups else stop(x) for x, name in pairs])
     return [
         first + second if jnp.issubdtype(first.dtype, jnp.inexact) else first
@@ -190,6 +196,7 @@ def _subtract(update: Update, merged: Stored) -> Stored:
     """Dequantizes a merged weight and subtracts s A B; the result is floats with a scale of 1."""
     assert merged.layout is not None
     values = all_numbers(merged) - merged.layout.arrange(_expand(update, merged.shape))
+    # The difference is not on the quantization grid; its floats stand in for quantized values.
     scale = jnp.ones((*values.shape[:-2], 1, 1), values.dtype)
     codes = Quantized(values, scale, merged.codes.bits)
     return Stored(codes, merged.shape, merged.dtype, merged.layout, edition=merged.edition)

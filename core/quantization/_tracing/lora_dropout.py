@@ -54,8 +54,10 @@ class DropoutSearch:
         """Describes an equation that zeroes random elements of an array; None for any other."""
         name = _name_operation(equation)
         if name == "mul":
+            # Candidates for (mask, array); either factor may be the mask.
             pairs = [operands, operands[::-1]]
         elif name in ("select_n", "_where") and len(operands) == 3:
+            # `jnp.where` has the operands (mask, if true, if false); `select_n` swaps the last two.
             mask, kept, dropped = operands if name == "_where" else (operands[n] for n in (0, 2, 1))
             pairs = [(mask, kept)] if self.find_constant(dropped) == 0 else []
         else:
@@ -75,6 +77,7 @@ class DropoutSearch:
     def _evaluate(self, equation: JaxprEqn, operands: list[_Known | None]) -> _Known | None:
         """Computes the mean of an equation's result from its operands' means; None if unknown."""
         name = _name_operation(equation)
+        # The call inside `jax.random.bernoulli`; its last operand is the probability of a one.
         if name == "_bernoulli":
             probability = operands[-1]
             return probability and _Known(probability.mean, is_random=True)
@@ -83,6 +86,7 @@ class DropoutSearch:
         if name not in _ARITHMETIC:
             return None
         left, right = operands
+        # Means combine only under operations that are linear in a single random operand.
         if left is None or right is None or (left.is_random and right.is_random):
             return None
         if name == "div" and (right.is_random or right.mean == 0):

@@ -25,6 +25,7 @@ def find_merged(weights: Mapping[str, Any]) -> dict[str, MergedAdapter]:
     """Returns the adapter merged into each packed weight, with its paths made absolute."""
     merged = {}
     for key, weight in weights.items():
+        # `adapter.base` is the end of the weight's path, below the common parent of W, A and B.
         if not is_stored(weight) or weight.adapter is None or not key.endswith(weight.adapter.base):
             continue
         adapter, parent = weight.adapter, key.removesuffix(weight.adapter.base)
@@ -57,6 +58,7 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
 
     def search(*arrays: Any) -> None:
         """Evaluates the call abstractly, to record in `survey` how it uses the LoRA matrices."""
+        # The reader tracks the operands that are `WeightView`s, and reports their uses to `survey`.
         operands = [*arrays]
         for place, key in enumerate(keys):
             if key in followed:
@@ -82,6 +84,7 @@ def _is_served(adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]
     found = None
     if adapter.base in survey.adapter_search.list_adapted():
         found = survey.adapter_search.describe(adapter.base, shapes, len(uses))
+    # `found` is an `Adapter`, a string with the reason why it cannot be merged, or None.
     if isinstance(found, Adapter):
         return have_same_scale(found.scale, adapter.scale)
     # An adapter that the search cannot describe, as in other shards, may be applied as trained.

@@ -65,23 +65,29 @@ class LoraPlan:
         """
         adapters = {}
         for key in survey.adapter_search.list_adapted():
+            # An `Adapter`, or a string with the reason why it cannot be merged.
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
             if self._only_sums and not (isinstance(found, Adapter) and found.is_added_to_weight):
                 continue
             name = paths[key]
             is_quantized = self.policy.weight(name) is not None
             if isinstance(found, Adapter):
+                # Earlier releases merged only adapters of low rank.
                 if not found.has_low_rank and not self._edition.merges_any_adapter:
                     continue
                 found = self._find_obstacle(found, is_quantized=is_quantized) or found
             if isinstance(found, Adapter):
+                # An adapter that an earlier call could not merge stays separate in all calls.
                 adapters |= {} if name in self._separate else {key: found}
             elif is_quantized:
                 self._give_up(name, found)
+        # A scale of zero switches an adapter off. Saving reports weights that ran without theirs.
         is_on = {key for key, adapter in adapters.items() if adapter.scale}
         self.switched_off |= {paths[key] for key in survey.uses if key not in is_on}
         if not self.is_required:
             return adapters
+        # With `lora=True`, report matrices that are named like LoRA factors but belong to no
+        # adapter that was found, and models in which no call has shown an adapter.
         others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
         missed = [x for x in others if _FACTOR_NAME.search(x) and self.policy.weight(x)]
         if missed or (others and not adapters and not self.seen):
@@ -105,10 +111,13 @@ class LoraPlan:
         missed, is_certain = {}, False
         for branch in sorted(self._find_branches(jaxpr, matrices)):
             base, down, up = paths[branch.base], paths[branch.down], paths[branch.up]
+            # `down` and `up` are the factors A and B. Each quantized base weight is reported once.
             is_merged = {branch.down, branch.up} <= factors
             if not is_merged and self.policy.weight(base) and base not in self._missed:
                 missed[base] = f"{base} ({down} and {up})"
                 is_certain |= branch.is_certain or bool(_FACTOR_NAME.search(down))
+                # This call leaves the adapter unmerged, so later calls and the saved model must
+                # too.
                 if not self.is_required and branch.base not in found:
                     self._keep_separate(base)
         if not missed:
@@ -130,6 +139,7 @@ class LoraPlan:
         merged = {}
         for key, adapter in adapters.items():
             variants = self.seen.setdefault(paths[key], set())
+            # A weight without a `Recipe` stays in float, and needs no merging.
             if not isinstance(recipes.get(key), Recipe):
                 continue
             merged[key] = adapter
@@ -181,6 +191,8 @@ def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> Lora
     """Returns the plan for the argument `lora` of a public function; None if nothing is merged."""
     if lora is not None:
         return LoraPlan(policy, edition, is_required=True, only_sums=False) if lora else None
+    # `lora=None` is automatic: another runtime's format needs one matrix, so all adapters are
+    # merged for it. Otherwise only sums W + A B are, unless an earlier release's rules apply.
     is_for_runtime = any(isinstance(x, RuntimeFormat) for _, x in policy.weights)
     only_sums = edition.keeps_lora_branches and not is_for_runtime
     # A sum cannot be merged if its inputs are quantized; see `_find_obstacle`.

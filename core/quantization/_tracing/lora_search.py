@@ -53,6 +53,7 @@ class _Term(NamedTuple):
             return None
         if any(type(size) is not int for size in self.origin.shape):  # symbolic, for an export
             return None
+        # Start from the origin's elements, and replay each reshape, transpose and cast.
         view = self.origin.view() if is_matmul else View.whole(self.origin.shape)
         for equation in self.moves:
             view = view and views.follow(view, equation, ())[0]
@@ -107,6 +108,7 @@ class _Matmul:
         """Returns where the result's elements lie in the order ``[matrices, rows, outputs]``."""
         order = [*range(len(self.shape))]
         if self.is_matrix_first:
+            # A `dot_general` puts the left operand's free axes first, so outputs precede rows here.
             start = len(self.matrix.axes.stack)
             end = start + len(self.matrix.axes.outputs)
             order = order[:start] + order[end:] + order[start:end]
@@ -149,11 +151,12 @@ class AdapterSearch:
         if obstacles := [reason for base, reason in self._obstacles.values() if base == name]:
             return obstacles[0]
         matches = self._matches[name]
+        # Each match is one use of the adapter, and all uses must describe the same one.
         adapter, *others = (_lay_out(match, shapes) for match in matches)
         if adapter is None or any(other != adapter for other in others):
             return _OTHER_SHAPES
         # Merging is safe only if W, A, B and their matmuls' results have no use outside the
-        # adapter.
+        # adapter. Uses that only hand the weight back do not count; see `note_return`.
         num_uses -= self._num_returns[name]
         counts = num_uses, self._num_matmuls[adapter.down], self._num_matmuls[adapter.up]
         is_shared = any(self._num_consumers[x] != 1 for match in matches for x in match.matmuls)
@@ -172,6 +175,7 @@ class AdapterSearch:
             self._mask(masking, results[0])
         elif name == "dot_general":
             self.consume(operands)
+            # The result starts a new term: it is its own origin, and a sum of that one term.
             term = _Term(self._describe_matmul(equation, operands))
             self._aliases[id(results[0])] = results[0], term
             self._sums[id(results[0])] = results[0], [term]
@@ -208,6 +212,7 @@ class AdapterSearch:
         """Records that `result` is `array` after the rearrangements `moves`, times `scale`."""
 
         def change(term: _Term) -> _Term:
+            # A call without `moves` stands for a multiplication or a division.
             is_scaled = term.is_scaled or not moves
             return _Term(term.origin, term.moves + moves, term.scale * scale, is_scaled, term.masks)
 
@@ -219,6 +224,7 @@ class AdapterSearch:
         """Records dropout of an activation as a scaling by the mask's mean."""
         self.consume([masking.array])
         term = self._alias(masking.array)
+        # A mask on a weight or on A @ B is no dropout of activations, nor is one that broadcasts.
         is_weight = is_tracked(term.origin) or (
             isinstance(term.origin, _Matmul) and term.origin.is_of_weights
         )
@@ -232,6 +238,8 @@ class AdapterSearch:
         orders = {"mul": [operands, operands[::-1]], "div": [operands]}
         for array, factor in orders.get(name, ()):
             if isinstance(factor, int | float) or getattr(factor, "shape", None) == ():
+                # The factor may itself be a cast or scaled constant. NaN stands for a value that is
+                # unknown while tracing, and for a division by zero.
                 origin, _, scale, *_ = self._alias(factor)
                 if isinstance(origin, int | float | np.ndarray | np.generic):
                     value = float(np.ravel(origin)[0].real) * scale
@@ -244,6 +252,7 @@ class AdapterSearch:
         """Describes a `dot_general`; the operand that is more like a weight is its matrix."""
 
         def likeness_to_weight(term: _Term) -> int:
+            # 2 for a weight, 1 for a matmul of two weights such as A @ B, and 0 for an activation.
             is_update = isinstance(term.origin, _Matmul) and term.origin.is_of_weights
             return 2 if isinstance(term.origin, WeightView) else int(is_update)
 
@@ -266,6 +275,8 @@ class AdapterSearch:
         """Records ``left + right``, and tests each side for LoRA adapters of the other."""
         merged: set[_Matmul] = set()
         for first, second in (left, right), (right, left):
+            # Candidates for (base, branch): W and s A B, or else any matmul results of the two
+            # sides.
             if isinstance(first, WeightView):
                 pairs = [(_Term(first), self._alias(second))]
             else:
@@ -279,11 +290,14 @@ class AdapterSearch:
                     continue
                 weight = first if isinstance(first, WeightView) else base.origin.matrix.weight
                 if isinstance(match, str):
+                    # The reason why it cannot be merged; a match with another base withdraws it.
                     self._obstacles[branch.origin] = weight.name, match
                     continue
                 self._obstacles.pop(branch.origin, None)
                 self._matches[weight.name].append(match)
                 merged |= {x.origin for x in (base, branch) if isinstance(x.origin, _Matmul)}
+        # The sum keeps its last unmatched terms, for later additions. Each matched or dropped term
+        # counts as one use of its matmul's result, which `describe` checks.
         terms = [x for x in (*self._terms(left), *self._terms(right)) if x.origin not in merged]
         self._num_consumers.update([*merged, *(x.origin for x in terms[:-_MAX_TERMS])])
         self._sums[id(result)] = result, terms[-_MAX_TERMS:]
@@ -297,13 +311,16 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
     last = branch.origin
     if not isinstance(last, _Matmul):
         return None
+    # The form W + s A B. In the other forms, `dense` is the matmul x W, with an unscaled weight.
     if isinstance(base.origin, WeightView):
         return _match_update(base.origin, branch, ())
     dense: _Matmul = base.origin
     if dense.matrix.weight is None or dense.is_of_weights or dense.matrix.term.is_scaled:
         return None
+    # The branch is x (A B), whose last matmul reads x, or else (x A) B, whose first matmul does.
     multiplies_update = last.matrix.matmul is not None and last.matrix.matmul.is_of_weights
     first = last if multiplies_update else last.rows.matmul
+    # It must have the input shape and the number of outputs (`sizes[2]`) of x W.
     if first is None or first.rows.sizes != dense.rows.sizes:
         return None
     if last.matrix.sizes[2] != dense.matrix.sizes[2]:
@@ -330,6 +347,8 @@ def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str 
     same_rows = _are_equal(first.rows.as_rows(), dense.rows.as_rows())
     if not same_rows or not _are_equal(base.view(), branch.view()):
         return _OTHER_SHAPES
+    # The scale s of the branch relative to x W, including the scales of their inputs; NaN if it is
+    # unknown or if x W is scaled by zero.
     scale = branch.scale * first.rows.term.scale / (base.scale * dense.rows.term.scale or math.nan)
     has_dropout = first.rows.term.masks != dense.rows.term.masks
     if multiplies_update:
@@ -340,6 +359,7 @@ def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str 
         return match._replace(has_dropout=has_dropout) if isinstance(match, _Match) else match
 
     assert down and up  # noqa: PT018
+    # The form (x A) B: the result of x A must reach B with its elements in order.
     hidden = last.rows.as_rows()
     if not hidden or not _are_equal(hidden, View.whole(hidden.shape)):
         return _OTHER_SHAPES
@@ -368,10 +388,12 @@ def _match_update(
     if (view := update.view()) is None or view.shape != base.view.shape:
         return _OTHER_SHAPES
     # An axis of the weight has the role of the axis of the product along which it steps.
+    # The product is [matrices, rows, columns]; `bounds` has the range of strides of each role.
     strides = {n: int(offsets[1]) for n, offsets in enumerate(view.offsets) if len(offsets) > 1}
     order = sorted(strides, key=lambda axis: -strides[axis])
     bounds = (rows * columns, math.inf), (columns, rows * columns), (1, columns)
     axes = Axes(*(tuple(n for n in order if low <= strides[n] < high) for low, high in bounds))
+    # Sorted by stride, the axes must run through all elements of the product in order.
     ordered = View(tuple(view.offsets[axis] for axis in order))
     if not _are_equal(ordered, View.whole(ordered.shape)):
         return _OTHER_SHAPES
@@ -379,6 +401,7 @@ def _match_update(
         return _SCALED_FACTOR
     if math.isnan(scale := update.scale * product.rows.term.scale):
         return _VARYING_SCALE
+    # A is the left operand of A B, so its free axes are its inputs, and it contracts its outputs.
     stack, contracted, free = product.rows.axes
     all_axes = axes, Axes(stack, free, contracted), product.matrix.axes
     return _Match((base, down, up), all_axes, scale, not branches, (*branches, product))
@@ -394,9 +417,12 @@ def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | 
         layout = Layout.of_product(shapes[weight.name], weight.view, axes)
         if layout is None or (located := layout.find(weight.view, axes)) is None:
             return None
+        # `located` has the matrix, row and column indices. All rows and columns must be used, in
+        # order.
         for index, role, size in zip(located[1:], axes[1:], layout.matrices[-2:], strict=True):
             if not np.array_equal(elements(index, role).ravel(), range(size)):
                 return None
+        # Which matrices of the stack are used: static indices, and the form of dynamic ones.
         static = elements(located[0]._replace(picks=()), axes.stack).ravel().tolist()
         dynamic = [pick._replace(indices=None) for pick in located[0].picks]
         positions.append((layout.matrices[:-2], static, dynamic))

@@ -50,6 +50,7 @@ def read(node: Any) -> Contents:
         return {"__self__": node.__self__}
     if type(node) is functools.partial:
         return {"func": node.func, "args": node.args, "keywords": node.keywords}
+    # None for an object whose attributes must not be read, such as one of JAX or NumPy.
     slots = ("cell_contents",) if isinstance(node, types.CellType) else _find_slots(type(node))
     if slots is None:
         return dict(enumerate(_flatten_one_level(node)[0])) if is_pytree(node) else {}
@@ -88,6 +89,7 @@ def are_same(first: Contents, second: Contents) -> bool:
 def rebuild(node: Any, contents: Contents) -> Any:
     """Returns a new object like `node`, with other contents."""
     if isinstance(node, tuple):
+        # Bypasses the constructor, whose signature differs for a named tuple.
         return tuple.__new__(type(node), contents.values())
     if not is_mutable(node):
         return _flatten_one_level(node)[1].unflatten(contents.values())
@@ -125,6 +127,7 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
         if id(node) in replacements:
             result = replacements[id(node)]()
         elif is_mutable(node):
+            # It keeps its identity, and the loop below replaces its contents.
             waiting.append(node)
         else:
             before = read(node)
@@ -156,6 +159,7 @@ def _flatten_one_level(node: Any) -> tuple[list[Any], Any]:
 @functools.lru_cache(maxsize=1024)
 def _find_slots(kind: type) -> tuple[str, ...] | None:
     """Returns a class's slot names; None if its instances must not be read or modified."""
+    # These classes carry the name of a standard module, but hold the user's state.
     is_users = kind is types.SimpleNamespace or is_made_at_run_time(kind)
     is_foreign = str(kind.__module__).partition(".")[0] in _FOREIGN_PACKAGES and not is_users
     if is_foreign or issubclass(kind, Opaque | type | tuple | types.ModuleType | Tracer):

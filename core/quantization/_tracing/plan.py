@@ -164,6 +164,7 @@ class Plan(Opaque):
         if self.lora is None:
             return {}
         others = [x for x in _ADAPTED.get(self._model, ()) if x.policy == self.policy]
+        # If this model's own calls have shown no adapter, follow equal models with the same policy.
         return choose_for_saving([self.lora] if self.lora.seen else others)
 
     def merge_adapters(self, params: Mapping[str, Any]) -> dict[str, Any]:
@@ -185,13 +186,17 @@ class Plan(Opaque):
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Raises if the policy does not fit the parameters; only the first call checks."""
+        # `_shapes` is set at the end of the first check.
         if self._shapes:
             return
+        # The quantizer of each selected parameter; this raises for a rule that matches none.
         wanted = weight_paths(self.policy, dict.fromkeys(params, 0))
         names = [name for name in wanted if recipes.may_round(wanted[name], params[name])]
         if wanted and not names:
             raise ValueError(recipes.NOTHING_TO_ROUND)
+        # Called only for its error, if an activation rule matches no site.
         activations.find_sites(self.policy, self.sites, names, {}, {})
+        # A quantizer that chooses its own weights skips complex ones; any other must refuse them.
         of_complex = [name for name in wanted if jnp.iscomplexobj(params[name])]
         if named := [name for name in of_complex if not wanted[name].chooses_weights]:
             raise ValueError(
@@ -252,7 +257,9 @@ class Plan(Opaque):
         quantizer = self.policy.weight(name)
         assert quantizer is not None
         of_inputs = activations.find_quantizer(self.policy, self.sites, name)
+        # The place where the weight's inputs are quantized: its name, quantizer and shared name.
         site = Site(self.sites(name), of_inputs, self.sites(name))
+        # Whether the weight's values look like a mask, a sinusoid or a sparse filter.
         kinds = {key: self.constants[name]} if name in self.constants else {}
         is_named = self.policy.names(name)
         return recipes.choose(key, shape, quantizer, site, survey, kinds, is_named=is_named)
@@ -262,9 +269,12 @@ class Plan(Opaque):
 
         With `replaces`, new recipes also overwrite earlier decisions.
         """
+        # Raises if a weight that the policy explicitly names would stay in float.
         recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
         for (name, shape), decision in new.items():
+            # Under `shard_map`, remember how the shard was quantized. A `Grid` has fixed levels
+            # already.
             if not isinstance(decision, Grid):
                 self._note_shard(name, shape, decision)
         self._decisions = decisions | self._decisions
@@ -284,6 +294,7 @@ class Plan(Opaque):
         Traced values are skipped. Reading values takes time, so each weight is examined once,
         unless `again`. No weight is reported twice.
         """
+        # Skip the weights that were reported; without `again`, all that were examined.
         done = self._spoiled if again else self._examined
         weights = {
             name: (value, recipe)
@@ -292,6 +303,8 @@ class Plan(Opaque):
             if isinstance(recipe := self.keep_zeros(name, self.find(name, value.shape)), Recipe)
         }
         self._examined |= {*weights}
+        # Shards of the outputs rescale their inputs separately, and so may differ from the full
+        # weight.
         joined = [
             name for name, (_, recipe) in weights.items() if self._joins_outputs(name, recipe)
         ]
@@ -304,8 +317,13 @@ class Plan(Opaque):
         return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
 
     def note_call(self, params: Mapping[str, Any]) -> None:
-        """Records, before a call runs, whether it trains and which weights have zeros."""
+        """Records, before a call runs, whether it trains and which weights must not be rotated.
+
+        The Hadamard rotation would fill structural zeros, as of a causal matrix, with errors.
+        """
         self._is_training = _is_differentiating()
+        # The first training call fixes which weights are exempt, so it reads their values even if
+        # an earlier call has read the same arrays. Once training has begun, this does nothing.
         self.find_zeros(params, again=self._is_training)
         if self._is_training:
             self.begin_training()
@@ -321,11 +339,14 @@ class Plan(Opaque):
         """
         if self._has_trained or not self.edition.keeps_structural_zeros:
             return
+        # Only `Stepped` quantizers rotate their weights.
         rotated = {
             name: x
             for name, x in params.items()
             if isinstance(self.policy.weight(name), Stepped) and candidates.is_large(x)
         }
+        # Under `jax.jit` or `jax.grad` the parameters are tracers; read the concrete arrays behind
+        # them.
         for name, array in jit_arguments.find_sources(rotated).items() if rotated else ():
             if constants.is_at_hand(array) and (again or self._array_ids.get(name) != id(array)):
                 self._array_ids = {**self._array_ids, name: id(array)}
@@ -358,6 +379,8 @@ class Plan(Opaque):
         if not (mesh_sizes := tensor_parallelism.find_mesh_sizes()):
             return
         shard = Shard(shape, decision, mesh_sizes)
+        # Earlier decisions that this one may contradict: for the full weight, and for another
+        # sharding.
         full_keys = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
         earlier_shard = self._shards.get(name)
         other_split_keys = (
@@ -387,6 +410,8 @@ class Plan(Opaque):
             return {key: x for key, x in decisions.items() if key not in keys}
 
         self._decisions = without_keys(self._decisions)
+        # Equal models share their decisions through `_DECIDED`. A function has no `kind`, and
+        # shares none.
         if keys and self.kind is not None and self._model in _DECIDED:
             _DECIDED[self._model] = [
                 (policy, without_keys(decisions) if policy == self.policy else decisions)
@@ -418,6 +443,7 @@ class Plan(Opaque):
                     "joined into one packed weight. Apply `quantize` to the function that contains "
                     "the `shard_map`, or add this weight to `keep` to leave it in float."
                 )
+        # The decisions of other instances of this model, with the same policy, in this process.
         others = _DECIDED.get(self._model, [])
         others = [decisions for policy, decisions in others if policy == self.policy]
         found: Decisions = {}
@@ -436,6 +462,7 @@ class Plan(Opaque):
                 f"model uses them. {_REMEDY}"
             )
         unused = {name: shape for name, shape in shapes.items() if not self.find(name, shape)}
+        # A weight without a decision for its shape may have one for another shape.
         for name, shape in self._decisions:
             if name in unused:
                 raise ValueError(
@@ -445,6 +472,8 @@ class Plan(Opaque):
                     "Pack one replica only if all are equal. If you map or scan over its first "
                     "axis, move the `vmap` or `scan` inside the model."
                 )
+        # Weights that look like masks or sinusoids need no warning; a sparse one may be a real
+        # weight.
         if names := [x for x in unused if self.constants.get(x) in (None, constants.SPARSE)]:
             user_warnings.warn(
                 f"No call to the model in this process has used {recipes.abridge(names)}, so the "
@@ -494,6 +523,7 @@ class Parameter(NamedTuple):
 
     def with_rounding(self, rounding: Recipe | Grid) -> Trainable:
         """Returns a `Trainable`: the weight, its clipping thresholds and how to quantize it."""
+        # Split the thresholds by their prefixes, "weight_" and "input_"; this undoes `name_clips`.
         weight_clips, input_clips = (
             {key.removeprefix(role): x for key, x in self.clips.items() if key.startswith(role)}
             for role in CLIP_PREFIXES
@@ -509,7 +539,7 @@ class Parameter(NamedTuple):
 
 def needs_clips(recipe: Recipe, weight: Any) -> bool:
     """Whether a recipe has learned clipping thresholds, for the weight or for its inputs."""
-    if recipe.quantizer.chooses_weights:
+    if recipe.quantizer.chooses_weights:  # as those of `low_bits` do, which learn no thresholds
         return False
 
     def make_clips(weight: jax.Array) -> Any:
@@ -544,6 +574,7 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
     plan's policy; their shapes identify the model. `kind` is the module class, or None for any.
     """
     found = []
+    # Rebuild a plan for each registered model and policy, and keep the distinct plans that fit.
     for model, known in _DECIDED.items():
         if kind not in (None, model.kind):
             continue
@@ -561,10 +592,14 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
 
     LoRA adapters are merged into these, so the result also has zeros for each matrix B.
     """
+    # By key: the values that merging changes, and the recipes that record a merged adapter.
     merged, packing = {}, {}
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
+    # Each plan once, by identity, since plans with different decisions can compare equal.
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
         own = {x.name: x.value for x in parameters.values() if x.plan is plan}
+        # Settle the decisions, check the final values for zeros that matter, and merge the
+        # adapters.
         plan.complete({name: x.shape for name, x in own.items() if plan.covers(name, x)})
         plan.find_zeros(own, again=True)
         plan.examine(own, again=True)
@@ -574,6 +609,8 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
         for name in adapters.keys() & keys.keys():
             if isinstance(recipe := parameters[keys[name]].decision, Recipe):
                 packing[keys[name]] = recipe.merging(name, adapters)
+    # A decision that is a string is the reason for staying in float. Raise if that holds for all
+    # decided weights, and no entry of `by_path` is quantized already.
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
     is_rounded = (isinstance(x.decision, Recipe | Grid) for x in parameters.values())
     if reasons and len(parameters) == len(by_path) and not any(is_rounded):

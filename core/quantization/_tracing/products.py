@@ -66,11 +66,14 @@ def arrange(
     if kind == "dot_general":
         dimensions = equation.params["dimension_numbers"]
         product = _dot(dimensions, x, name, view, dtype, masked, is_first=place == 0)
+    # Convolutions and ragged matmuls need the weight as their second operand and no DropConnect. If
+    # it was gathered, it must be in or out of bounds as a whole; see `_fill_result`.
     elif place == 0 or masked is not None or any(mark.indices.size > 1 for mark in view.fills):
         return None
     elif kind in depthwise.CONVOLUTIONS:
         product = _convolution(equation.params, x, name, view, dtype)
     else:
+        # The third operand holds the number of rows in each group.
         product = _ragged(equation.params, x, name, view, dtype, operands[2])
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
@@ -106,6 +109,8 @@ def _fill_matrices(y: jax.Array, rows: jax.Array, view: View, stack: Sequence[in
     sum.
     """
     for pick in view.fills:
+        # A view whose flat index is the pick's flag alone, so that `elements` gives it for each
+        # matrix.
         only_pick = View(tuple(0 * axis for axis in view.offsets), 0, (pick._replace(stride=1),))
         is_outside = elements(only_pick, stack).reshape(*y.shape[:-2], 1, 1)
         # Zero elsewhere, so that a fill value of NaN stays out of the other rows' gradients.
@@ -133,10 +138,12 @@ def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] |
 
 def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:
     """Like `places`, for a tensor-parallel matmul, in which each device has its own columns."""
+    # `located[2]` is the column index. All its dynamic parts (picks) must be device positions.
     located = stored_layout.locate(use.view)
     picks = located[2].picks if located else ()
     if not picks or not all(pick.mesh_axes for pick in picks):
         return None
+    # Without these picks, the view is that of the first device; each device then adds its offset.
     mesh_axes = [pick.mesh_axes for pick in picks]
     others = tuple(pick for pick in use.view.picks if pick.mesh_axes not in mesh_axes)
     if not (
@@ -155,6 +162,8 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     """
     assert use.rows is not None and use.axes is not None  # noqa: PT018
     x: Tensor = use.rows()
+    # The usual case: the use is a submatrix of the stored layout, so it multiplies quantized
+    # values.
     if submatrix := places(stored.layout, use):
         return multiply(stored, x, submatrix, rounding, use.name, dtype)
     if stored.edition.splits_products and (shard := _place_shard_of_outputs(stored.layout, use)):
@@ -163,6 +172,8 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
         every_column = matrices, rows, np.arange(stored.codes.shape[-1])
         return multiply(stored, x, every_column, rounding, use.name, dtype)[..., columns]
     # The codes are laid out for another product of this weight, so this one dequantizes them.
+    # Inputs of a smoothed and rotated weight can be quantized only in that basis, so they stay in
+    # float here. `rounding[0]` is their quantizer.
     is_shard = any(pick.mesh_axes for pick in use.view.picks)
     if is_shard and rounding[0] is not None and stored.smoothing is not None:
         user_warnings.warn(
@@ -174,6 +185,7 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     dequantized = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:
         x = round_rows(rounding[0], rounding[1], x)
+    # `mark` labels the matmul with the bit widths of its operands, for `audit`.
     with mark(use.name, dequantized, x):
         return unmarked_matmul(x, dequantized.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)
 
@@ -189,6 +201,8 @@ def _multiply_masked(
     if quantizer is None or not submatrix:
         with mark(use.name, stored.codes, x):
             return unmarked_matmul(x, matrices, dtype)
+    # The inputs stay floats, with their quantization error. `Quantized(x, x, bits)` only tells
+    # `mark`, which labels the matmul for `audit`, their bit width.
     x = fake_quantize_inputs(stored, x, submatrix, (quantizer, clips), dtype)
     with mark(use.name, stored.codes, Quantized(x, x, quantizer.bits)):
         return unmarked_matmul(x, matrices, dtype)
@@ -210,9 +224,8 @@ def _dot(
     `is_first` tells that the weight is the left operand.
     """
     contracted, batch = dimensions
-    order = slice(
-        None, None, -1 if is_first else 1
-    )  # puts a (left, right) pair in the order (x, w)
+    # This slice puts a (left, right) pair in the order (x, w).
+    order = slice(None, None, -1 if is_first else 1)
     (contracted_x, contracted_w), (batch_x, batch_w) = contracted[order], batch[order]
     common = dict(zip((*contracted_x, *batch_x), (*contracted_w, *batch_w), strict=True))
     labels = [common.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
@@ -226,6 +239,7 @@ def _dot(
     def count(axes: Sequence[int]) -> int:
         return math.prod(sizes[axis] for axis in axes)
 
+    # Repeat x along the stack axes that only the weight has, so that each matrix gets its rows.
     missing = [axis for axis in stack if axis not in labels]
     repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
     rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
@@ -236,6 +250,7 @@ def _dot(
     )
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        # Start again if the contracted axes are not in the order of the stored rows.
         if (sequence := _order_as_stored(stored, view, contracted_w)) != [
             *range(len(contracted_w))
         ]:
@@ -249,6 +264,8 @@ def _dot(
         else:
             y = _multiply_masked(use, stored, rounding, dtype, masked)
         y = y.reshape([sizes[label] for label in order_of_y])
+        # `dot_general` returns the batch axes, then the left operand's free axes, then the right
+        # one's.
         first, second = (free_x, free_w)[order]
         # A contracted axis that is indexed dynamically has joined the stack, and is summed here.
         unsummed = [label for label in order_of_y if label in contracted_w]
@@ -263,6 +280,7 @@ def _dot(
 def _order_as_stored(stored: Stored, view: View, axes: Sequence[int]) -> list[int]:
     """Returns the permutation that sorts a view's contracted axes as the stored rows have them."""
     located = stored.layout.locate(view) if stored.layout and len(axes) > 1 else None
+    # The range of stored rows (`located[1]`) that each axis covers; the outermost covers the most.
     spans = [np.ptp(located[1].offsets[axis]) if located else 0 for axis in axes]
     return sorted(range(len(axes)), key=lambda n: -spans[n])
 
@@ -278,14 +296,12 @@ def _ragged(
     dimensions = options["ragged_dot_dimension_numbers"]
     summed, shared = dimensions.dot_dimension_numbers
     ranks_and_axes = x.ndim, len(view.shape), *summed[0], *dimensions.rhs_group_dimensions
-    is_usual = ranks_and_axes == (
-        2,
-        3,
-        1,
-        0,
-    )  # x is [rows, in], and the weight has its groups first
+    # x is [rows, in] and contracts its axis 1; the weight has three axes, with its groups first.
+    is_usual = ranks_and_axes == (2, 3, 1, 0)
     if not is_usual or [*dimensions.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
         return None
+    # `sizes` has the number of rows of each group. A tile is half as long as the mean group, and
+    # each group may need one more tile for its remainder.
     num_groups, tile_rows = len(sizes), max(1, len(x) // (2 * len(sizes)))
     num_tiles = len(x) // tile_rows + (min(num_groups, len(x)) if tile_rows > 1 else 0)
     ends, tiles_of_group = jnp.cumsum(sizes), -(-sizes // tile_rows)
@@ -303,11 +319,13 @@ def _ragged(
     group_of_tile = jnp.searchsorted(
         first_tiles + tiles_of_group, jnp.arange(num_tiles), side="right"
     )
+    # View the weight as one matrix for each tile: repeat it, and index its group axis by the tile.
     tiled = view.broadcast((num_tiles, *view.shape), (1, 2, 3))
     tiled = tiled.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (num_tiles, 1, *view.shape[1:]))
     tiled = tiled and tiled.reshape((num_tiles, *view.shape[1:]))
     if tiled is None or options["group_offset"] is not None:
         return None
+    # The weight contracts its axis 1 or 2; the other of the two, `3 - inputs`, has the outputs.
     (inputs,) = summed[1]
     use = Use(name, tiled, Axes((0,), (inputs,), (3 - inputs,)), rows, lambda: rows)
 
@@ -325,6 +343,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
     become a matmul of patches (im2col), and all others go to XLA's convolution of quantized values.
     """
     options = dict(options)
+    # Each lists axis numbers: (batch, channels, *spatial), and for the kernel (out, in, *spatial).
     images, kernel, results = options["dimension_numbers"]
     options["dimension_numbers"] = convolutions.channels_last(x.ndim)
     x = x.transpose(images[0], *images[2:], images[1])
@@ -332,6 +351,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
     groups = options["feature_group_count"]
     window = convolutions.Window.of(options, view.shape[:-2])
     patches = functools.partial(convolutions.gather_patches, x, window)
+    # Only an ungrouped convolution is one matmul of patches.
     has_rows = groups == options["batch_group_count"] == 1
 
     def rows() -> jax.Array:
@@ -359,6 +379,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
     def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
         """Convolves as a matmul of patches, or by XLA's convolution."""
         quantizer, clips = rounding
+        # For activations, `CHANNEL` means one scale for each row, which is a patch here.
         if quantizer is not None and quantizer.blocks == CHANNEL:
             if not has_rows:
                 raise ValueError(
@@ -382,6 +403,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
         return y
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        # The result has its channels last, and goes back to the equation's order of axes.
         y = by_method(stored, rounding)
         return y.transpose(np.argsort((results[0], *results[2:], results[1])))
 
@@ -391,11 +413,15 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
 def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
     """Returns the method of `convolutions` that suits a weight and its input quantizer, or ""."""
     assert stored.layout is not None and use.axes is not None  # noqa: PT018
+    # A grouped convolution has no rows of patches, and no method.
     if use.rows is None:
         return ""
+    # The method that was chosen with the weight's recipe needs an input quantizer that the kernel
+    # applies.
     if stored.convolution:
         return stored.convolution if is_fused(quantizer) else ""
     codes = stored.codes
+    # Otherwise the kernel needs packed values without smoothing, and at most one scale per output.
     is_plain = stored.smoothing is None and codes.scale.shape[-2:-1] <= (1,)
     is_packed = isinstance(codes.codes, PackedCodes)
     if not (is_plain and is_packed and convolutions.fits_kernel(codes, quantizer)):
@@ -408,9 +434,12 @@ def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
 def _kernel(stored: Stored, use: Use) -> Tensor:
     """Returns a kernel ``[..., in, out]``: quantized if each output has one scale, else floats."""
     codes, submatrix = stored.codes, places(stored.layout, use)
+    # Dequantize a weight that is smoothed, that gets its gradients through `numbers`, that has a
+    # scale for each group of inputs, or whose stored layout does not fit this use.
     is_plain = stored.smoothing is None and stored.numbers is None
     if not submatrix or not is_plain or codes.scale.shape[-2:-1] > (1,):
         return read(use.view, stored, use.name)
+    # Select this use's matrix from the stack, then its rows and columns, each with its scale.
     (matrix, rows, columns), outputs = submatrix, codes.shape[-1]
     kernel = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]
     scale = jnp.broadcast_to(codes.scale, (*codes.shape[:-2], 1, outputs)).reshape(-1, outputs)

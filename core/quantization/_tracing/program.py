@@ -83,8 +83,11 @@ class Program:
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
+        # The branches of these merged LoRA adapters must add zero, so the reader tracks their
+        # factors too.
         bypassed = select_bypassed(self.adapters)
         followed = {*stored, *watched, *list_factors(bypassed)}
+        # A tracked parameter becomes a `WeightView`, which has no float values if it is quantized.
         arguments = [
             WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
             if name in followed
@@ -119,6 +122,7 @@ class Program:
     ) -> Survey:
         """Finds the uses of the named weights in program order, by abstract evaluation."""
         survey = Survey(editions=dict.fromkeys(names, edition))
+        # The factors A and B of merged LoRA adapters stay in float.
         survey.add_factors(list_factors(self.adapters))
         run = functools.partial(self.run, watched=names, watch=survey.add_use, survey=survey)
         shapes = [sharding.type_of(x) if is_stored(x) else x for x in leaves]

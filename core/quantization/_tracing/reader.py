@@ -114,6 +114,8 @@ class Reader:
         argument_ids = {*map(id, arguments)}
         outputs = self.evaluate(closed, arguments)
         if self.survey is not None:
+            # For the LoRA search, returning a matmul's result is a use of it, but returning a
+            # weight is not.
             self.survey.adapter_search.consume(outputs)
             # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
             returned = [
@@ -152,6 +154,7 @@ class Reader:
 
     def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
         """Evaluates one equation by the first rule that applies to its primitive and operands."""
+        # With a `planner`, attention and small LSTM layers run in native kernels.
         if isinstance(equation, AttentionStep):
             return self._attend(equation, operands)
         if self.planner and recurrence.suits_kernel(equation):
@@ -165,13 +168,19 @@ class Reader:
             return bind(equation, [*map(self.as_array, operands)])
         has_weights = any(map(is_tracked, operands))
         if name in _INLINED and self.survey is not None:
+            # A survey also follows the rows of a lookup into calls, to see if their table is a
+            # mask.
             has_weights |= any(map(self.survey.find_table, operands))
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
+            # A `planner` also permits the faster primitive for depthwise convolutions.
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
+        # Training must keep a custom derivative, unless the call is marked as a reference
+        # implementation, whose body has the same derivative.
         if name in CUSTOM_DERIVATIVES and self._is_training_any(operands):
             if custom_derivatives.is_reference(equation) and self._needs_body(operands):
                 return self.evaluate(called_jaxpr(equation), operands)
             return self._run_custom_derivative(equation, operands)
+        # Of a choice between a native kernel and plain JAX, only the latter shows its matmuls.
         if name == KERNEL_CHOICE and self.opens_kernels and self._needs_matmul_inputs(operands):
             return self.evaluate(options["plain"], operands)
         if name in _INLINED:
@@ -222,6 +231,7 @@ class Reader:
         """
         primitive, weights = equation.primitive.name, {x.name: x for x in list_views(operands)}
         for name, adapter in self.adapters.items():
+            # The matmul with B (`up`) gives zeros, but keeps its derivative. A is `down`.
             if primitive == "dot_general" and adapter.up in weights:
                 (branch,) = bind(equation, [*map(self._as_array_unobserved, operands)])
                 return _with_derivative_of(jnp.zeros_like(branch), branch)
@@ -229,6 +239,8 @@ class Reader:
                 # The inputs get their whole gradient through the merged weight.
                 stopped = [x if is_tracked(x) else jax.lax.stop_gradient(x) for x in operands]
                 return bind(equation, [*map(self._as_array_unobserved, stopped)])[0]
+            # In the form W + s A B, the sum stays the tracked weight. If that is quantized, it gets
+            # its gradients through the sum alone.
             if primitive == "add" and name in weights:
                 (total,) = bind(equation, [*map(self._as_array_unobserved, operands)])
                 weight = dataclasses.replace(weights[name], like=equation.outvars[0].aval)
@@ -274,6 +286,7 @@ class Reader:
         A weight in training keeps floats for its gradients: in `Stored.numbers`, as float-typed
         quantized values, or in the factors of its LoRA adapter.
         """
+        # A view without `floats` is of a quantized weight.
         stored = (self.stored[x.name] for x in list_views(operands) if x.floats is None)
         has_factors = bool(self.stored) and any(map(self._is_factor, list_views(operands)))
         return has_factors or any(
@@ -284,6 +297,8 @@ class Reader:
     def _needs_matmul_inputs(self, operands: Sequence[Any]) -> bool:
         """Whether the inputs of any weight among the operands must be quantized or observed."""
         return any(
+            # A view with `floats` is being observed; a quantized weight may have an input
+            # quantizer.
             x.floats is not None or self.stored[x.name].activation is not None
             for x in list_views(operands)
         )
@@ -323,12 +338,15 @@ class Reader:
         stored = {x.name: self.stored[x.name] for x in list_views(operands) if x.floats is None}
 
         def freeze(view: WeightView) -> WeightView:
+            # After DropConnect, `gradient_source` holds the weight's values, so it cannot be
+            # dropped.
             source = stop(view.gradient_source) if view.dropout else None
             return dataclasses.replace(view, floats=stop(view.floats), gradient_source=source)
 
         frozen = map_views(freeze, [x if is_tracked(x) else stop(x) for x in operands])
         arrays = [*map(self._as_array_unobserved, operands)]
         call = custom_derivatives.Call(called_jaxpr(equation), operands, arrays, self.rounding)
+        # Collects the input quantizer of each weight that the body multiplies.
         body_matmuls = forward_rules.Products()
         reader = dataclasses.replace(
             self,
@@ -336,6 +354,8 @@ class Reader:
             rounding=body_matmuls.record(call.rounding),
             float_weights=stop(self.float_weights),
         )
+        # The values. One forward pass can serve the user's rule too, if all input quantizers pass
+        # their gradients straight through and no output is a weight.
         values = reader.evaluate(call.body, frozen)
         if (
             self._may_run_forward_rule(operands)
@@ -352,6 +372,7 @@ class Reader:
             return forward_rules.differentiate_once(
                 equation, operands, arrays, values, stored, body_matmuls, evaluate
             )
+        # Otherwise, call the function a second time on dequantized weights, only for its tangents.
         names = [x.name if isinstance(x, WeightView) else None for x in operands]
         sources = bind_for_gradients(equation, call.arrays, names, self.adapters)
 
@@ -400,6 +421,7 @@ class Reader:
             results = views.follow(weight.view, equation, others)
         if any(view is None for view in results):
             return bind(equation, [self.as_array(weight), *others])
+        # Apply the operation to the arrays that travel with the view too.
         floats, sources = (
             [None] * len(results) if array is None else bind(equation, [array, *others])
             for array in (weight.floats, weight.gradient_source)
@@ -414,6 +436,7 @@ class Reader:
         ]
         if equation.primitive.name != "gather":
             return moved
+        # A gather may return a fill value for indices out of bounds; flag these in the view.
         view, (indices,) = moved[0].view, others
         marked = views.mark_fill(view, weight.view.shape, indices, equation.params)
         gathered = dataclasses.replace(moved[0], view=marked)
@@ -506,6 +529,7 @@ class Reader:
             assert retraced is not None
             return retraced.run(stored, (quantizer, clips))
 
+        # The weight's slot holds its values after DropConnect, or else None.
         others = _replace(plain, {weight_index: weight.values if weight.dropout else None})
         like = equation.outvars[0].aval
         y = sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
@@ -542,6 +566,7 @@ class Reader:
         """
         if weight.floats is not None or not self._edition(weight).splits_products:
             return None
+        # Only a weight that is stored as a stack has several matrices that a view could join.
         layout, axes = self.stored[weight.name].layout, product.use.axes
         return (
             layout.find_cuts(weight.view, axes) if layout and axes and layout.axes.stack else None
@@ -567,6 +592,7 @@ class Reader:
             return value.floats
         dequantize = functools.partial(read, name=value.name, for_gradients=for_gradients)
         dequantized = sharding.like_result(dequantize, value.like, value.view, self._stored(value))
+        # After a custom derivative or a LoRA sum, the gradients must flow to `gradient_source`.
         array, source = dequantized.astype(value.like.dtype), value.gradient_source
         return array if source is None else _with_derivative_of(array, source)
 
@@ -601,6 +627,8 @@ class Reader:
         stored = dict(self.stored)
         for name in sorted({x.name for x in list_views(constants) if x.floats is None}):
             stored[name] = _with_unpacked_copy(stored[name])
+        # The float originals, from which single layers may be quantized, become constants of the
+        # loop.
         float_weights = layer_slices.as_loop_constants(self.float_weights)
         return dataclasses.replace(self, stored=stored, float_weights=float_weights)
 
@@ -624,8 +652,12 @@ class Reader:
         scanned = [
             x if _slice_at_step(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned
         ]
+        # The types of one step's slices, which are the body's last arguments.
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
         invariants = [*constants, *unchanged.values()]
+        # Of a weight that each step uses one layer of, the scan slices the floats (`stacks`), and
+        # the step quantizes its layer. `views_of_layer` has the views into that layer, by operand
+        # position.
         stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, invariants)
         in_loop = self._in_loop(invariants)
 
@@ -651,6 +683,8 @@ class Reader:
             outputs = _replace(outputs, left_out)
             return (outputs[: len(state)], notes), outputs[len(state) :]
 
+        # `scan` can slice only arrays, so `advance` rebuilds each view from its arrays and the
+        # index.
         arrays = [x.floats if isinstance(x, WeightView) else x for x in scanned]
         sources = [x.gradient_source if isinstance(x, WeightView) else None for x in scanned]
         (state, self.notes), outputs = jax.lax.scan(
@@ -671,6 +705,7 @@ class Reader:
         # A while loop has no backward pass, so nothing is gained by quantizing inside it.
         reader = dataclasses.replace(self, float_weights={})
 
+        # The carry is (state, notes). The notes that the condition would add are dropped.
         def condition(carry: Any) -> jax.Array:
             arguments = condition_constants + _replace(carry[0], unchanged)
             return reader._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
@@ -702,6 +737,8 @@ class Reader:
         """Rebuilds a `cond` or `platform_dependent`, whose branches see weights as views."""
         index, *arguments = operands
         platforms = options.get("branches_platforms")
+        # Whether the default branch is marked as the reference implementation of the other
+        # platforms' kernels.
         has_reference = platforms and custom_derivatives.calls_reference(options["branches"][-1])
         reader = dataclasses.replace(self, opens_kernels=True) if has_reference else self
         branches = [
@@ -724,6 +761,8 @@ class Reader:
         layers, operands = layer_slices.for_checkpoint(self.float_weights, operands)
 
         def run(arrays: list[Any], layers: FloatWeights, notes: Notes) -> Any:
+            # `arrays` has None for each tracked weight, which is no JAX type and comes from the
+            # closure.
             arguments = [x if n is None else n for x, n in zip(operands, arrays, strict=True)]
             return self._with_layers(layers)._within(options["jaxpr"], arguments, notes)
 
@@ -741,6 +780,7 @@ class Reader:
         """
         mesh, specs, body = options["mesh"], options["in_specs"], options["jaxpr"]
         axes = tuple(name for name in mesh.axis_names if name in options["newly_manual_axes"])
+        # The weights whose shards a view can express; all others enter as float arrays.
         weights = {
             place: x
             for place, x in enumerate(operands)
@@ -763,6 +803,8 @@ class Reader:
         ) -> Any:
             for place, weight in weights.items():
                 like = body.invars[place].aval
+                # A device's part of a split stack is a whole weight of its own. Of a replicated
+                # weight, the device views its shard.
                 if stored_specs.get(weight.name):
                     stored[weight.name] = shards.describe_shard(stored[weight.name], like.shape)
                     view = View.whole(like.shape)
@@ -774,6 +816,7 @@ class Reader:
                 self, stored=stored, notes=varying.over(notes, axes), float_weights={}
             )
             outputs = reader.arrays_of(body, arguments)
+            # The new axis stacks the notes of all devices, for `merge`.
             return outputs, jax.tree.map(lambda x: x[None], reader.notes)
 
         outputs, device_notes = jax.shard_map(
@@ -806,6 +849,7 @@ def _evaluate_forward_rule(
 def _with_unpacked_copy(weight: Stored) -> Stored:
     """Adds an unpacked int8 copy to a packed weight in training; deployed weights stay small."""
     packed = weight.codes.codes
+    # Only a weight in training has `numbers`. The subclass of `PackedCodes` has a copy already.
     if weight.numbers is None or type(packed) is not PackedCodes:
         return weight
     like = jax.typeof(weight.numbers)

@@ -73,15 +73,19 @@ def choose(
     A parameter that the policy names gets its quantizer as it is: also if it is a router, and
     without balancing its inputs. See `Policy.names`.
     """
+    # The factors A and B of a merged LoRA adapter are not quantized themselves.
     if name in survey.factors:
         return candidates.ADAPTER
     edition = survey.find_edition(name)
+    # The fields `activation`, `site` and `edition` of a `Recipe`, after `packs` and `convolution`.
     shared_fields = site.quantizer, site.name, edition
+    # The quantizers of `low_bits` and of other runtimes' formats skip unsuitable parameters.
     if quantizer.chooses_weights:
         if name in survey.routers and not is_named:
             return candidates.ROUTER
         if isinstance(candidate := judge(name, shape, site, survey, constants), str):
             return candidate
+        # Another runtime's format; `Stepped` is the quantizer of `low_bits`.
         if not isinstance(quantizer, Stepped):
             if any(use.is_convolved for use in survey.uses[name]):
                 return "convolved, but this format quantizes only matrices, not convolution kernels"
@@ -89,18 +93,22 @@ def choose(
             if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
                 return describe_partial_group(group_size)
             if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
+                # Form the groups in the order of the weight's own axes, not in that of the matmul.
                 inputs = tuple(sorted(layout.axes.inputs))
                 layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
             return Recipe(quantizer, layout, True, "", *shared_fields)
+        # The rotation would fill the zeros of a frozen, sparse matrix with errors.
         if candidates.is_filter(name, survey, constants.get(name)):
             return candidates.FILTER
         is_native = candidate.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
+            # The native convolution multiplies 8-bit values exactly only up to this magnitude.
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
         balances = edition.balances_inputs and not is_named
         return Recipe(
             quantizer, candidate.layout, True, candidate.convolution, *shared_fields, balances
         )
+    # Any other quantizer applies to each weight that its rule matches.
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
@@ -150,6 +158,7 @@ def warn_of_floats(
         shapes: the shapes of all parameters with two or more axes.
         decisions: for each parameter decided so far, its recipe or its reason to stay in float.
     """
+    # Masks, filters, LoRA factors, gains and routers are meant to stay in float, and do not count.
     sizes = {
         name: math.prod(shape)
         for name, shape in shapes.items()
@@ -187,6 +196,8 @@ def log_hidden_uses(survey: Survey, paths: Mapping[str, str], decisions: Mapping
     for key, name in paths.items():
         if (obstacle := candidates.find_obstacle(key, survey)) is None:
             continue
+        # The obstacle is either the recorded reason to stay in float, or the weight was quantized
+        # without a visible matmul, which gives it the layout of a table.
         if decisions[name] == obstacle:
             by_kind["stay in float", obstacle].append(name)
         elif isinstance(decisions[name], Recipe):

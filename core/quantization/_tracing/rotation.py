@@ -84,6 +84,8 @@ def find_input_factors(
     halvings = jnp.round(jnp.log2(largest / jnp.maximum(energies, smallest)) / 2)
     halvings = jnp.where(is_uneven, jnp.minimum(halvings, UNUSED_HALVINGS), 0).astype(jnp.int32)
     if edition.balances_all_inputs:
+        # Real inputs with all-zero weights get the smallest factor, unless the whole matrix is
+        # zero.
         is_input = np.arange(inputs // taps) < inputs // taps - padding
         is_unused = (energies == 0) & (largest > 0) & jnp.broadcast_to(is_input, energies.shape)
         halvings = jnp.where(is_unused, UNUSED_HALVINGS, halvings)
@@ -115,6 +117,7 @@ def round_rotated(
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
     rotation = rotation if rotates else 1
+    # Random signs, the same for each tap (spatial position) of a convolution kernel.
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
     # [..., in]. The root makes the Hadamard transform orthonormal.
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
@@ -145,6 +148,7 @@ def round_rotated(
     )
     if packs:
         return pack_for_training(stored, steps, matrices)
+    # Unpacked values must include their steps. Gradients reach the weight through `numbers`.
     values = unpacked.replace(_times_steps(codes, steps))
     return dataclasses.replace(stored, codes=values, numbers=matrices)
 
@@ -162,6 +166,7 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
         basis = basis_blocks(stored.smoothing, stored.rotation)
         with jax.named_scope(WEIGHT_BASIS):
             numbers = (basis @ numbers.reshape(*basis.shape[:-1], -1)).reshape(numbers.shape)
+    # The storage width. With steps, `max_abs_code` bounds a value times its step, not the value.
     bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
     packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))
     return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))

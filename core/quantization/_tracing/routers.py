@@ -59,6 +59,7 @@ def find_routers(jaxpr: Any, names: Sequence[str], edition: Edition = CURRENT_ED
         return []
     arguments = open_jaxpr(jaxpr)[0].invars
     shapes = {name: _shape(argument) for name, argument in zip(names, arguments, strict=False)}
+    # Each matrix starts as a weight that depends on itself; other arguments carry no facts.
     flows = [_Flow()] * len(arguments)
     for place, name in enumerate(names):
         if _is_matrix(shapes[name]):
@@ -101,6 +102,7 @@ class _Search:
             index, *arguments = operands
             of_branches = [self.follow(branch, arguments) for branch in options["branches"]]
             outputs = [_merge(alternatives) for alternatives in zip(*of_branches, strict=True)]
+            # The index chooses among the branches, as a router chooses among experts.
             self._note_gating([index], outputs)
             return outputs
         if name in ("reshape", "slice", "dynamic_slice", "split"):
@@ -118,6 +120,7 @@ class _Search:
             return self._describe_product(equation, operands)
         if name in ("gather", "dynamic_slice") and operands[0].weights:
             return _Flow(ancestors=merged.ancestors)  # The embedding of a chosen token is no gate.
+        # A selection turns scores into a choice. Any other result is an activation, and no weight.
         compares_scores = name in _COMPARISONS and operands[0].scores & operands[1].scores
         if name in _SELECTIONS or compares_scores:
             return _Flow(choices=merged.choices | merged.scores, ancestors=merged.ancestors)
@@ -148,8 +151,10 @@ class _Search:
         choices = _union(gate.choices for gate in gates if gate.is_gate)
         for name in (choices & self._num_outputs.keys()) - self.routers:
             experts = self._gated[name]
+            # Add the gated weights, except those from which the router's scores were computed.
             experts |= _union(x.weights | x.scores for x in targets) - self._upstream[name]
             num_experts = self._num_outputs[name]
+            # The experts may be one stack with a leading axis of size E, or E separate matrices.
             has_stack = any(num_experts in self._shapes[expert][:-2] for expert in experts)
             has_all_experts = has_stack or len(experts) >= num_experts > 1
             if self._edition.recognizes_joined_experts:
@@ -163,12 +168,15 @@ class _Search:
         before, after = _shape(equation.invars[0]), _shape(equation.outvars[0])
         if not all(isinstance(size, int) and size for size in (*before, *after)):
             return
+        # `numbers` are the possible numbers of equal parts: for a slice, how often it fits into an
+        # axis.
         if equation.primitive.name != "reshape":
             pairs = zip(before, after, strict=True)
             numbers = {whole // part for whole, part in pairs if whole % part == 0}
         elif len(after) > len(before):  # from [experts * width] to [experts, width]
             numbers = {*after} - {*before}
         else:
+            # A gate that was repeated for each expert's width is flattened to [experts * width].
             for name in flow.choices if flow.is_gate else ():
                 self._gate_sizes[name] |= {*after} - {*before}
             return

@@ -28,6 +28,7 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
         return function(parameter, *others)
     unsharded = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), (parameter, *others))
     shapes = jax.eval_shape(function, *unsharded)
+    # The names of the mesh axes that shard each axis of the matrices [..., in, out].
     *stack, inputs, outputs = _find_mesh_axes(parameter.shape, sharding.spec, shapes.layout)
 
     def sharding_for(like: Any, *mesh_axes: tuple[Any, ...]) -> NamedSharding:
@@ -39,6 +40,7 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
 
     def node_shardings(node: Any) -> Any:
         if isinstance(node, PackedCodes):
+            # Packed arrays have their blocks of outputs before their inputs.
             return jax.tree.map(lambda x: sharding_for(x, *stack, outputs, inputs), node)
         return sharding_for(node, *stack, inputs, outputs)
 
@@ -84,6 +86,7 @@ def type_of(stored: Stored) -> jax.ShapeDtypeStruct:
     Only the explicit sharding of a stack's first axis can be recovered; other axes are replicated.
     """
     sharding = jax.typeof(stored.codes.scale).sharding if is_stack(stored) else None
+    # Under `shard_map`, the type must vary over the same mesh axes as the weight's arrays.
     if sharding is None or not sharding.spec[0]:
         return varying.make_type(stored.shape, stored.dtype, varying.axes_of(stored))
     by_matrix = NamedSharding(sharding.mesh, PartitionSpec(sharding.spec[0]))

@@ -147,6 +147,7 @@ def rotate_as_kernel(x: jax.Array, smoothing: jax.Array, size: int) -> jax.Array
     """Computes (x * s) H with the additions of the native kernel, in its order; see rows.h."""
     # The barrier keeps the compiler from fusing the product into the first sum.
     x = jax.lax.optimization_barrier(x.astype(smoothing.dtype) * smoothing[..., None, :])
+    # The fast Hadamard transform: each stage adds and subtracts elements 2^stage apart.
     for stage in range(size.bit_length() - 1):
         pairs = x.reshape(*x.shape[:-1], -1, 2, 2**stage)
         low, high = pairs[..., 0, :], pairs[..., 1, :]
@@ -193,6 +194,7 @@ def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
     Integers cannot hold NaN, and a CPU's maximum, from which a scale comes, may skip it.
     """
     is_finite = jnp.isfinite(floats).all(-2, keepdims=True)
+    # A scale that several outputs or matrices share is NaN if any of them is not finite.
     shape = (1,) * (is_finite.ndim - codes.scale.ndim) + codes.scale.shape
     shared = tuple(axis for axis, size in enumerate(shape) if size == 1)
     is_finite = is_finite.all(shared, keepdims=True)
@@ -235,8 +237,10 @@ def multiply(
     which the float model multiplies.
     """
     (matrices, rows, columns), (quantizer, clips) = places, rounding
+    # The matmul runs on all stored rows: the inputs are zero for those that this use leaves out.
     matrix, columns = _narrow(_choose(stored, matrices), columns)
     x = widen(x, rows, stored.codes.shape[-2])
+    # `Quantized(x, x, bits)` only tells the label the inputs' bit width.
     with mark(name, stored.codes, x if quantizer is None else Quantized(x, x, quantizer.bits)):
         y = _multiply(matrix, x, clips, quantizer, stored.rotation, dtype)
     return y if np.array_equal(columns, np.arange(y.shape[-1])) else y[..., columns]
@@ -262,11 +266,14 @@ def fake_quantize_inputs(
     else:
         rounded = quantizer.apply(clips, rotated)
     if smoothing is not None:
+        # Undo the rotation and the smoothing; H H is `rotation` times the identity. Inputs whose
+        # weights were all zero keep their exact values.
         rounded = rotate(rounded, rotation) / (rotation * smoothing[..., None, :])
         # Their factors would blow up the rounding errors, and so the gradients of their weights.
         rounded = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, rounded)
     if not np.array_equal(rows, np.arange(rounded.shape[-1])):
         rounded = rounded[..., rows]
+    # As in `multiply`, a quantizer that the kernel applies has straight-through gradients.
     return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded
 
 
@@ -308,7 +315,9 @@ def all_numbers(stored: Stored) -> jax.Array:
     assert stored.layout is not None
     numbers = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
     if stored.numbers is not None:
+        # In training, packed values carry no gradients; `Stored.numbers` does.
         numbers = with_gradients_of(numbers, stored.numbers)
+    # Drop the rows that pad the last group.
     return numbers[..., : stored.layout.matrices[-2], :]
 
 
@@ -326,6 +335,7 @@ def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> 
         columns = rotate(columns, stored.rotation) * factors
     if stored.numbers is None:
         return columns
+    # In training, packed values carry no gradients; `Stored.numbers` does.
     return with_gradients_of(columns, _take(stored.numbers, matrices, indices))
 
 
@@ -335,6 +345,7 @@ def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
     is_packed = isinstance(codes, PackedCodes)
     taken = codes.columns(matrices, columns) if is_packed else _take(codes, matrices, columns)
     scale = _take(_full_scale(stored.codes), matrices, columns)
+    # Each group's scale is repeated for all of its inputs.
     return taken * jnp.repeat(scale, taken.shape[-1] // scale.shape[-1], axis=-1)
 
 
@@ -369,10 +380,13 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
 
     codes = stored.codes.codes
     if isinstance(codes, PackedCodes):
+        # The static shape becomes that of one matrix, since `choose` maps only the arrays.
         codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
     quantized = stored.codes.replace(codes, _full_scale(stored.codes))
     matrix = jax.tree.map(choose, _Matrix(quantized, stored.smoothing, stored.numbers))
     if isinstance(codes, PackedCodes) and stack and not jnp.ndim(matrices):
+        # For a single matrix, also pass the whole stack and the index: a kernel can read it in
+        # place.
         return matrix._replace(source=Source(codes.lines, codes.steps, matrices))
     return matrix
 
@@ -384,6 +398,7 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
     slice.
     """
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
+    # The outputs of one packed block: 16 at 8 bits, and 32 at 4 bits.
     width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
     blocks = slice(int(columns.min()) // width, int(columns.max()) // width + 1)
     kept = slice(blocks.start * width, min(blocks.stop * width, outputs))
@@ -409,6 +424,8 @@ def _multiply(
 ) -> jax.Array:
     """Smooths, rotates and quantizes the inputs, and multiplies them by one matrix or a stack."""
     is_packed = isinstance(matrix.codes.codes, PackedCodes)
+    # `BY_ROW` (8 bits, one scale per row) takes any width; `Stepped` inputs need whole groups of
+    # 32.
     has_groups = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
     if is_packed and (quantizer is None or (is_fused(quantizer) and has_groups)):
         # The native kernel prepares the inputs itself.
@@ -426,6 +443,7 @@ def _multiply(
     if x.ndim == 2:
         return product(inputs, matrix)
     if isinstance(inputs, Quantized):
+        # `vmap` maps the scales too, so each matrix and row needs its own.
         inputs = inputs.replace(inputs.codes, jnp.broadcast_to(inputs.scale, (*x.shape[:2], 1)))
     return jax.vmap(product)(inputs, matrix)
 
@@ -495,7 +513,9 @@ def _deployed(
     branches = {}
     if quantizer == BY_ROW:
         source = matrix.source
+        # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
         branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
+    # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself, with these.
     rounding = smoothing, rotation, count_stepped_bits(quantizer)
     in_xla = Partial(plain, weight, smoothing)
     return codes.project(x, scale, library.ROUNDED_INPUTS, in_xla, *rounding, **branches)
@@ -514,6 +534,7 @@ def _deployed_jvp(
 
     def in_floats(x: Tensor, matrix: _Matrix) -> jax.Array:
         if matrix.numbers is not None:
+            # In training, `numbers` are in the basis of the inputs, which then need no rotation.
             return product(dequantize(x), matrix.numbers).astype(y.dtype)
         rotated = smooth_and_rotate(dequantize(x), matrix.smoothing, rotation, dtype)
         if has_output_scales:
@@ -522,5 +543,6 @@ def _deployed_jvp(
 
     tangent = jax.jvp(in_floats, primals, tangents)[1]
     if has_output_scales:
+        # `in_floats` held the weight constant. y is proportional to the scale s: dy = y ds / s.
         tangent += y * (tangents[1].codes.scale / weight.scale)
     return y, tangent

@@ -27,6 +27,7 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection
     """
     with_zeros, uneven = [], []
     for name, (value, recipe) in weights.items():
+        # Only `Stepped` quantizers rotate and rescale, and only concrete, local arrays can be read.
         if not isinstance(recipe.quantizer, Stepped) or not constants.is_at_hand(value):
             continue
         matrices = recipe.layout.arrange(np.asarray(value, np.float32))  # [..., in, out]

@@ -88,6 +88,7 @@ class Survey:
             self.concatenated |= names
             self._joined[id(results[0])] = names, results[0]
         elif operands and id(operands[0]) in self._joined and primitive in REARRANGING:
+            # A rearranged concatenation still stands for the same matrices.
             self._joined |= {id(x): (self._joined[id(operands[0])][0], x) for x in results}
         elif primitive == "add":  # as position embeddings are, which rightly stay in float
             for operand in operands:
@@ -95,6 +96,7 @@ class Survey:
         if weights and primitive == "all_gather":
             self.gathers.append(Gather(weights[0], operands[0].view, equation.params))
         tables = [table for table in map(self.find_table, operands) if table is not None]
+        # A cast to a boolean or an integer type is evidence of a mask, as a comparison is.
         is_condition = primitive == "convert_element_type" and (
             equation.params["new_dtype"].kind in "biu"
         )

@@ -65,6 +65,7 @@ class Shard(NamedTuple):
         """Returns the decision that quantizes the full weight exactly as its shards, or None."""
         if isinstance(self.decision, str):
             return self.decision
+        # Grow the shard's layout to the full shape, one sharded axis at a time.
         recipe, shape = self.decision, [*self.shape]
         for axis, size in enumerate(whole):
             if size == shape[axis]:
@@ -105,6 +106,7 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
     is_in_order = place == 0 and not layout.axes.stack
     if recipe.convolution or (_learns_clips(recipe) and not is_in_order):
         return None
+    # The new axis at `place` shifts the later ones by one.
     stack, inputs, outputs = (tuple(n + (n >= place) for n in role) for role in layout.axes)
     return Layout((*before, shards, *after), Axes((*stack, place), inputs, outputs))
 

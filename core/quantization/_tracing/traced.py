@@ -73,6 +73,7 @@ def as_stored(node: Any) -> Any:
             f"packed weights must keep the dtype uint8, but were cast to {packed.lines.dtype}. To "
             "change dtypes, cast the model before calling `pack_model`."
         )
+    # A bare `Quantized` tensor gets the layout of plain matrices [..., in, out].
     return weights.of_codes(node) if is_quantized(node) else node
 
 
@@ -101,6 +102,7 @@ class Traced:
         """
         self._plan = plan = plan or Plan()
         self._edition = plan.edition
+        # Set the static leaves aside; `_complete_params` puts them back.
         params, self._complete_params = split_static(params, is_weight)
         arguments = inputs, dict(keywords)
         self._effects = effects = Effects(arguments)
@@ -121,11 +123,14 @@ class Traced:
         leaves = [*map(as_stored, leaves)]
         try:
             with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
+                # The program's outputs are all tracers that the function returns or stores.
                 self._program = Program.of(of_arrays, self._tree.unflatten(leaves), self._inputs)
         finally:
             effects.undo()
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
+        # Raises if a packed weight has a merged LoRA adapter that this call does not apply as
+        # trained.
         lora_packed.check_call(self._program.jaxpr, self._program.names, self._leaves)
         # The weights that the policy names, but for those that are quantized already.
         wanted = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
@@ -141,6 +146,8 @@ class Traced:
         """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
         eligible = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
         self._watched = [*stored, *eligible]
+        # While some weight is undecided, a jaxpr that seems to have a LoRA adapter turns merging
+        # on.
         is_deciding = any(plan.find(name, self.types[name].shape) is None for name in eligible)
         if plan.lora is not None and is_deciding and not stored:
             names, shapes = self._program.names, find_matrices(self.types)
@@ -152,6 +159,8 @@ class Traced:
 
         # Only weights that are rounded have sites, so the others must be known first.
         optional = [x for x in eligible if x in factors or not recipes.is_required(plan.policy, x)]
+        # Under the rules of earlier releases, each call decides for itself, unless it quantizes
+        # nothing.
         self._follows_plan = plan.edition.keeps_first_decision
         reasons = self._find_reasons(optional)
         if len(reasons) == len(eligible) and not stored and not self._follows_plan:
@@ -169,6 +178,7 @@ class Traced:
             if leaf.layout is None:  # files of the first format have none
                 self._leaves[name] = weights.with_layout(leaf, self.survey.uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
+        # Choose the recipes with their final sites. Weights with structural zeros get no rotation.
         chosen = {name: self._choose(name, self._sites[name]) for name in rounded}
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {
@@ -201,6 +211,7 @@ class Traced:
         jaxpr, _ = open_jaxpr(self._program.jaxpr)
         needed, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars), instantiate=True)
         read = {id(x) for equation in needed.eqns for x in equation.invars}
+        # The jaxpr's first arguments are the parameters, which are left out.
         others = [*jaxpr.constvars, *jaxpr.invars[len(self._program.names) :]]
         return [getattr(x.aval, "shape", ()) for x in others if id(x) in read]
 
@@ -213,6 +224,8 @@ class Traced:
                 matrices = weights.matrices_of(whole, recipe.layout, recipe.quantizer)
                 if of_weight := recipe.quantizer.init(matrices):
                     clips[name] = of_weight
+        # The parameters with quantized weights, computed only if needed. The activations are
+        # calibrated on these. Quantizers that choose their weights have no thresholds to warn of.
         rounded = functools.cache(lambda: [*self._rounded(clips).values()])
         if not all(recipe.quantizer.chooses_weights for recipe in self.recipes.values()):
             rounded()  # now, since it warns of clips that ruin a weight
@@ -227,16 +240,19 @@ class Traced:
         clips = clips or {}
         leaves = self._rounded(clips)
         for name, site in self._sites.items():
-            # Clips that a weight carries go before those of the caller.
+            # Clips that a weight carries go before those of the caller, which are under the name
+            # of the weight's own site, or of a site that it shares with other weights.
             own = input_clips(leaves[name]) or clips.get(site.name) or clips.get(site.shared)
             leaves[name] = attach_clips(leaves[name], own or {})
 
         def rounding(use: Use, weight: Stored) -> tuple[Quantizer | None, Params]:
             site = self._sites[use.name]
+            # `clips_of` checks the thresholds, and selects this use's layer if they are stacked.
             known = {site.name: input_clips(weight)}
             return site.quantizer, activations.clips_of(site, known, weight.layout, use)
 
-        # Only a compiler can drop the quantization of whole stacks that these replace.
+        # From these floats, the reader quantizes single layers inside scans and checkpoints. Only a
+        # compiler can drop the quantization of the whole stacks that these layers replace.
         float_weights = {
             name: self._float_weight(name)
             for name in (() if eager.is_eager() else self.recipes)
@@ -249,6 +265,7 @@ class Traced:
             native_attention=native_attention,
             float_weights=float_weights,
         )
+        # The program's outputs are the values of the tracers that the function returned or stored.
         pairs = zip(self._effects.tracers, outputs, strict=True)
         return self._effects.commit({id(tracer): lambda x=x: x for tracer, x in pairs})
 
@@ -280,6 +297,7 @@ class Traced:
         """
         shape, quantizer = self.types[name].shape, self._plan.policy.weight(name)
         assert quantizer is not None
+        # A `Recipe`, a string with the reason to stay in float, or None if no call has decided.
         decision = self._plan.find(name, shape)
         if not isinstance(decision, Recipe | str) or not self._follows_plan:
             known, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
@@ -298,6 +316,8 @@ class Traced:
         choices = {}
         for name in names:
             of_inputs = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
+            # Only the site's quantizer affects the reason, so the weight's name stands in for its
+            # names.
             choices[name] = self._choose(name, Site(name, of_inputs, name))
         return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
@@ -306,6 +326,8 @@ class Traced:
 
         Each pass reveals one more gather of a weight, so this repeats until nothing changes.
         """
+        # The gathered mesh axes of a `shard_map` around this call. Without any, no parameter is a
+        # shard.
         outer_axes = all_gathers.list_outer_axes(self._program.jaxpr)
         shapes = find_matrices({name: self._leaves[name] for name in names})
         leaves = [*self._leaves.values()]
@@ -322,6 +344,7 @@ class Traced:
             return {}
         shapes = find_matrices(self.types)
         survey = self._program.survey([*self._leaves.values()], self._inputs, shapes, self._edition)
+        # The program is the whole model, so the survey's keys are the model's paths already.
         paths = {name: name for name in shapes}
         adapters = self._plan.lora.find(survey, shapes, paths)
         self._plan.lora.warn_if_missed(self._program.jaxpr, self._program.names, adapters, paths)
@@ -354,6 +377,7 @@ class Traced:
         whole = self._float_weight(name).merge()
         with _named(name):
             stored = recipe.round(whole, clips.get(name, {}))
+        # Warn if clipping has removed much of the weight; a rotated one is in another basis.
         if stored.smoothing is None:
             weights.warn_of_ruin(stored, whole, name)
         return stored

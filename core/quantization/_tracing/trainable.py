@@ -69,6 +69,7 @@ class Recipe:
 
         Codes that are not `for_products` are only dequantized, so they are never packed.
         """
+        # Only the `Stepped` quantizers of `low_bits` rotate the weight; they have no thresholds.
         if isinstance(self.quantizer, Stepped):
             rounder = functools.partial(
                 rotation.round_rotated,
@@ -114,6 +115,7 @@ class Grid:
         codes = stored.codes.codes
         self._is_packed = isinstance(codes, PackedCodes)
         steps = codes.unpack_steps() if isinstance(codes, PackedCodes) else None
+        # The grid keeps the scales and metadata; `round` computes the values from the float weight.
         without_codes = dataclasses.replace(stored, codes=stored.codes.replace(np.zeros(0)))  # pyright: ignore[reportArgumentType]
         self._arrays = jax.device_get((without_codes, steps, fixed_rows))
         leaves, structure = jax.tree.flatten(self._arrays)
@@ -175,11 +177,13 @@ def of_stored(stored: Stored, name: str) -> Trainable:
     """
     codes, layout = stored.codes, stored.layout
     has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
+    # Without per-group steps, a magnitude beyond the signed range reveals a zero point.
     if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
         raise ValueError(
             f"cannot make {name} trainable, because it was quantized with a zero point or stored "
             "in an older format. Quantize the original float weights again."
         )
+    # Those of the inputs whose weights were all zero; their rows are not trained.
     indices = ()
     if stored.smoothing is not None:
         is_unused = np.asarray(find_unused_inputs(stored.smoothing))
@@ -202,6 +206,7 @@ def apply_gains(stored: Stored, gains: Params) -> Stored:
     codes, smoothing, numbers = stored.codes, stored.smoothing, stored.numbers
     of_scales = jnp.exp(gains["scale"]).reshape(codes.scale.shape)
     if numbers is not None:
+        # The floats that carry the gradients get the same factors; `dequantize` broadcasts them.
         numbers = dequantize(Quantized(numbers, of_scales))
     if smoothing is not None:
         of_inputs = jnp.exp(_tie_taps(gains["smoothing"].reshape(smoothing.shape), stored))
@@ -247,6 +252,7 @@ def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) 
 
     `weights` and their `top_levels`, in units of the scale, are ``[..., in, out]``.
     """
+    # The scale at which each output's highest level would just reach its largest weight.
     covering = jnp.abs(weights).max(-2, keepdims=True) / jnp.abs(top_levels).max(-2, keepdims=True)
     # Begins at the limit without a jump, and covers all weights from twice the limit on.
     stretched = jnp.minimum(covering, covering * (covering / scale) / _MAX_OUTGROWTH**2)
@@ -278,11 +284,13 @@ def _round_to_grid(
     """Rounds float weights to the levels of `start`, the packed weight that training began from."""
     assert start.layout is not None
     own_rows = mark_matrices(start.layout.arrange(weight))
+    # Restore the rows that are not trained: the padding, and those of unused inputs.
     matrices = jnp.concatenate([own_rows, fixed_rows.padding], axis=-2)
     if fixed_rows.unused is not None:
         matrices = matrices.at[fixed_rows.indices].set(fixed_rows.unused)
     # The distance of two levels at each element, [..., in, out]: its group's step times its scale.
     units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
+    # The range of quantized values: that of the bit width, or the weight's own if it is narrower.
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)
     low, high = -min(magnitude, half), min(magnitude, half - 1)
 
@@ -294,6 +302,7 @@ def _round_to_grid(
     if start.smoothing is not None and start.edition.widens_levels:
         scale = _follow_growth(scale, jax.lax.stop_gradient(rotated), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
+    # The flags: clipped elements get gradients too, and rounding errors give the scale none.
     codes = round_clip(rotated, spacings, low, high, True, False)
     if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.
         codes = with_gradients_of(start.quantizer.nearest_codes(rotated / spacings), codes)

@@ -82,6 +82,7 @@ class View(NamedTuple):
 
     def cut(self, parts: Sequence[slice]) -> "View | None":
         """The view sliced along each axis; None if that leaves no element."""
+        # The first offset of each slice moves into `start`. Picks are sliced only where they vary.
         chosen = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
         if not all(map(len, chosen)):
             return None
@@ -141,6 +142,7 @@ class View(NamedTuple):
         """
         picks = []
         for axis, start in starts.items():
+            # `choices` is the number of possible starts; with only one, the slice is static.
             offsets, choices = self.offsets[axis], self.shape[axis] - sizes[axis] + 1
             if choices == 1:
                 continue
@@ -149,6 +151,7 @@ class View(NamedTuple):
                 return None
             indices = jnp.clip(start.astype(jnp.int32), 0, choices - 1)
             picks.append(Pick(indices, stride, choices, mesh_axes))
+        # The slice at start 0, which the new picks then shift.
         first = self.cut([slice(size) for size in sizes])
         return first and first._replace(picks=(*first.picks, *picks))
 
@@ -165,6 +168,7 @@ class View(NamedTuple):
             for n, axis in enumerate(dimensions.start_index_map)
         }
         picked = spread.pick(starts, (*batch, *sizes))
+        # Drop the collapsed axes, and move the slices' axes to the gather's `offset_dims`.
         kept = [sizes[axis] for axis in axes if axis not in dimensions.collapsed_slice_dims]
         picked = picked and picked.reshape((*batch, *kept))
         total = len(batch) + len(kept)
@@ -197,6 +201,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     if name == "transpose":
         return [view.transpose(options["permutation"])]
     if name in ("reshape", "squeeze"):
+        # `lax.reshape` may transpose its operand first.
         order = options["dimensions"] if name == "reshape" else None
         return [(view.transpose(order) if order else view).reshape(equation.outvars[0].aval.shape)]
     if name == "broadcast_in_dim":
@@ -212,6 +217,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
             view.cut([*map(slice, options["start_indices"], options["limit_indices"], strides)])
         ]
     if name in ("split", "unstack"):
+        # `unstack` has no `sizes`: its parts have length 1, and the reshape drops their axis.
         axis, results = options["axis"], [variable.aval.shape for variable in equation.outvars]
         ends = itertools.pairwise(np.cumsum([0, *options.get("sizes", [1] * len(results))]))
         parts = (
@@ -231,6 +237,7 @@ def gathers_any_number_of_rows(equation: Any) -> bool:
     if equation.primitive.name != "gather":
         return False
     is_symbolic = any(map(jax.export.is_symbolic_dim, equation.invars[1].aval.shape))
+    # A lookup takes vectors, so at most one axis of its slices is longer than 1.
     return is_symbolic and sum(size != 1 for size in equation.params["slice_sizes"]) <= 1
 
 
@@ -242,9 +249,11 @@ def mark_fill(gathered: View, shape: Sequence[int], indices: Any, options: dict[
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
         return gathered
     dimensions, sizes = options["dimension_numbers"], options["slice_sizes"]
+    # The highest valid start along each indexed axis.
     last = np.array([shape[axis] - sizes[axis] for axis in dimensions.start_index_map])
     inside = jnp.all((indices >= 0) & (indices <= np.broadcast_to(last, indices.shape)), axis=-1)
     is_outside = jnp.expand_dims(~inside, dimensions.offset_dims) if inside.ndim else ~inside
+    # With stride 0 it moves no element, and its two choices are inside (0) and outside (1).
     mark = Pick(is_outside.astype(jnp.int32), 0, 2, fill_value=float(options["fill_value"]))
     return gathered._replace(picks=(*gathered.picks, mark))
 

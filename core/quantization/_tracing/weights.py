@@ -34,6 +34,7 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
     only used elementwise.
     """
     for use in uses:
+        # Only the use in a matmul or convolution has `axes`.
         if use.axes and (layout := Layout.of_product(shape, use.view, use.axes)):
             return layout
     other_uses = (use for use in uses if use.axes is None)
@@ -48,6 +49,7 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
 def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
     """Whether some matmul uses only part of a stack of matrices, as with stacked layers."""
     matrices = math.prod(layout.matrices[:-2])
+    # A matmul that gathers its matrices by an index array, as of experts, does not count.
     return matrices > 1 and any(
         math.prod(use.view.shape[axis] for axis in use.axes.stack) < matrices
         for use in uses
@@ -57,6 +59,7 @@ def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
 
 def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantizer:
     """Translates a quantizer's granularity to a layout; each stacked layer gets its own scale."""
+    # A layout merges a kernel's spatial axes into its inputs, so each filter is an output channel.
     if quantizer.blocks == FILTER:
         return dataclasses.replace(quantizer, blocks=CHANNEL)
     if quantizer.blocks == TENSOR and is_layered(layout, uses):
@@ -103,6 +106,7 @@ def _round_weight(
     clips = jax.tree.map(fit, clips, jax.eval_shape(quantizer.init, matrices)) if clips else clips
     codes = show_non_finite(quantizer.codes(clips, matrices), matrices)
     packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
+    # Packed values carry no gradients, so the floats `numbers` do. Unpacked values carry their own.
     numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
     kept = codes if numbers is None else packed
     return Stored(kept, parameter.shape, parameter.dtype, layout, numbers=numbers)
@@ -116,6 +120,7 @@ def for_inference(stored: Stored, name: str) -> Stored:
             f"got magnitudes up to {stored.codes.max_abs_code}. Use a symmetric quantizer for "
             "8-bit weights."
         )
+    # A weight with `numbers` is packed already; any other still has float-typed values to cast.
     codes = stored.codes if stored.numbers is not None else deploy(stored.codes)
     return dataclasses.replace(stored, codes=codes, numbers=None)
 
@@ -132,6 +137,7 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
     if isinstance(numbers, Tracer):
         return
     exact = stored.layout.arrange(np.asarray(parameter, np.float32))
+    # How far each weight exceeds the largest quantized magnitude of its output, if positive.
     lost = np.abs(exact) - np.abs(np.asarray(numbers)).max(-2, keepdims=True)
     share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
     if share > _MAX_CLIPPED_SHARE:
@@ -154,6 +160,7 @@ def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
     if not products or (layout := layout_of(stored.shape, products)) is None:
         return dataclasses.replace(stored, layout=Layout.of_matrices(stored.shape))
     codes, shape = stored.codes, layout.matrices
+    # Reshape the values to the layout's matrices, and the scales to [..., groups, out].
     if codes.shape != shape:
         scale = codes.scale
         if scale.size > 1:

@@ -30,6 +30,7 @@ def has_structural_zeros(array: Any) -> bool:
     support = np.asarray(array) != 0
     # Its matrices may be stacked, and their inputs and outputs may have several axes.
     shape = support.shape
+    # So try each division of the axes into stack, inputs (from `start`) and outputs (from `cut`).
     stacks = (
         support.reshape(-1, math.prod(shape[start:cut]), math.prod(shape[cut:]))
         for start, cut in itertools.combinations(range(len(shape)), 2)
@@ -41,6 +42,7 @@ def _may_have_many_zeros(array: Any) -> bool:
     """Rules out a dense weight cheaply, without gathering its shards."""
     parts = [array]
     if isinstance(array, jax.Array):
+        # One copy of each local shard.
         parts = [shard.data for shard in array.addressable_shards if shard.replica_id == 0]
     return any((np.asarray(part).flat[::_SAMPLE_SPACING] == 0).any() for part in parts)
 

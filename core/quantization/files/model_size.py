@@ -63,6 +63,8 @@ def table(report: Compression) -> str:
 
 def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
     """The width in which `integers.pack` can hold the codes of a tensor."""
+    # The signed width that reaches down to -max_abs_code, which a zero point can make exceed
+    # `bits`.
     needed = max(tensor.bits, (tensor.max_abs_code - 1).bit_length() + 1)
     for bits in integers.BITS:
         if bits >= needed:
@@ -79,6 +81,8 @@ def _stored(path: str, leaf: Any) -> StoredTensor:
     if not isinstance(leaf, Quantized):
         return StoredTensor(path, shape, FLOAT, float_bytes, float_bytes)
     bits = storage_bits(leaf, path)
+    # Measure the packed size on shapes alone. Packing runs along the inputs, or a vector's only
+    # axis.
     codes = jax.ShapeDtypeStruct(shape or (1,), jnp.int8)
     pack = functools.partial(integers.pack, bits=bits, axis=max(-2, -codes.ndim))
     packed_bytes = jax.eval_shape(pack, codes).size + 4 * leaf.scale.size

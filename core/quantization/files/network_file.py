@@ -69,6 +69,7 @@ def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[s
             # Weights that began with one site have each learned clips of their own.
             site = f"{name}/input" if leaf.site in kept else leaf.site
             kept[site], leaves[name] = own, dataclasses.replace(leaf, site=site)
+    # The outline lets `read` rebuild plain containers without a template.
     notes = notes | {"tree": _outline(params)}
     weight_file.write(path, weight_file.Contents(leaves, kept, notes))
 
@@ -79,6 +80,8 @@ def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str,
     for name, leaf in leaves.items():
         if is_stored(leaf) and leaf.activation is not None:
             leaves[name] = attach_clips(leaf, clips.get(leaf.site, {}))
+        # The file has thresholds, but names no site for this weight, as with a user's own quantizer
+        # or the first format.
         elif is_stored(leaf) and not leaf.site and clips:
             raise ValueError(
                 f"{os.fspath(path)}: the file does not record how the input activations of {name} "

@@ -126,6 +126,7 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
     for name, fields in table.items():
         codes = unpack(tensors[f"{name}.codes"], fields["width"], tuple(fields["shape"]))
         scale = tensors[f"{name}.scale"]
+        # Aligned from the last axis, the number of scales must divide the number of values.
         pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
         if scale.ndim > codes.ndim or any(not scales or size % scales for size, scales in pairs):
             raise ValueError(
@@ -153,6 +154,7 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
             f"{bits}-bit values of shape {shape}, got {packed.dtype} {packed.shape}."
         )
     if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
+        # Shift each value to the top of a byte; the arithmetic shift back extends its sign.
         high_aligned = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
         return high_aligned.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (
             8 - bits
@@ -190,6 +192,7 @@ def check_shapes(
     """
     left = dict(found)
     for name, shape in expected:
+        # A missing array raises a KeyError, which `refuse_damage` reports.
         if (actual := left.pop(name)) != shape:
             raise ValueError(f"{name} has shape {actual}, but the file header implies {shape}")
     if left:

@@ -66,6 +66,7 @@ def read_policy(
         own: the user's policy. It is returned if the file describes it, so that the classes of its
             quantizers are available.
     """
+    # A float model, or a file of an earlier release, which has only the name.
     if QUANTIZERS not in header:
         return name
     description, params = json.loads(header[QUANTIZERS]), variables["params"]
@@ -73,6 +74,7 @@ def read_policy(
         return own
     if name in named_policies and _describe(named_policies[name], params) == description:
         return name
+    # No known policy fits, so build one with a rule for each exact path.
     weights, activations = (
         tuple((re.escape(path), _decode(fields)) for path, fields in description[part].items())
         for part in ("weights", "activations")
@@ -87,6 +89,7 @@ def _describe(policy: Policy, params: Any) -> dict[str, Any]:
         if (quantizer := policy.weight(path)) is not None:
             weights[path] = _encode(quantizer)
         layer, _, name = path.rpartition("/")
+        # `SITES` names the activation that a weight multiplies, such as "input" for "kernel".
         if name in SITES and (quantizer := policy.activation(f"{layer}/{SITES[name]}")) is not None:
             activations[f"{layer}/{SITES[name]}"] = _encode(quantizer)
     shares_codes = not isinstance(policy, LayerPolicy) or policy.shares_codes
@@ -94,10 +97,12 @@ def _describe(policy: Policy, params: Any) -> dict[str, Any]:
 
 
 def _encode(quantizer: Quantizer) -> Any:
+    # A stand-in for a user's quantizer is written back as it was read.
     if isinstance(quantizer, _Absent):
         return json.loads(quantizer.description)
     if type(quantizer) is QUANTIZER_KINDS.get(quantizer.kind):  # A subclass inherits the kind.
         return encode_quantizer(quantizer)
+    # Of a user's quantizer, the file keeps the numeric fields and the name of the class.
     options = {name: x for name, x in vars(quantizer).items() if isinstance(x, int | float)}
     identity = {"kind": CUSTOM, "class": type(quantizer).__name__}
     return options | identity | {"max_abs_code": quantizer.max_abs_code}

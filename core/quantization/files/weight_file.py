@@ -79,6 +79,7 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
         return {name.removeprefix(prefix): _pop_to_device(tensors, name) for name in names}
 
     with packed_file.refuse_damage(path, KIND):
+        # `read_tensors` accepts files without a checksum, but this format always has one.
         if "sha256" not in header:
             raise KeyError("sha256")
         contents = json.loads(header["contents"])
@@ -99,6 +100,8 @@ def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     """Serializes a quantized weight into JSON metadata, and tensors keyed by their suffixes."""
     codes, packed = stored.codes, stored.codes.codes
     arrays = {"scale": codes.scale, "smoothing": stored.smoothing}
+    # Three cases: repack 2- and 3-bit values at their true width; store the kernels' lines as they
+    # are; or pack any other values at the narrowest width that holds them.
     if isinstance(packed, PackedCodes) and _is_narrow(codes):
         # On the host the lines have no explicit sharding, which would refuse the unpacking.
         without_steps = PackedCodes(jax.device_get(packed.lines), packed.shape, packed.bits)
@@ -116,6 +119,7 @@ def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
             arrays["offsets"] = _lowest(values, codes.scale.shape) + np.int8(2 ** (width - 1))
             values = values - _spread(arrays["offsets"], values.shape)
         arrays["codes"] = integers.pack(values, width)
+    # A user's own quantizer class cannot be restored from JSON, so it and its site are left out.
     is_known = type(stored.activation) in QUANTIZER_KINDS.values()
     fields = {
         "shape": stored.shape,
@@ -153,8 +157,10 @@ def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -
         if f"{prefix}offsets" in tensors:
             values = values + _spread(tensors[f"{prefix}offsets"], values.shape)
         if f"{prefix}steps" in tensors:
+            # 2- and 3-bit values go back into the 4-bit lines that the kernels read.
             values = dataclasses.replace(PackedCodes.of(values, width), steps=array("steps"))
     codes = Quantized(cast(jax.Array, values), array("scale"), bits, max_abs_code)
+    # The layout's shape, then its stack, input and output axes; empty if there is none.
     layout = [*map(tuple, fields["layout"] or ())]
     if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
         raise ValueError(f"the file header names an unknown convolution method {method!r}")

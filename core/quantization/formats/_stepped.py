@@ -44,6 +44,8 @@ class Stepped(Quantizer):
         rows = self._split(x).mT  # activations come transposed
         groups = rows.reshape(*rows.shape[:-1], -1, GROUP)  # [..., channels, in / GROUP, GROUP]
         codes, steps, scale = self._round_groups(jax.lax.stop_gradient(groups), axis=-1)
+        # Straight-through estimator: the gradients are those of the unrounded values, in units of
+        # the scale.
         rounded = with_gradients_of(codes * steps, groups * (1 / scale)).reshape(rows.shape)
         return Quantized(rounded.mT, scale[..., 0].mT, self.bits, self.max_abs_code)
 
@@ -64,6 +66,8 @@ class Stepped(Quantizer):
         clip = jnp.maximum(highest, -lowest).max(axis - 1, keepdims=True)
         scale = positive(clip * (1 / self.max_abs_code))
         groups, lowest, highest = (x * (1 / scale) for x in (groups, lowest, highest))
+        # The integer step at which a group's largest magnitude is nearest to that of the lowest
+        # code.
         steps = jnp.clip(jnp.round(jnp.maximum(highest, -lowest) * (1 / -low)), 1, _MAX_STEP)
         # The lowest code has no positive counterpart. A negative step gives it to a positive
         # extreme.
@@ -117,6 +121,7 @@ class SingleStep(Stepped):
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """See `Quantizer.codes`."""
+        # Round at the bit width whose highest value is `largest`, such as 7 bits for 63.
         nearest = max_abs(self.largest.bit_length() + 1, self.blocks).codes(params, x)
         return Quantized(nearest.codes, nearest.scale, self.bits, self.largest)
 

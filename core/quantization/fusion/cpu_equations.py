@@ -17,6 +17,8 @@ def list_equations(closed: Any) -> FlatProgram:
 
 def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
     """Returns the jaxpr that an equation runs on a CPU, and its arguments."""
+    # Of a choice between a native kernel and plain JAX, a CPU runs the kernel; a call runs its
+    # body.
     if (body := native_branch(equation) or called_jaxpr(equation)) is not None:
         return body, equation.invars
     if equation.primitive.name == "stop_gradient":  # It would part a kernel from its epilogue.

@@ -36,6 +36,7 @@ def fuse_epilogues(program: FlatProgram) -> FlatProgram:
 
     steps = dict(enumerate(program.eqns))
     for position, equation in enumerate(program.eqns):
+        # A native kernel is an FFI call, which its `target_name` identifies.
         target = isinstance(equation, JaxprEqn) and equation.params.get("target_name")
         if target in (calls.MULTIPLY, calls.CONVOLUTION):
             _fuse(position, steps, only_user)
@@ -63,15 +64,20 @@ class _FusedCall:
         self._call = call
         self.result: Any = call.outvars[0]
         *rows, outputs = shape_of(self.result)
+        # The kernel writes [rows, outputs]. `_layout` tracks where these two indices lie among the
+        # axes of `result`, through reshapes and transposes.
         self._kernel_layout = labels.new_labels(math.prod(rows)), labels.new_labels(outputs)
         self._layout: Any = labels.regroup(self._kernel_layout, shape_of(self.result))
+        # The variable and layout of the bias, the factor and the residual, as far as found.
         self._terms: dict[int, tuple[Any, Layout]] = {}
         self._activation = library.NO_ACTIVATION
 
     def absorb(self, user: JaxprEqn | Step) -> bool:
         """Fuses the operation that consumes the result, if possible; returns whether it did."""
+        # The activation comes last in the kernel, so nothing can follow it.
         if self._activation != library.NO_ACTIVATION:
             return False
+        # A `Step` is a recognized activation or layer norm; the kernel can apply only activations.
         if isinstance(user, Step):
             if user.function not in ACTIVATIONS:
                 return False
@@ -104,6 +110,7 @@ class _FusedCall:
             _FACTOR: ("mul", set()),
             _RESIDUAL: ("add", set(finest(rows, outputs))),
         }
+        # The kernel's order is fixed, so only kinds after the last fused one are possible.
         for kind in range(max(self._terms, default=-1) + 1, len(kinds)):
             if kinds[kind] == (equation.primitive.name, set(finest(*layout))):
                 self._terms[kind] = other, layout
@@ -113,6 +120,7 @@ class _FusedCall:
     def _run(self, *operands: jax.Array) -> jax.Array:
         """Calls the kernel with its epilogue; `operands` are the kernel's, then the fused terms."""
         num_kernel_operands = len(self._call.invars)
+        # The kernel reads an empty array as a missing term, and each term flat, in its own order.
         absent = np.zeros(0, np.float32)
         terms: dict[int, Any] = {_BIAS: absent, _FACTOR: np.ones(1, np.float32), _RESIDUAL: absent}
         for (kind, (_, layout)), x in zip(
@@ -124,6 +132,7 @@ class _FusedCall:
         if self._terms or self._activation != library.NO_ACTIVATION:
             activation = np.array([self._activation], np.int32)
             epilogue = [terms[_BIAS], terms[_RESIDUAL], terms[_FACTOR], activation]
+        # The FFI call needs a memory layout for each operand; those of the epilogue are vectors.
         layouts = (*self._call.params["input_layouts"], *[(0,)] * len(epilogue))
         call = self._call.replace(params=self._call.params | {"input_layouts": layouts})
         (y,) = bind(call, [*operands[:num_kernel_operands], *epilogue])

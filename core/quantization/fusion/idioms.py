@@ -87,6 +87,7 @@ def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
     """Yields a `Step` for each activation or layer norm whose last operation is `equation`."""
     for idiom in _ENDING_IN.get(equation.primitive.name, ()):
         result: Any = equation.outvars[0]
+        # Only nonempty float32 arrays [..., rows, features] are replaced.
         if result.aval.dtype != jnp.float32 or result.aval.ndim < 2 or not result.aval.size:
             return
         if arguments := _match(_trace(idiom, result.aval.shape), result, producers):
@@ -97,6 +98,7 @@ def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
 def _trace(idiom: Callable[..., jax.Array], shape: tuple[int, ...]) -> FlatProgram:
     """Traces an activation or layer norm for an input shape, as the pattern to match."""
     along_last = (*[1] * (len(shape) - 1), shape[-1])
+    # A layer norm's arguments are x, scale, bias and epsilon; an activation has only x.
     shapes = [shape, along_last, along_last, ()] if idiom in _LAYER_NORMS else [shape]
     arguments = (jax.ShapeDtypeStruct(each, jnp.float32) for each in shapes)
     return list_equations(jax.make_jaxpr(idiom)(*arguments))
@@ -107,6 +109,7 @@ def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any]
     pattern_producers, arguments = _producers_of(pattern), {}
 
     def agree(wanted: Any, found: Any) -> bool:
+        # `wanted` is a variable of the pattern, and `found` its counterpart in the program.
         if (wanted.aval.shape, wanted.aval.dtype) != (found.aval.shape, found.aval.dtype):
             return False
         if isinstance(wanted, Literal):

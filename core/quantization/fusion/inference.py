@@ -28,8 +28,10 @@ class Inference:
         flags = tuple((key, x) for key, x in keywords.items() if isinstance(x, bool | str))
         arguments = inputs, {key: x for key, x in keywords.items() if key not in dict(flags)}
         has_mesh = not jax.sharding.get_abstract_mesh().empty
+        # Fused kernels have no rules for derivatives or `vmap`, and run on one device.
         if is_transformed() or has_mesh or _is_on_several_devices(arguments):
             return self._unfused(flags, params, arguments)
+        # The fused program embeds some parameters, so it is rebuilt when any of them is replaced.
         if self._bound is None or not self._bound[0].matches(params):
             self._bound = _Snapshot(params), self._bind(params)
         return self._bound[1](flags, arguments)

@@ -18,11 +18,14 @@ def fuse(function: Callable[..., Any]) -> Callable[..., Any]:
     On a CPU the result can be neither differentiated, mapped nor exported. Its numbers differ from
     those of `deployed` as those of two processors do, by the rounding of float32.
     """
+    # `register` is False if the native kernels are unavailable.
     if jax.default_backend() != "cpu" or not calls.register():
         return function
 
     def fused(*arguments: Any) -> Any:
         closed, shapes = jax.make_jaxpr(function, return_shape=True)(*arguments)
+        # Inline all calls, turn activations and layer norms into single steps, and fuse the
+        # elementwise operations after each native matmul or convolution into it.
         program = fuse_epilogues(replace_idioms(list_equations(closed)))
         results = interpret(program, jax.tree.leaves(arguments), _run)
         return jax.tree.unflatten(jax.tree.structure(shapes), results)

@@ -52,6 +52,7 @@ def edit(
     elif activation_bits is not None:
         activations = _with_bits(activations, activation_bits)
     if keep is not None:
+        # A rule without a quantizer. It goes first, since the first matching rule decides.
         in_float = _Kept(keep), None
         weights, activations = (in_float, *weights), (in_float, *activations)
     return dataclasses.replace(policy, weights=weights, activations=activations)
@@ -81,6 +82,7 @@ class _Kept(Required):
 
     def __call__(self, path: str) -> bool:
         layer, _, name = path.rpartition("/")
+        # An activation's path is tested as that of its weight: "layer/input" as "layer/kernel".
         weight = next((weight for weight, site in SITES.items() if site == name), name)
         # Under a traced policy, the paths of the same model start with the collection's name.
         return any(matches_path(self.regex, f"{root}{layer}/{weight}") for root in ("", "params/"))

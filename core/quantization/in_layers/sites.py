@@ -69,6 +69,7 @@ def site_quantizer(
     if quantizer is None or _calibrates(layer):
         return None, {}
     clips: Any = {}
+    # Only a quantizer that has parameters needs a variable.
     if jax.eval_shape(quantizer.init, x):
         if not layer.has_variable(CLIPS, name) and not layer.is_mutable_collection(CLIPS):
             raise ValueError(
@@ -149,6 +150,7 @@ def split_clips(variables: Mapping[str, Any]) -> dict[str, Any]:
             f'`{{"params": ...}}`, got the keys {", ".join(map(str, variables)):.80}.'
         )
     params = dict(variables["params"])
+    # The entry for the weights' thresholds always exists, and trained thresholds take precedence.
     clips = {WEIGHTS: {}, **variables.get(CLIPS, {}), **params.pop(CLIPS, {})}
     return {**variables, "params": params, CLIPS: clips}
 
@@ -183,6 +185,8 @@ def quantize_variables(policy: Policy | None, variables: dict[str, Any]) -> dict
         if (quantizer := quantizers.get(join(path))) is None or isinstance(weight, Quantized):
             return weight
         clips = variables[CLIPS][WEIGHTS].get(join(path), {})
+        # A weight that was unpacked from a file keeps its stored scale, and so its quantized
+        # values.
         if stored_scales.SCALE in clips:
             return stored_scales.quantize(quantizer, clips, widen_float16(weight))
         return quantizer.codes(clips, widen_float16(weight))

@@ -93,8 +93,10 @@ def attach_roundings(model: Any, variables: Any) -> Any:
     if has_weights(variables) or not isinstance(variables, Mapping):
         return variables
     module = find_linen(model)
+    # `quantize` keeps its plan, the record of how each weight is quantized, in this attribute.
     plan = getattr(module, marks.MARK, None)
     if plan is None:  # the float module, or a function of the same variables
+        # Look for the plan under which this process has called a model with these parameter shapes.
         plan = plans.recall(
             None if module is None else type(module),
             lambda plan: linen_variables.take_params(linen_variables.split(variables, plan)[0]),
@@ -106,6 +108,7 @@ def attach_roundings(model: Any, variables: Any) -> Any:
         )
     if plan is None:
         return variables
+    # The clipping thresholds leave the variables, and move into their weights' `Trainable`s.
     floats, clips = linen_variables.split(variables, plan)
     weights = linen_variables.find_weights(floats, clips, plan)
     return linen_variables.replace(floats, plans.attach_roundings(weights))

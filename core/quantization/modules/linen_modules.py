@@ -36,6 +36,8 @@ def quantize(module: Any, plan: Plan) -> Any:
         )
     if module.parent is not None:
         raise ValueError(_NO_SUBMODULE)
+    # Plans of the same class share their decisions. The copy keeps its plan in the attribute
+    # `MARK`.
     plan.kind = type(module)
     return _recast(module, _subclass(type(module)), {MARK: plan})
 
@@ -54,6 +56,7 @@ def _recast(module: Any, kind: type, further: Mapping[str, Any]) -> Any:
     """Shallow-copies a module into the class `kind`, without its plan, adding `further` fields."""
     new = object.__new__(kind)
     vars(new).update({key: x for key, x in vars(module).items() if key != MARK}, **further)
+    # Flax's mutable bookkeeping of a module, which the two modules must not share.
     vars(new)["_state"] = copy.copy(module._state)
     return new
 
@@ -61,9 +64,11 @@ def _recast(module: Any, kind: type, further: Mapping[str, Any]) -> Any:
 @functools.cache
 def _subclass(kind: type) -> type:
     """Creates the quantized subclass of a Linen module class, with the methods of `_Overrides`."""
+    # `nowrap` keeps Flax from wrapping the overrides as methods that need a bound module.
     namespace: dict[str, Any] = {
         name: nn.nowrap(x) for name, x in vars(_Overrides).items() if callable(x)
     }
+    # Declare the attribute that holds the plan as a dataclass field.
     namespace |= {"__annotations__": {MARK: Any}, MARK: dataclasses.field(default=None, repr=False)}
     # The class may have a hash of its own, since its fields have none.
     namespace["__hash__"] = lambda self: hash(in_float(self))
@@ -91,6 +96,7 @@ class _Overrides:
             return module.apply(variables, *inputs, **keywords)
 
         returns_variables = keywords.get("mutable", False) is not False
+        # The objects that the call may change; `_run` carries these side effects out of its trace.
         reachable = module, inputs, keywords
         return _run(getattr(self, MARK), run, variables, reachable, returns_variables)
 
@@ -116,11 +122,13 @@ class _Overrides:
     def from_float(self: Any, variables: Any, *inputs: Any, **keywords: Any) -> Any:
         """Adds the clips of the policy, if any, to float variables; takes what `apply` takes."""
         plan = getattr(self, MARK)
+        # The variables must have neither quantized weights nor clipping thresholds.
         if has_weights(variables) or linen_variables.split(variables, plan)[1]:
             raise ValueError(
                 "`from_float` expects float variables, but `variables` are quantized already. Pass "
                 "them directly to `apply`."
             )
+        # The calibration pass may write to other collections, such as batch statistics.
         keywords = {"mutable": [name for name in variables if name != "params"]} | keywords
         return _calibrate(plan, in_float(self).apply, variables, inputs, keywords)
 
@@ -181,6 +189,7 @@ class _Bound:
 
     def unbind(self) -> tuple[Any, Any]:
         """Returns the quantized module and its variables."""
+        # Only the root module has an empty path.
         if self._find().scope.path:
             raise ValueError(
                 "cannot unbind a submodule of a quantized module, because it would no longer be "
@@ -193,6 +202,7 @@ class _Bound:
         """Returns the float module, bound to a scope of the current trace."""
         outer = self._scope
         inner = flax.core.bind(variables, mutable=outer.mutable, flags=outer.flags)
+        # Share the outer scope's keys, and count their uses in `counters`.
         inner.rngs, inner.rng_counters = outer.rngs, counters
         return in_float(self._model).clone(parent=inner, _deep_clone=True)
 
@@ -243,6 +253,8 @@ def _run(
         """Puts the original weights and their thresholds back into the returned variables."""
 
         def restore(name: str, leaf: Any) -> Any:
+            # The leaf still stands for the weight of its path. A float weight is wrapped in a
+            # `Parameter`.
             if call.find_origin(leaf) == name:
                 return getattr(weights[name], "value", weights[name])
             return leaf
@@ -273,10 +285,12 @@ def _repeat_init(
         bound = module.clone(parent=scope, _deep_clone=True)
         if isinstance(method, str):
             return getattr(bound, method)(*inputs, **keywords)
+        # A bound method is unbound first, so that it runs on the clone.
         return getattr(method, "__func__", method)(bound, *inputs, **keywords)
 
     def rerun(is_initializing: bool, variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
         flags = {"initializing": is_initializing}
+        # While initializing, the pass creates its other collections anew, as `init` does.
         given = {"params": variables["params"]} if is_initializing else variables
         apply = flax.core.apply(run, flax.core.DenyList("params"), flags=flags)
         return apply(given, *inputs, rngs=rngs, **keywords)[0]

@@ -27,6 +27,8 @@ def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
 
     def remove_clips(path: str, layer: dict[str, Any]) -> dict[str, Any]:
         for key in [*layer]:
+            # The groups are the weight's name and the threshold's. A user's parameter may have such
+            # a name too, so the weight must exist, and its quantizer must learn that threshold.
             match = _CLIP.fullmatch(str(key))
             if match and match[1] in layer and plan.learns(f"{path}/{match[1]}", match[2]):
                 clips.setdefault(f"{path}/{match[1]}", {})[match[2]] = layer.pop(key)
@@ -64,11 +66,13 @@ def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dic
     leaves = _name_leaves(variables)
     if quantized := {name: x for name, x in leaves.items() if is_weight(x)}:
         factors = sorted(list_merged_factors(quantized) & leaves.keys())
+        # An empty `Plan` quantizes nothing, so the LoRA matrices are only tracked.
         return {name: Parameter(leaves[name], Plan(), name, {}) for name in factors} | quantized
     params = take_params(variables)
     if params:  # a method may need none
         plan.check(params)
     for name, parameter in params.items():
+        # A matrix that is too small to quantize may be the shard of a large one.
         plan.note_small(name, parameter)
     covered = {name: x for name, x in params.items() if plan.tracks(name, x)}
     return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in covered.items()}

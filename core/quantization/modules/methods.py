@@ -42,6 +42,7 @@ def subclass(origin: tuple[Any, ...], namespace: Mapping[str, Any], **options: A
     """
     kind = origin[1]
     names = {name: getattr(kind, name) for name in ("__module__", "__qualname__", "__doc__")}
+    # The subclass keeps `origin`: pickling repeats that call, and `float_class` reads the class.
     body = {**names, _ORIGIN: origin, **namespace}
     return _make_metaclass(type(kind))(kind.__name__, (kind,), body, **options)
 

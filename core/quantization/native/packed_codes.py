@@ -48,6 +48,8 @@ class PackedCodes:
         """Packs integers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``."""
         bits = 4 if bits <= 4 else 8
         if steps is not None:
+            # Pad the outputs to whole blocks of 32 (2 * WIDE), and move the blocks before the
+            # groups.
             missing = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
             steps = jnp.pad(jnp.asarray(steps, jnp.int8), missing)
             steps = steps.reshape(*steps.shape[:-1], -1, 2 * WIDE).swapaxes(-2, -3)
@@ -99,6 +101,7 @@ class PackedCodes:
         # The bit offset of each value in its word: 8 per input, and 4 more for the high nibble.
         shifts = 8 * np.arange(4)[:, None, None, None] + np.arange(0, 8, self.bits)[:, None]
         fields = words[:, :, None, :, None] >> shifts.astype(np.uint32)[None, None]
+        # Values are stored unsigned, with an offset of half their range.
         codes = (fields & 2**self.bits - 1).astype(jnp.int32) - 2 ** (self.bits - 1)
         if self.steps is not None:
             steps = self.steps.reshape(-1, *self.steps.shape[-3:]).swapaxes(1, 2)
@@ -116,6 +119,8 @@ class PackedCodes:
         groups = 1 if self.steps is None else self.steps.shape[-2]
         packed = self.lines.reshape(-1, blocks, groups, lines // groups, 1, WIDE, 4)
         shifts = np.arange(0, 8, self.bits, dtype=np.uint8).reshape(1, 1, 1, 1, -1, 1, 1)
+        # At 4 bits, the halves are the nibbles of a byte. Values are stored with an offset of half
+        # their range.
         fields = (packed >> shifts) & (2**self.bits - 1)
         codes = (fields.astype(jnp.int16) - 2 ** (self.bits - 1)).astype(jnp.int8)
         if self.steps is None:
@@ -147,6 +152,7 @@ class PackedCodes:
         ignored.
         """
         del longest
+        # The largest magnitudes of the inputs and of an int8 weight.
         return self.exact_sums(x, 255, 128)
 
     def exact_sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
@@ -159,6 +165,7 @@ class PackedCodes:
             unpacked = codes.unpack_for_product(x)
             return exact_sums(x, unpacked, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
+        # No scale, and `CODE_INPUTS` tells the kernel that `x` holds quantized values already.
         return self.project(x, None, library.CODE_INPUTS, Partial(plain, self))
 
     def project(
@@ -182,6 +189,8 @@ class PackedCodes:
             raise ValueError(
                 f"`x` must have {inputs} features on its last axis, got shape {x.shape}."
             )
+        # The kernel reads four inputs at a time, so each group that shares a scale needs a multiple
+        # of four. It has no float64, and beyond `MAX_INPUTS` its int32 sums could overflow.
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
         groups_fit = groups == 1 or inputs % (4 * groups) == 0
         is_single_precision = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
@@ -213,6 +222,8 @@ class PackedCodes:
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """Unpacks selected columns, ``[..., in]``; `matrices` are flat stack indices."""
         blocks, lines, _ = self.lines.shape[-3:]
+        # The outputs of one block: 16 at 8 bits, and 32 at 4 bits, of which the last 16 are in the
+        # high nibbles. Each line has 4 inputs of these. Values have an offset of half their range.
         width = 8 // self.bits * WIDE
         block = matrices * blocks + columns // width
         packed = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
@@ -279,6 +290,7 @@ def _call(
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
 
+        # Each example has its own weight, so the kernel runs once for each.
         def multiply_one(index: jax.Array) -> jax.Array:
             def take(array: jax.Array, is_batched: bool) -> jax.Array:
                 return array[index] if is_batched else array

@@ -41,6 +41,7 @@ def check_were_kept(
     """
 
     def has_used_batch_statistics(norm: marks.Norm) -> bool:
+        # Known if a call of the quantized module was seen. Otherwise, guess from the trained bias.
         if norm.is_updated is not None:
             return norm.is_updated
         # The bias of an unused layer stays constant, even with weight decay.
@@ -73,6 +74,7 @@ def log_extra_axis(params: Any) -> None:
     arrays = dict(named_leaves(params, is_weight))
     shapes = {name: getattr(array, "shape", ()) for name, array in arrays.items()}
     for name, _ in _list_statistics(arrays):
+        # Linen has "batch_stats/layer/mean" and "params/layer/scale"; NNX has neither prefix.
         layer = name.removeprefix("batch_stats/").removesuffix("mean")
         siblings = (f"{root}{layer}{x}" for root in ("params/", "") for x in ("scale", "bias"))
         shape = shapes[name]

@@ -165,6 +165,7 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
     if isinstance(function, QuantizedNetwork):  # which would round the packed weights once more
         function = find_function(function).function
     is_of_linen = find_linen(function) is not None
+    # A module from `quantize` has its plan in the attribute `marks.MARK`.
     is_float_linen = is_of_linen and getattr(find_linen(function), marks.MARK, None) is None
     is_of_module = is_of_linen or isinstance(function, ModuleFunction)
     function = as_function(function) if is_of_linen else function
@@ -187,6 +188,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
         # Only the whole program shows merged adapters, and the layouts of the first format.
         needs_program = any(x.adapter or not x.layout for x in weights.values() if is_stored(x))
         can_run_eagerly = bool(weights) and not needs_program and eager.is_eager()
+        # Outside `jit`, a module normally runs operation by operation, in `run_call` below.
+        # Everything else is traced, and falls back to that only if its Python code needs the values
+        # of arrays.
         if not (is_of_module and can_run_eagerly and native_attention):
             try:
                 traced = Traced(function, params, inputs, keywords)
@@ -223,12 +227,14 @@ def load_pretrained(
         apply = find_function(apply).function
     function = as_function(apply)
     if isinstance(function, ModuleFunction) and (like is None or equinox_modules.is_state(like)):
+        # An NNX or Equinox module is its own template; `like` can only be an Equinox state here.
         function, params, notes = _module_file.read(path, function.with_state(like))
     else:
         params, notes = network_file.read(path, like)
     # An optimizer sees only this collection, so `straight_through` saves it without its name.
     if find_linen(function) is not None and isinstance(params, Mapping) and "params" not in params:
         params = {"params": params}
+    # A file that `network_file.save` wrote has no report, so count the sizes anew.
     if "report" not in notes:
         return describe(function, params)
     report = Report(**notes["report"], float_convolutions=_name_float_convolutions(params))
@@ -278,6 +284,7 @@ def _name_float_convolutions(params: Any) -> tuple[str, ...]:
         for name, leaf in named_leaves(params, is_stored)
         if is_stored(leaf)
         and leaf.convolution
+        # The method was chosen as float, or the inputs have no quantizer.
         and (leaf.convolution == convolutions.FLOAT or leaf.activation is None)
     )
 

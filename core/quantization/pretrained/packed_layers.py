@@ -70,9 +70,11 @@ def pack(module: Any, variables: Any) -> PackedLayers:
     """Packs the trained variables of a quantized module; packed ones stay as they are."""
     variables = split_clips(variables)
     if has_codes(variables) and not find_float_weights(module.policy, variables["params"]):
+        # All weights are quantized already, so only the activations' thresholds are still needed.
         packed = variables | {CLIPS: sites_of(variables)}
     else:
         _check_is_one_finite_model(variables)
+        # Arrays whose copies differ between this process's devices are averaged first.
         packed = deploy_variables(module.policy, average_copies(variables))
     return PackedLayers(module.apply, packed, _make_report(packed["params"]))
 
@@ -90,6 +92,7 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
     policies = named_policies.list_policies(module)
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> tuple[Any, Any, Any]:
+        # `own` is the policy of the user's module, which has the classes of any custom quantizers.
         name, own = _read_name(header), getattr(module, "policy", None) if policies else None
         policy = policy_description.read_policy(header, name, variables, policies, own)
         return name, policy, variables
@@ -108,6 +111,7 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
             "speech.Transducer(config, vocabulary_size))."
         )
     quantized = named_policies.quantize(linen_layers.in_float(module), policy)
+    # A file stores no empty collection, but the layers expect one.
     variables = {CLIPS: {}} | variables
     return PackedLayers(quantized.apply, variables, _make_report(variables["params"]))
 
@@ -116,6 +120,7 @@ def _read_name(header: dict[str, str]) -> str | None:
     """Returns the name of the policy, which each of the `FORMATS` keeps in another place."""
     if header["format"] == FORMAT:
         return header["policy"]
+    # A speech model's file has it in an entry of its own, or in its configuration.
     if "quantize" in header:
         return json.loads(header["quantize"])
     return json.loads(header["config"]).get("quantize")

@@ -56,6 +56,7 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
         >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
     """
     edition = find_edition(release)
+    # An NNX or Equinox module holds its own arrays: convert these, and bind them to a copy.
     if isinstance(function := as_function(params), ModuleFunction):
         if any(
             isinstance(x, plan.Parameter) for x in function.library.find_weights(params).values()
@@ -143,6 +144,7 @@ def pack_model(
         >>> small.save("small.safetensors")
     """
     is_network = isinstance(model, PretrainedNetwork)
+    # The record of a `straight_through` optimizer; None for any other `model`.
     rounding = qat_transform.find_rounding(model)
     if (module is not None and rounding is None) or (module is None and variables is not None):
         raise ValueError(
@@ -150,6 +152,7 @@ def pack_model(
             "`variables=` is valid only together with `module=`. For other models, pass the "
             "variables positionally: `pack_model(model, variables)`."
         )
+    # A model whose own layers apply a named policy has its own packed form.
     if (of_layers := _pack_layers(model, params, clips)) is not None:
         return of_layers
     has_packed_params = is_network or has_weights(params)
@@ -169,6 +172,7 @@ def pack_model(
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
         params = average_copies(params)  # such as batch statistics
+    # Packing switches an NNX or Equinox module to its running statistics, so these must be trained.
     if isinstance(function, ModuleFunction) and (module is not None or not has_packed_params):
         batch_statistics.check_has_state(function)
         batch_statistics.check_were_kept(function, params, rounding)
@@ -176,10 +180,12 @@ def pack_model(
         batch_statistics.log_if_initial(params)
     batch_statistics.log_extra_axis(params)
     if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
+        # Arrays that the function closes over, such as batch statistics, may be stale.
         rounding.log_unseen_arrays()
     packed = describe(frameworks.for_inference(function), params)
     if not is_network:
         return packed
+    # Keep the network's class and other fields, and its record of whether the outputs are logits.
     report = dataclasses.replace(packed.report, logits=model.report.logits)
     return dataclasses.replace(model, params=packed.params, report=report)
 
@@ -211,6 +217,7 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         >>> nn.Dense(32).apply(rounded, x).shape
         (2, 32)
     """
+    # A model whose own layers apply a named policy has its own packed form.
     if (of_layers := _pack_layers(model, params, clips)) is not None:
         variables = {name: x for name, x in of_layers.params.items() if name != CLIPS}
         return variables | {"params": dequantize_tree(variables["params"])}
@@ -253,6 +260,7 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
     def convert(path: Any, leaf: Any) -> Any:
         return as_scaled(leaf, join(path)) if is_weight(leaf) else leaf
 
+    # For `nvfp4`, the matrices that vLLM may fuse first get a common global scale.
     return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
 
 
@@ -289,6 +297,7 @@ def _check_has_weights(params: Any) -> None:
 def _check_is_one_replica(params: Any) -> None:
     """Raises if results of `trainable` have a replica axis; their plan checks other weights."""
     for weight in filter(is_trainable, jax.tree.leaves(params, is_trainable)):
+        # `trainable` gives each weight a `Grid` and flat gains, so a second axis was added later.
         if isinstance(weight.rounding, Grid) and weight.weight_clips["scale"].ndim > 1:
             raise ValueError(
                 "`params` has a leading axis that the result of `trainable` did not have. If it "
@@ -318,9 +327,11 @@ def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any,
         )
     if isinstance(model, PretrainedNetwork):
         return model.function, model.params if params is None else params
+    # For a `straight_through` optimizer, `params` is its state, or float parameters.
     if (rounding := qat_transform.find_rounding(model)) is not None:
         return rounding.function, rounding.read_state(params)
     function = as_function(model)
+    # A Linen module or a plain function. What remains after it is an NNX or Equinox module.
     if not isinstance(function, ModuleFunction):
         return function, frameworks.attach_roundings(model, params)
     if has_weights(params):

@@ -28,6 +28,7 @@ def is_plain_call(equation: JaxprEqn) -> bool:
     options = equation.params
     if equation.primitive.name == "custom_jvp_call":
         return _is_softmax(options["call_jaxpr"])
+    # An LSTM layer that the native kernel can run.
     if recurrence.suits_kernel(equation):  # it stays a call, by whose name the kernel is chosen
         return False
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))

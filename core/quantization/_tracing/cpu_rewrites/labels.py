@@ -132,6 +132,7 @@ def find_varying(
         for operand in equation.invars:
             of_operand = layout_of_operand(operand, layout)
             varying += find_varying(operand, of_operand, producers, depth - 1)
+            # Once all labels vary, the other operands can add none.
             if set(finest(varying)) == set(finest(labels)):
                 break
         return tuple(varying)

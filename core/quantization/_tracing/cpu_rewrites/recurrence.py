@@ -29,6 +29,8 @@ def suits_kernel(equation: JaxprEqn) -> bool:
     """
     if equation.params.get("name") != "plain_lstm_frames":
         return False
+    # Operands: projected inputs [time, batch, 4 size], recurrent matrix [4 size, size], first
+    # hidden state and cell [batch, size]. Results: all hidden states and cells [time, batch, size].
     types: list[Any] = [variable.aval for variable in (*equation.invars, *equation.outvars)]
     if [x.ndim for x in types] != [3, 2, 2, 2, 3, 3] or any(x.dtype != jnp.float32 for x in types):
         return False
@@ -41,6 +43,7 @@ def suits_kernel(equation: JaxprEqn) -> bool:
 def run(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequence[jax.Array]:
     """Computes `plain_lstm_frames`, on a CPU in the kernel."""
     operands = projected, recurrent, hidden, cell
+    # `register` is False if the native kernels are unavailable.
     if not calls.register():
         return plain_lstm_frames(*operands)
     return native_on_cpu(_call_kernel, plain_lstm_frames, *operands)
@@ -56,7 +59,10 @@ def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequ
     (frames, batch, _), size = projected.shape, hidden.shape[-1]
     projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]  # [batch, time, 1, 4 size]
     weights = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
+    # The kernel's scales and its quantizer of the hidden state are empty, since all is in float.
     lengths, unused = jnp.full(batch, frames, jnp.int32), jnp.zeros(0, jnp.float32)
+    # The kernel returns four arrays over all frames, of which the first has the hidden states and
+    # the third the cells, and then the last hidden state and cell.
     of_frames, of_state = (batch, frames, 1, size), (1, batch, size)
     shapes = of_frames, of_frames, of_frames, projected.shape, of_state, of_state
     results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
