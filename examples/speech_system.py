@@ -23,11 +23,12 @@ PERTURBATION = {"drop_fraction": 0.05, "drop_run": 2, "insert_fraction": 0.03, "
 
 
 def train(folder, loss, variables, stream, peak_rate, steps, key):
-    """Trains a replica on each device, or resumes from `folder`; returns the replicas' mean."""
+    """Trains a replica per device, or resumes from `folder`; returns the mean of their weights."""
     schedule = optax.warmup_cosine_decay_schedule(0, peak_rate, steps // 20, steps)
+    # `peak_rate` is a learning rate, `rate` a compression ratio: sites send 1/4 of a gradient.
     tx = gossamer.sparse_adamw(schedule, b2=0.98, weight_decay=0.1, rate=4, axis_name="site")
     tx = optax.chain(optax.clip_by_global_norm(5.0), tx)
-    # In the papers' order, each host adds its own update to the mean, so the replicas differ.
+    # "awc", as in the D-PSGD papers: hosts average weights, then add local updates, so they differ.
     tx = gossamer.dpsgd(tx, gossamer.topology.ring(2), axis_name="host", order="awc")
     step = gossamer.train_step(loss, tx, axis_name=AXES, consensus_every=20, varying_shapes=True)
     step = gossamer.parallelize(step, MESH.size, engine="shard_map", axis_name=AXES, mesh=MESH)
@@ -46,19 +47,19 @@ def transducer_loss(model, source, variables, batch, key):
     x, paddings = speech.drop_and_insert(keys[0], x, paddings, **PERTURBATION)
     x = speech.spec_augment(keys[1], x, paddings, num_time_masks=2, max_frequency_width=6)
     targets = batch["labels"], batch["label_paddings"]
-    if "alternatives" in batch:
+    if "alternatives" in batch:  # N-best label smoothing: some targets become hypotheses.
         nbest = batch["alternatives"], batch["alternative_paddings"]
         targets = speech.nbest_smooth(keys[2], *targets, *nbest, probability=0.05)
     history = speech.bernoulli_switchout(keys[3], *targets, vocabulary_size=size, temperature=0.7)
-    if source is not None:
+    if source is not None:  # `rate` is the probability that it replaces a label of `history`.
         lm = {"language_model_step": source.step, "initial_state": source.initial_state(len(x))}
         history = speech.top_k_sampling(keys[4], history, targets[1], **lm, rate=0.03)
     net = model.bind(variables, rngs={"dropout": keys[5]})
     encoded, paddings = net.encode(*speech.assemble(x, paddings), deterministic=False)
-    predicted = net.predict(history, deterministic=False)
+    predicted = net.predict(history, deterministic=False)  # `history`: the targets, with noise
     losses = speech.joint_transducer_loss(net.join, encoded, predicted, paddings, *targets)
-    losses += 0.3 * speech.ctc_loss(net.connect(encoded), paddings, *targets)
-    return losses.sum() / (1 - targets[1]).sum(), {}
+    losses += 0.3 * speech.ctc_loss(net.connect(encoded), paddings, *targets)  # auxiliary CTC head
+    return losses.sum() / (1 - targets[1]).sum(), {}  # the loss per label, and no other metrics
 
 
 def train_language_model(path, corpus, texts, steps, key):
@@ -67,10 +68,10 @@ def train_language_model(path, corpus, texts, steps, key):
     labels = np.stack([np.pad(corpus.vocabulary.encode(x), (0, width - len(x))) for x in texts])
     stream = (labels[x] for x in np.random.default_rng(0).choice(len(texts), (steps, MESH.size, 8)))
     model = speech.LanguageModel(LANGUAGE_MODEL, len(corpus.vocabulary))
-    model = gossamer.quantize(model, "int4_bac")
+    model = gossamer.quantize(model, "int4_bac")  # 4 bits, with bound-aware clipping
 
     def loss(variables, y, key):
-        logits = model.bind(variables)(y)[:, :-1]
+        logits = model.bind(variables)(y)[:, :-1]  # The last is past the end. Label 0 is padding.
         return optax.softmax_cross_entropy_with_integer_labels(logits, y).mean(where=y > 0), {}
 
     variables = jax.jit(model.init)(key, labels[:64])
@@ -101,7 +102,6 @@ def main(data, text, run, steps, seed):
     if text:  # A model of more text replaces that of the transcripts: density ratio fusion.
         train_language_model(files["external"], corpus, sentences, steps, key)
         fusion = {"language_model": files["external"], "source_model": files["source"]}
-
     first = jax.device_put(next(batches(num_buckets=1)))
     x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
     model = speech.Transducer(RNNT, len(corpus.vocabulary))

@@ -22,6 +22,7 @@ def is_partitioned(x: jax.Array) -> bool:
 def shard_like[Tree](tree: Tree, *batches: jax.Array) -> Tree:
     """Shards each leaf's first axis like the first of `batches` that is explicitly sharded."""
     shardings = (jax.typeof(batch).sharding for batch in batches)
+    # `spec[0]` names the explicit mesh axes of the first array axis; it is None if there are none.
     sharding = next((sharding for sharding in shardings if sharding.spec[0]), None)
     if sharding is None:
         return tree
@@ -54,12 +55,14 @@ def on_automatic_axes[Tree, **Arguments](
         if not explicit:
             return function(*args, **kwargs)
 
+        # Only the arrays pass through `auto_axes`; other arguments stay plain Python values.
         def call(arrays: dict[int, jax.Array]) -> Tree:
             merged = [arrays.get(index, leaf) for index, leaf in enumerate(leaves)]
             args, kwargs = jax.tree.unflatten(structure, merged)
             return cast(Any, function)(*args, **kwargs)
 
         mesh = explicit[0].mesh
+        # The results are sharded along their first axis, like the first sharded argument.
         by_batch = jax.NamedSharding(mesh, jax.P(explicit[0].spec[0]))
         automatic: Any = jax.sharding.auto_axes(
             call, axes=mesh.explicit_axes, out_sharding=by_batch

@@ -133,22 +133,22 @@ def _read_english(numeral: re.Match[str]) -> list[str]:
     after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
     if numeral["hour"]:
         return _read_time(int(numeral["hour"]), int(numeral["minute"]), after)
-    if telephone := numeral["telephone"]:
+    if telephone := numeral["telephone"]:  # digit by digit, or with the toll-free 800 as a number
         spoken = telephone.replace("+", "plus ")
         return [*_read_digits(spoken), spoken.replace("800", " eight hundred ", 1)]
     if version := numeral["version"]:
         parts = [_read_integer(part)[0] for part in version.split(".")]
         return [f" {separator} ".join(parts) for separator in ("point", "dot", "")]
-    if numeral["glyph"]:
+    if numeral["glyph"]:  # as "1½"
         return _read_fraction(numeral["integer"], *_FRACTIONS[numeral["glyph"]])
-    if numeral["above"]:
+    if numeral["above"]:  # as "1 3/4"
         return _read_fraction(numeral["mixed"], int(numeral["above"]), int(numeral["below"]))
     if ordinal := numeral["ordinal"]:
         return _read_integer(ordinal, "ordinal")
-    if plural := numeral["plural"]:
+    if plural := numeral["plural"]:  # as "1990s"; read by digit only with a leading 0, as "00s"
         readings = _read_in_context(plural, "", "")
         return [_pluralize(x) for x in readings if not x[0].isdigit() or plural[0] == "0"]
-    if numeral[0] == numeral["amount"] and numeral[0].isdigit():
+    if numeral[0] == numeral["amount"] and numeral[0].isdigit():  # The match is only digits.
         return _read_in_context(numeral[0], before, after)
     return _read_quantity(numeral)
 
@@ -161,13 +161,14 @@ def _read_in_context(digits: str, before: str, after: str) -> list[str]:
     value, readings = int(digits), _read_integer(digits)
     if 100 < value < 1000 and value % 100 >= 10:  # as "room one twenty"
         readings.append(f"{num2words(value // 100)} {num2words(value % 100)}")
-    if 1000 < value < 10_000 and value % 1000:
+    if 1000 < value < 10_000 and value % 1000:  # as "nineteen eighty four"
         in_pairs = [num2words(value, to="year")]
         if value % 100 in range(1, 10):
             in_pairs.append(f"{num2words(value // 100)} oh {value % 100}")
+        # Pairs come first for likely years; 2001 to 2009 are rather "two thousand one" and so on.
         is_year = 1100 <= value < 2000 or 2010 <= value < 2100
         readings = in_pairs + readings if is_year else readings + in_pairs
-    if len(digits) <= 2 and 1 <= value <= 31:
+    if len(digits) <= 2 and 1 <= value <= 31:  # a day, if a month stands beside it
         day = num2words(value, to="ordinal")
         if re.search(f"{_MONTH} $", before):
             return [day, f"the {day}", *readings]
@@ -201,7 +202,7 @@ def _read_quantity(numeral: re.Match[str]) -> list[str]:
         links = ("to", "", "through") if is_range and amount[0] != "0" else ("", "to")
         numbers = _combine(numbers, links, read(upper))
     elif amount == "1" and (scale or symbol in _CURRENCIES):
-        numbers.append("a")
+        numbers.append("a")  # as "a million" or "a dollar"
     # Before a noun the unit is singular, as in "a $5 bill".
     units = [singular] if amount == "1" and not (upper or scale) else [plural, singular]
     if symbol == "%":
@@ -222,6 +223,7 @@ def _read_price(amount: str, unit: str, units: str, cent: str, cents: str) -> li
     if not whole.strip("0"):
         return [f"{number} {name}"]
     in_full = _combine(wholes, names, [f"and {number} {name}", f"{number} {name}", number])
+    # Also without the currency's words, as "five ninety nine" or "five oh five".
     return in_full + _combine(_read_integer(whole), [number if value >= 10 else f"oh {number}"])
 
 
@@ -234,7 +236,7 @@ def _read_decimal(number: str) -> list[str]:
     readings = _combine(wholes, ["point"], _read_digits(fraction))
     if len(fraction) == 2 and fraction[0] != "0":
         readings += _combine(wholes, ["point"], [num2words(int(fraction))])
-    if fraction == "5" and whole.strip("0"):
+    if fraction == "5" and whole.strip("0"):  # 2.5, but not 0.5
         readings += _combine(wholes, ["and a half"])
     return readings
 
@@ -243,14 +245,14 @@ def _read_integer(digits: str, kind: str = "cardinal") -> list[str]:
     """Reads 105 as "one hundred five", "one hundred and five" and "a hundred and five"."""
     digits = digits.replace(",", "")
     if len(digits) > _MAX_DIGITS:
-        return [digits]
+        return [digits]  # `normalize` spells them one by one.
     value = int(digits)
     spelled = num2words(value, to=kind)
     readings = [spelled.replace(" and ", " "), spelled]
     readings += [re.sub("^one (?=hundred|thousand|.illion)", "a ", x) for x in readings]
-    if kind == "ordinal":
+    if kind == "ordinal":  # as "hundredth"
         readings.append(re.sub("^one (?=hundred|thousand|.illion)", "", spelled))
-    elif 1000 < value < 10_000 and value % 1000 and not value % 100:
+    elif 1000 < value < 10_000 and value % 1000 and not value % 100:  # as "twelve hundred"
         readings.append(f"{num2words(value // 100)} hundred")
     return readings
 
@@ -350,13 +352,15 @@ def _read_other(numeral: re.Match[str], language: str) -> list[str]:
     units = {"%": words.percent, "€": words.euros, "$": words.dollars}.get(symbol, "").split("|")
     numbers = [say(digits)]
     if digits == "1" and not fraction:
+        # The forms of "one" before a noun, as German "ein", come first if a unit follows.
         forms = words.one.split("|")
         numbers = forms + numbers if symbol else numbers + forms
         units = units if symbol == "%" else units[::-1]  # the singular
-    if numeral[0] == digits:
+    if numeral[0] == digits:  # Bare digits may also be a year, or a code to read digit by digit.
         if language == "de" and 1100 <= int(digits) < 2000:
             numbers.insert(0, say(digits, "year"))
         by_digit = " ".join(map(say, digits))
+        # A quantity has no leading zero, and if it is long, it is round or has separators.
         is_code = digits[0] == "0" or (len(digits) > 4 and int(digits) % 1000 != 0)
         numbers.insert(0 if is_code else len(numbers), by_digit)
 

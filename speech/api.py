@@ -110,6 +110,7 @@ class Transcription:
             )
         options = Options(format=format, line_length=line_length, lines=lines, wrap=wrap)
         options.check_output()
+        # `HEADS` has the header with which a VTT or TSV file begins.
         return formats.HEADS.get(format, "") + "".join(formats.render(self._recording(), options))
 
     def write(
@@ -129,11 +130,12 @@ class Transcription:
         """Returns the transcript as a `Recording`, which the functions of `formats` accept."""
         # The pipeline's own results also know silent channels and where pieces end. They are used
         # unless the segments were made or changed by hand.
-        original = vars(self).get("_original")
+        original = vars(self).get("_original")  # set by `_as_transcription`
         if original is not None and formats.collect(original) == (self.segments, self.language):
             return original
         channels: dict[int, list[Result]] = {}
         for segment in self.segments:
+            # Each segment becomes a result with one hypothesis, without character times or score.
             transcripts = [Transcript(segment.text, [], 0.0)]
             result = Result(
                 transcripts, segment.words, self.language, segment.channel, segment.start
@@ -251,7 +253,7 @@ class SpeechRecognizer:
         def sources() -> Iterator[Source]:
             for audio in recordings:
                 if isinstance(audio, str | os.PathLike):
-                    for path, name in inputs.find([Path(audio)]):
+                    for path, name in inputs.find([Path(audio)]):  # expands a folder
                         yield dataclasses.replace(self._open(path, None, audio_stream), name=name)
                 else:
                     yield self._open(audio, sample_rate, audio_stream)
@@ -265,6 +267,7 @@ class SpeechRecognizer:
                         raise
                     on_error(error)
 
+        # An inner generator, so that wrong arguments raise at the call, not at the first result.
         return transcriptions()
 
     def evaluate(
@@ -393,7 +396,7 @@ class SpeechRecognizer:
             open_tracks = functools.partial(inputs.open_file, audio, str(path), rate, audio_stream)
             return Source(path, path.stem, open_tracks)
         blocks = reading.convert_samples([audio], sample_rate, rate)
-        return Source(Path("samples"), "samples", lambda: [blocks])
+        return Source(Path("samples"), "samples", lambda: [blocks])  # An array is a single track.
 
 
 def _as_transcription(recording: Recording, nbest: int) -> Transcription:
@@ -402,6 +405,7 @@ def _as_transcription(recording: Recording, nbest: int) -> Transcription:
     alternatives, skipped = [], []
     for results in map(list, recording.channels):
         skipped += [(result.channel, *span) for result in results for span in result.skipped]
+        # A channel is decoded in chunks, whose n-best lists are joined into one for the channel.
         for text, _, score in join_pieces([result.transcripts for result in results], nbest):
             alternatives.append(Alternative(text, float(score), results[0].channel))
     transcription = Transcription(

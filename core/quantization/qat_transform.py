@@ -177,6 +177,7 @@ class Rounding:
         self._check_shapes(params)
         arrays, structure = jax.tree.flatten(params)
         return structure.unflatten(
+            # The empty dictionaries are the learned thresholds of the weight and of its inputs.
             array if recipe is None else Trainable(array, {}, {}, recipe)
             for array, recipe in zip(arrays, self._recipes, strict=True)
         )
@@ -184,8 +185,10 @@ class Rounding:
     def round(self, floats: optax.Params) -> Any:
         """Returns fake-quantized parameters: Q(w) for selected weights, the others unchanged."""
         weights, structure = jax.tree.flatten(self.attach(floats), is_trainable)
+        # Adapters are known by the paths of the traced parameters, which `floats` may not have.
         by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
         values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
+        # LoRA adapters, by the name of their base weight W. In `merged`, that is W + A B.
         adapters = self._quantized.plan.find_adapters()
         merged = values | merge_adapters(adapters, values)
 
@@ -221,16 +224,17 @@ class Rounding:
         arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
         ranks = [like.ndim for like in jax.tree.leaves(self._like)]
         if [array.ndim for array in arrays] != ranks:
-            self._check_shapes(floats)
+            self._check_shapes(floats)  # Only ranks are compared first, as sizes may be a shard's.
         # Drop the wrappers around the state's arrays. If `init` saw only shards, the full weights
         # are quantized as those shards were.
+        # The empty dictionary stands for learned clipping thresholds, of which there are none.
         return self._quantized.attach_roundings(structure.unflatten(arrays), {})
 
     def restore_dtypes(self, params: Any) -> Any:
         """Casts the result of `read_state`, after packing or rounding, to the model's dtypes."""
 
         def restore(like: Any, leaf: Any) -> Any:
-            if is_stored(leaf):
+            if is_stored(leaf):  # A packed weight only records the dtype to dequantize to.
                 return dataclasses.replace(leaf, dtype=like.dtype)
             return leaf.astype(like.dtype)
 
@@ -266,6 +270,7 @@ class Rounding:
         if all(map(jnp.iscomplexobj, jax.tree.leaves(params))):
             trees.refuse_complex(params, "`straight_through`")
         try:
+            # This traces the model, and returns the clipping thresholds that the policy learns.
             clips = self._quantized.init(params, *self._inputs)
         except NameError as error:
             if "unbound axis name" not in str(error):
@@ -287,6 +292,7 @@ class Rounding:
                 "`function` gathers its weights from shards, but the optimizer needs the full "
                 f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
             ) from error
+        # Settle how each weight is quantized, so that later values do not change that choice.
         self._quantized.plan.begin_training()
         warn_of_split_groups(weights)
         leaves = jax.tree.leaves(weights, is_trainable)
@@ -328,6 +334,7 @@ class _Transform(NamedTuple):
 
     def init(self, params: optax.Params) -> StraightThroughState:
         """Stores a float32 copy of the parameters, and initializes the inner optimizer on it."""
+        # `optax.tree.map_params` passes a placeholder, to see where the state holds parameters.
         if trees.is_placeholder(params):
             return StraightThroughState(jnp.zeros([], jnp.int32), params, self.inner.init(params))
         params = jax.tree.map(jnp.asarray, trees.materialize(params))
@@ -352,6 +359,7 @@ class _Transform(NamedTuple):
 
         state = self._widen_state(state)
         weights = self.rounding.attach(state.float_params)
+        # The state's float weights, except where the user has since replaced one in `params`.
         floats = _choose_floats(state.step == 0, weights, params, updates)
         gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
         changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
@@ -374,6 +382,7 @@ def find_rounding(model: Any) -> Rounding | None:
     """Returns the `Rounding` of a `straight_through` optimizer, or None for a model."""
     if not isinstance(model, optax.GradientTransformation | optax.MultiSteps):
         return None
+    # The `update` of a `straight_through` optimizer is a bound method of its `_Transform`.
     transform = getattr(model.update, "__self__", None)
     if not isinstance(transform, _Transform):
         raise TypeError(
@@ -407,7 +416,7 @@ def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others
     def without_name(weight: Trainable) -> Trainable:
         if not isinstance(weight.rounding, Recipe):
             return weight
-        # The site name would make otherwise equal recipes differ.
+        # `site` names the weight's place in the model, and would make equal recipes differ.
         return dataclasses.replace(weight, rounding=dataclasses.replace(weight.rounding, site=""))
 
     return stacks.map_alike(function, [without_name(weight) for weight in weights], *others)
@@ -444,7 +453,8 @@ def _choose_quantized(
     After `init`, the user may have loaded pretrained weights, or just quantized the weights. Only
     rounding the state's floats tells these cases apart.
     """
-    # These have the derivatives of the result, and vary over the same `shard_map` axes.
+    # The choice below is made without gradients. `sources` supply the result's derivatives at the
+    # end, and vary over the same `shard_map` axes as the result.
     pairs = zip(weights, params, strict=True)
     sources = [jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs]
     stored, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
@@ -453,9 +463,11 @@ def _choose_quantized(
     def choose(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
         pairs = zip(weights[part], floats, strict=True)
         current = [dataclasses.replace(weight, weight=array) for weight, array in pairs]
+        # `_adopt` takes each element of `given` that is not the quantized stored weight.
         return _map_weights(functools.partial(_adopt, is_first_step), current, given[part])
 
     # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
+    # So a small, unsharded model is checked in every step there, without a branch.
     is_small = sum(x.size for x in stored) <= _MOST_AT_ONCE and all(map(stacks.is_whole, stored))
     if is_small and accelerators.find_platform() == "gpu":
         chosen = choose(slice(None), stored)
@@ -533,7 +545,7 @@ def _find_update(
 ) -> jax.Array:
     """Returns the update that takes a parameter to its target, such as Q(w) - params."""
     if not is_trainable(weight) and not _is_narrow(parameter):
-        return change
+        return change  # It equals its float copy, so the inner optimizer's update fits it too.
     return target.astype(parameter.dtype) - parameter
 
 
@@ -541,6 +553,7 @@ def _check_is_last() -> None:
     """Raises if an enclosing chain or outer step would modify this transform's updates."""
 
     def changes_updates(frame: FrameType) -> bool:
+        # An enclosing `local_steps` would add its outer step; a chain may have later transforms.
         takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
         return takes_outer_steps or bool(chain_order.list_later_links(frame))
 

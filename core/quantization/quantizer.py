@@ -61,6 +61,7 @@ def _round_clip_jvp(passes, residual, primals, tangents):
     dx, dscale, dlow, dhigh = map(_dense, tangents)
     u = _quotient(x, scale)
     codes = round_clip(x, scale, low, high, passes, residual)
+    # Each `by_...` is the part of the tangent of q that comes from that argument.
     by_x = _quotient(dx, scale)
     if passes:
         return codes, by_x
@@ -82,6 +83,7 @@ def with_gradients_of(values: jax.Array, source: jax.Array) -> jax.Array:
 @with_gradients_of.defjvp
 def _with_gradients_of_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
     values = with_gradients_of(*primals)
+    # Under `shard_map`, a tangent must vary over the same mesh axes as its value.
     return values, varying.over(tangents[1].astype(values.dtype), varying.axes_of(values))
 
 
@@ -242,6 +244,7 @@ class Quantizer:
         """
         blocked = self._split(x)
         scale, low, high = self._range(params, blocked)
+        # If clipped elements get gradients (`_passes`), the scale gets none, so no residual counts.
         codes = round_clip(
             blocked, scale, low, high, self._passes(), self._residual() and not self._passes()
         )

@@ -79,7 +79,7 @@ class Sawb(Quantizer):
         root_mean_square = jnp.sqrt(jnp.mean(jnp.square(x), axis=axes, keepdims=True))
         clip = c1 * root_mean_square + c2 * jnp.mean(jnp.abs(x), axis=axes, keepdims=True)
         # On heavy tails the difference can leave the range of the data, at either end.
-        top = calibration.max_clip(x, axes)
+        top = calibration.max_clip(x, axes)  # each block's largest magnitude
         return jnp.where((clip <= 0) | (clip > top), top, clip)
 
 
@@ -135,8 +135,8 @@ class LearnedStepSize(RangeFromData):
 
     def _range(self, params, blocked):
         """Returns the learned scale, with LSQ's gradient factor, and the integer bounds."""
-        scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)
-        per_block = blocked.size / max(scale.size, 1)
+        scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)  # broadcasts to `blocked`
+        per_block = blocked.size / max(scale.size, 1)  # the elements that share one scale
         factor = 1 / math.sqrt(per_block * self.levels)
         return positive(scale_gradient(scale, factor)), -self.levels - 1, self.levels
 

@@ -90,6 +90,7 @@ def dequantize(tensor: Tensor) -> jax.Array:
         wide = jnp.repeat(scale, codes.shape[-1] // len(scale))
         return codes * wide.reshape((1,) * (codes.ndim - 1) + (-1,))
     groups = scale.shape[-2]
+    # A weight [..., in, out] with one scale per group of inputs: repeat it for each input.
     if groups not in (1, codes.shape[-2]):
         scale = jnp.repeat(scale, codes.shape[-2] // groups, axis=-2)
     return codes * _per_output(scale, codes.ndim)
@@ -106,6 +107,7 @@ def select(tensor: Tensor, index: int) -> Tensor:
     """One matrix of a stack ``[number, ...]``."""
     if not isinstance(tensor, Quantized):
         return tensor[index]
+    # A scale without the stack's axis is shared by all matrices.
     scale = tensor.scale if tensor.scale.ndim < tensor.ndim else tensor.scale[index]
     return tensor.replace(tensor.codes[index], scale)
 
@@ -119,7 +121,7 @@ def take(weight: Tensor, indices: jax.Array, *, name: str = "") -> Tensor:
             "`weight` must have one scale for the entire embedding table, got scales of shape "
             f"{weight.scale.shape}. Quantize embeddings with `blocks` of kind tensor or matrix."
         )
-    with mark(name, weight, None):
+    with mark(name, weight, None):  # labels the lookup for `audit`
         return weight.replace(weight.codes[indices], weight.scale.reshape(()))
 
 
@@ -216,6 +218,7 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
         return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
 
     codes = cast(PackedCodes, weight.codes)
+    # `plain` is the fallback in JAX, wherever the native kernel cannot run.
     return codes.project(x, weight.scale, library.FLOAT_INPUTS, Partial(plain, weight))
 
 
@@ -249,7 +252,8 @@ _half_product.defvjp(
 @functools.partial(lasting_vjp, nondiff_argnums=(2,))
 def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     """Multiplies two quantized tensors as integers, and applies their scales to the sums."""
-    del dtype  # of the gradients
+    del dtype  # Only the backward pass uses it.
+    # A group is a range of the contracted axis that has one scale; see `Quantized` for the shapes.
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1
     groups = max(groups_x, _groups(weight))
     if x.scale.ndim > 1 and x.scale.shape[-1] not in (1, groups):
@@ -261,12 +265,15 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     product = functools.partial(_sums, max_abs_x=x.max_abs_code, max_abs_w=weight.max_abs_code)
     if groups == 1:
         sums = product(x.codes, weight.codes)
+        # If `x` is a vector, the sums have no axis of rows, so the scale must lose its own.
         scale_w = weight.scale[..., 0, :] if x.ndim == 1 < weight.scale.ndim else weight.scale
         return sums * (_per_output(x.scale, sums.ndim) * _per_output(scale_w, sums.ndim))
+    # The native kernel needs a packed weight, and applies only the weight's group-wise scales.
     if not _is_packed_matrix(weight) or x.scale.shape[-1:] not in ((), (1,)):
         return _grouped(x, weight, groups, product)
 
     def plain(weight: Quantized, codes_x: jax.Array) -> jax.Array:
+        # The fallback where the kernel cannot run. As there, the scale of `x` is applied last.
         return _grouped(Quantized(codes_x, jnp.ones(())), weight, groups, product)
 
     codes = cast(PackedCodes, weight.codes)
@@ -305,13 +312,14 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
     *rows, inputs = x.shape
     outputs = weight.shape[-1]
     by_row = x.codes.reshape(-1, inputs)  # on explicit axes, no reshape may both join and split
+    # The scan multiplies [groups, rows, in / groups] by [groups, in / groups, out].
     codes_x = jnp.moveaxis(by_row.reshape(-1, groups, inputs // groups), 1, 0)
-    whole = weight.codes.astype(jnp.int8) if _is_packed_matrix(weight) else weight.codes
-    codes_w = whole.reshape(groups, inputs // groups, outputs)
+    unpacked = weight.codes.astype(jnp.int8) if _is_packed_matrix(weight) else weight.codes
+    codes_w = unpacked.reshape(groups, inputs // groups, outputs)
     scale_x = jnp.broadcast_to(x.scale, (*rows, groups)).reshape(-1, groups)
     scale_x = scale_x.T[..., None]  # [groups, rows, 1]
     scale_w = weight.scale.reshape((-1, 1, weight.scale.shape[-1] if weight.scale.ndim else 1))
-    scale_w = jnp.broadcast_to(scale_w, (groups, *scale_w.shape[1:]))
+    scale_w = jnp.broadcast_to(scale_w, (groups, *scale_w.shape[1:]))  # [groups, 1, 1 or out]
 
     def add(total, group):
         codes_x, codes_w, scale_x, scale_w = group
@@ -350,6 +358,7 @@ def pack_leaf(leaf: Any) -> Any:
         return leaf
     if leaf.max_abs_code > 128:  # 8 bits with a zero point do not fit int8
         return leaf
+    # The kernels store 4 or 8 bits per value; a zero point can push 4-bit values beyond the former.
     bits = 4 if leaf.bits <= 4 and leaf.max_abs_code <= 8 else 8
     return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, bits)))
 

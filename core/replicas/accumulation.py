@@ -34,6 +34,7 @@ class _FromZero:
         self._accumulate = accumulate
 
     def __call__(self, gradient: jax.Array, total: jax.Array, *, n_acc: jax.Array) -> jax.Array:
+        # `n_acc` is the number of microbatches in `total`.
         return self._accumulate(gradient, jnp.where(n_acc == 0, 0, total), n_acc=n_acc)
 
 
@@ -59,7 +60,8 @@ class _Together:
         self.axis_names: dict[str, None] = {}  # a set, in a fixed order
 
     def __call__(self, *arguments: Any) -> tuple[jax.Array, Any]:
-        skips, report = self.should_skip(*arguments)
+        skips, report = self.should_skip(*arguments)  # of (gradients, step, params)
+        # If the replicas may decide differently, the maximum makes all skip when one does.
         if self._may_differ(self.should_skip) and _decides_alone(self.should_skip, *arguments):
             for axis_name in filter(_is_bound, self.axis_names):  # In `init`, none need be.
                 skips = jax.lax.pmax(skips.astype(jnp.int32), axis_name) > 0
@@ -83,6 +85,7 @@ def share_skips(axis_name: str, may_differ: Callable[[ShouldSkip], bool]) -> Non
                 wrapper._should_skip_update_fn = _Together(
                     wrapper._should_skip_update_fn, may_differ
                 )
+            # The dictionary serves as an ordered set of the axes over which to agree.
             wrapper._should_skip_update_fn.axis_names[axis_name] = None
 
 
@@ -95,16 +98,17 @@ def may_skip_alone(unguarded: Sequence[FrameType], counts_agreement: bool) -> bo
         counts_agreement: whether `share_skips` takes effect in this update.
     """
     for call in find_calls():
-        names = call.f_locals
-        should_skip = names["self"]._should_skip_update_fn
-        if isinstance(should_skip, _Together):
+        variables = call.f_locals  # of a running `MultiSteps.update`
+        should_skip = variables["self"]._should_skip_update_fn
+        if isinstance(should_skip, _Together):  # `share_skips` has wrapped it
             if counts_agreement:
                 continue
             should_skip = should_skip.should_skip
+        # Inside a guard, gradients are always finite, so this function never skips.
         if should_skip is optax.skip_not_finite and call not in unguarded:
             continue
-        step = names["state"].gradient_step
-        if _decides_alone(should_skip, names["updates"], step, names["params"]):
+        step = variables["state"].gradient_step
+        if _decides_alone(should_skip, variables["updates"], step, variables["params"]):
             return True
     return False
 
@@ -117,6 +121,7 @@ def find_calls() -> list[FrameType]:
 def _decides_alone(should_skip: ShouldSkip, gradients: Any, step: Any, params: Any) -> bool:
     """Tells whether the decision to skip reads the gradient, and consults no other replica."""
     jaxpr = jax.make_jaxpr(lambda x: should_skip(x, step, params)[0])(gradients).jaxpr
+    # Dead code elimination leaves what the decision needs, and tells which gradients it reads.
     decision, are_read = partial_eval.dce_jaxpr(jaxpr, [True])
     return any(are_read) and not any(map(jaxprs.names_an_axis, jaxprs.walk(decision)))
 

@@ -42,4 +42,5 @@ def _is_in_varying_branch() -> bool:
     # A later `apply_if_finite` returns either zeros like the means, or what its own state makes.
     later_states = [state for frame in frames for _, state in chain_order.list_later_links(frame)]
     counters += [x.notfinite_count for x in trees.find(later_states, optax.ApplyIfFiniteState)]
+    # What is computed from a counter that varies by replica varies too.
     return any(map(varying.axes_of, counters))

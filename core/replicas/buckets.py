@@ -25,9 +25,11 @@ def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) 
     vector, of which each device sends a part.
     """
     axes = shards.inner_axes(axis_name)
+    # Unless `across_nodes` spreads each replica over several devices, nothing is sent twice.
     if not axes or not surroundings.are_nodes():
         return jax.tree.map(move, tree)
     leaves, structure = jax.tree.flatten(tree)
+    # None hides an array that is sharded by itself from `map_vectors`; it is moved alone below.
     undivided = [None if shards.is_divided_alone(x, axes) else x for x in leaves]
     moved = map_vectors(lambda vector: shards.map_divided(move, vector, axis_name), undivided)
     return structure.unflatten(
@@ -61,8 +63,9 @@ def map_packed(
 def map_small_packed(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
     """Maps an elementwise collective over a pytree; small or stackable arrays share a message."""
     leaves, structure = jax.tree.flatten(tree)
-    groups = stacks.Groups(leaves)
+    groups = stacks.Groups(leaves)  # On accelerators, arrays of equal type are stacked into one.
     arrays = groups.stack(leaves)
+    # None hides a large array from `map_vectors`; it gets a message of its own below.
     packed = map_vectors(move, [x if x.size <= _LARGEST_PACKED else None for x in arrays])
     moved = [
         move(x) if result is None else result for x, result in zip(arrays, packed, strict=True)

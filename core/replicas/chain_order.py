@@ -67,6 +67,7 @@ def check_average(params: Any, averaging: Averaging = GOSSIP) -> Any:
             "replicas. Call `optimizer.update(grads, opt_state, params)`."
         )
     averaged = _list_paths(params)
+    # The call stack shows which optax wrappers and chains enclose the running transform.
     for frame in callers():
         for wrapper in _RESCALING_WRAPPERS:
             if is_in(frame, wrapper):
@@ -81,7 +82,7 @@ def _check_rescaling(wrapper: str, averaging: Averaging) -> None:
     remedy = (
         f"Wrap the inner optimizer instead, as in `local_steps(optax.contrib.{wrapper}(...), 100)`."
     )
-    if averaging.is_exact:
+    if averaging.is_exact:  # The replicas must end at one point, unlike under gossip.
         raise ValueError(
             f"`optax.contrib.{wrapper}` must not wrap an optimizer with outer steps, because it "
             f"would rescale them, and the replicas would no longer meet. {remedy}"
@@ -180,6 +181,8 @@ def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
 
     Returns no transforms for a frame that is not the update of ``chain`` or ``named_chain``.
     """
+    # The strings name local variables of optax's update functions: all transforms, the one that the
+    # loop has reached, and their states.
     if is_in(frame, "chain") and frame.f_code.co_name != "init_fn":
         updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
         return list(zip(updates, states, strict=True)), updates.index(running)
@@ -209,6 +212,8 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
         yield from _find_rules(wrapper.inner_opt.update, state.inner_opt_state, updates, averaged)
     if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
         return
+    # An update function is defined inside its factory, such as `chain.<locals>.update_fn`, and has
+    # the factory's arguments in its closure.
     name, _, _ = update.__qualname__.partition(".")
     closure = inspect.getclosurevars(update).nonlocals
     if name == "with_extra_args_support":
@@ -234,7 +239,7 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
     elif name in _WRAPPERS:
         children = [(closure["inner"].update, state if name == "flatten" else state.inner_state)]
     elif not name.startswith(RULES) or _is_neutral(name, closure):
-        return
+        return  # It wraps no other transform, and does not distort the updates.
     else:
         yield f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
         return
@@ -247,7 +252,7 @@ def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
     if name == "scale":
         factor = options.get("step_size")
         return isinstance(factor, int | float) and factor in (0, 1)
-    period = options.get("k")
+    period = options.get("k")  # the number of steps that `apply_every` accumulates
     return name == "apply_every" and isinstance(period, int) and period == 1
 
 

@@ -39,7 +39,7 @@ def psum(x: jax.Array, axis_name: str) -> jax.Array:
     # Outside an all-reduce two learners may send in turn, so bytes count twice.
     if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
         return jnp.sum(_send_to_all(x, axis_name), axis=0, dtype=x.dtype)
-    round_trips_saved = 2 * (n - 1) - 2
+    round_trips_saved = 2 * (n - 1) - 2  # those of a ring, less the two rounds below
     # Two rounds pay only while they save more time than their bytes cost.
     if 2 * num_bytes > round_trips_saved * ROUND_TRIP_BYTES:
         return jax.lax.psum(x, axis_name)
@@ -53,10 +53,11 @@ def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
     """Gathers the arrays of all learners, [num_learners, ...], as ``jax.lax.all_gather`` does."""
     if not use_gloo(axis_name):
         return jax.lax.all_gather(x, axis_name)
-    if jax.lax.axis_size(axis_name) == 2:
+    if jax.lax.axis_size(axis_name) == 2:  # One swap is enough; then order the arrays by replica.
         other = receive(x, (1, 0), axis_name)
         is_first = jax.lax.axis_index(axis_name) == 0
         return jnp.where(is_first, jnp.stack([x, other]), jnp.stack([other, x]))
+    # Only for small arrays do the round trips matter more than the bytes.
     if x.size * x.dtype.itemsize > ROUND_TRIP_BYTES:
         return jax.lax.all_gather(x, axis_name)
     return _send_to_all(x, axis_name)
@@ -65,6 +66,7 @@ def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
 def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array:
     """Returns, on replica i, the `x` of replica ``sources[i]``; `sources` is a permutation."""
     are_pairs = all(sources[source] == i for i, source in enumerate(sources))
+    # Over gloo, only an all-reduce sends both ways at once, so pairs swap large arrays by one.
     if (
         are_pairs
         and x.size * x.dtype.itemsize > ROUND_TRIP_BYTES
@@ -83,6 +85,7 @@ def _may_replace_collectives(axis_name: str) -> bool:
     """
     if not use_gloo(axis_name) or shared_devices.are_shared():
         return False
+    # The replica's index has a type that varies over the axis exactly if types are checked.
     return axis_name not in jax.typeof(jax.lax.axis_index(axis_name)).manual_axis_type.varying
 
 
@@ -102,6 +105,7 @@ def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
     bits = jax.lax.bitcast_convert_type(x, jnp.dtype(f"uint{8 * x.dtype.itemsize}"))
     total = jax.lax.psum(bits, axis_name, axis_index_groups=groups)
     index = jax.lax.axis_index(axis_name)
+    # A replica that is its own partner has summed only its own bits, and keeps them.
     is_alone = jnp.asarray(partners)[index] == index
     return jax.lax.bitcast_convert_type(jnp.where(is_alone, bits, total - bits), x.dtype)
 

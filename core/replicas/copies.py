@@ -41,6 +41,7 @@ def _average_leaf(leaf: Any) -> Any:
         copies[_name_position(shard.index)].append(shard.data)
     if not any(map(_differ, copies.values())):
         return leaf
+    # Other processes hold further copies, which cannot be averaged without communication.
     if not leaf.is_fully_addressable:
         raise ValueError(
             "the weights are marked as replicated, but differ between the replicas. Inside "

@@ -36,14 +36,17 @@ def log_idle_axes(axis_name: str) -> None:
         return
     frames, in_specs = _find_step(axis_name)
     traces = _list_traces(frames)
+    # The last trace is the whole step's. Each of its transforms calls this; one check is enough.
     if not traces or traces[-1] in _CHECKED:
         return
     _CHECKED.add(traces[-1])
 
     sharded = {axis for spec in in_specs for entry in spec for axis in annotations.as_axes(entry)}
+    # An axis that any transform of the optimizer names may still get a collective later on.
     idle = sharded.intersection(others) - _find_names_in_optimizer(frames)
     for trace in traces:
         if idle:
+            # These are the equations that JAX has recorded so far.
             idle -= set(_list_exchanged_axes(trace.frame.get_eqns()))
     for axis in sorted(idle):
         user_warnings.log(
@@ -59,6 +62,7 @@ def _find_step(axis_name: str) -> tuple[list[FrameType], Sequence[jax.P]]:
     """Returns the frames inside the traced ``shard_map`` over an axis, and its `in_specs`."""
     frames = []
     for frame in callers():
+        # This private function of JAX traces the body of a `shard_map`.
         is_shard_map = frame.f_code.co_name == "_shard_map_staging"
         if is_shard_map and axis_name in frame.f_locals["newly_manual_axes"]:
             return frames, frame.f_locals["in_specs"]
@@ -68,6 +72,7 @@ def _find_step(axis_name: str) -> tuple[list[FrameType], Sequence[jax.P]]:
 
 def _list_traces(frames: Iterable[FrameType]) -> list[Any]:
     """Returns the traces of the step's loops and branches, and last the trace of the step."""
+    # JAX's `trace_to_jaxpr...` functions each record one jaxpr, in their local variable `trace`.
     builders = (x for x in frames if x.f_code.co_name.startswith("trace_to_jaxpr"))
     return [frame.f_locals["trace"] for frame in builders if "trace" in frame.f_locals]
 
@@ -80,6 +85,7 @@ def _list_exchanged_axes(equations: Iterable[Any]) -> Iterator[str]:
             is_collective = equation.primitive.name.startswith(_COLLECTIVES)
             results: list[Any] = [variable.aval for variable in equation.outvars]
             if is_collective and any(result.size > 1 for result in results):
+                # Reductions call the parameter "axes", and the other collectives "axis_name".
                 yield from jax.tree.leaves([equation.params.get(x) for x in ("axes", "axis_name")])
 
 
@@ -93,6 +99,7 @@ def _find_names_in_optimizer(frames: Iterable[FrameType]) -> set[str]:
             names = (*frame.f_code.co_freevars, "self")
             pending += [frame.f_locals.get(name) for name in names]
 
+    # Follow all references from there. Objects are keyed by identity, as they may be unhashable.
     found: dict[int, Any] = {}
     while pending:
         value = pending.pop()

@@ -23,7 +23,7 @@ def only_if(is_due: jax.Array, change: Callable[[Any], Any], arrays: Any) -> Any
         run_again = is_due & False
         return run_again, change(arrays)
 
-    with notes.as_a_branch():
+    with notes.as_a_branch():  # so that `measure_traffic` counts the loop as a branch
         return jax.lax.while_loop(lambda carry: carry[0], body, (is_due, arrays))[1]
 
 
@@ -49,6 +49,7 @@ def by_slices(
             new = jnp.where(positions >= number * length, new, old)
         return jax.lax.dynamic_update_slice_in_dim(array, new, start, axis)
 
+    # The number of slices is total / length, rounded up.
     return jax.lax.fori_loop(0, -(-total // length), update_slice, array)
 
 

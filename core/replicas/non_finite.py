@@ -64,6 +64,7 @@ def update_if_good(
 ) -> tuple[Any, Any]:
     """Runs an optimizer's update, with zeros in place of a non-finite gradient."""
     gradients = leave_out_bad(gradients)
+    # Both contexts tell the transforms inside `optimizer` that these gradients are checked.
     token = _CHECKED.set(tuple(jax.tree.leaves(gradients)))
     try:
         with surroundings.guarded():
@@ -79,7 +80,7 @@ def _find_exposed_state(states: Any) -> str | None:
         return isinstance(node, optax.MaskedState) or _is_guard(node) or _accumulates(node)
 
     for node in jax.tree.leaves(states, is_leaf=is_relevant):
-        if _is_guard(node):
+        if _is_guard(node):  # States are in chain order, so all later ones get clean gradients.
             return None
         if _accumulates(node):
             return type(node).__name__
@@ -114,6 +115,7 @@ def _zero_if_bad(updates: Any) -> Any:
     with_frozen = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
     updates = frozen.hide(updates)
     arrays = [jnp.asarray(x) for x in jax.tree.leaves(updates)]
+    # Arrays of equal type share one reduction.
     groups = ([arrays[i] for i in group] for group in stacks.find_groups(arrays))
     finite = jnp.array([_are_finite(group) for group in groups], bool)
 

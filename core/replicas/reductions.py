@@ -36,10 +36,11 @@ def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any
 
 def packed_mean(tree: Any, axis_name: str) -> Any:
     """Averages many small arrays in one message, split among the devices of each replica."""
-    if shards.inner_axes(axis_name):
+    if shards.inner_axes(axis_name):  # Each replica has several devices.
         mean = functools.partial(mean_over_learners, axis_name=axis_name)
         return map_vectors(lambda x: shards.map_divided(mean, x, axis_name), tree)
-    if not have_devices(axis_name) or collectives.use_gloo(axis_name):  # which packs any mean
+    # Simulated replicas send nothing, and over gloo `mean_over_learners` packs the arrays itself.
+    if not have_devices(axis_name) or collectives.use_gloo(axis_name):
         return mean_over_learners(tree, axis_name)
     return map_vectors(lambda x: mean_over_learners(x, axis_name), tree)
 

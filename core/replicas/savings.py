@@ -40,7 +40,7 @@ def note_cause(
     is_sent = not surroundings.are_simulated(axis_name) and jax.lax.axis_size(axis_name) > 1
     if not is_sent or not notes.is_in_every_step():
         return
-    notes.note(notes.Cause(cause, axis_name, num_bytes))
+    notes.note(notes.Cause(cause, axis_name, num_bytes))  # in the jaxpr, for `measure_traffic`
     if warns and surroundings.are_nodes() and trees.count_bytes(tree) >= _NOTABLE_BYTES:
         user_warnings.warn(
             f"this optimizer saves no bytes: {cause}. As configured, it causes about as much "
@@ -50,6 +50,7 @@ def note_cause(
 
 def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:
     """Reports gossip that sends at least as much as dense training, at `num_copies` per step."""
+    # Both amounts are multiples of the weights' size. Rounding keeps a tie from counting as excess.
     dense_copies = all_reduce_bytes(1, jax.lax.axis_size(axis_name))
     excess = round(num_copies - dense_copies, 6)
     if excess >= 0:

@@ -69,8 +69,9 @@ def find_specs(tree: Any, known_specs: dict[str, jax.P | None], axis_name: str) 
     the replica, whereas an unsharded array would be sent by every device.
     """
     axes = inner_axes(axis_name)
-    if not axes:
+    if not axes:  # No automatic axis shards a replica, so the types have the true specs.
         return [jax.typeof(x).sharding.spec for x in jax.tree.leaves(tree)]
+    # A box is Flax's wrapper around an array, whose annotation may name its mesh axes.
     nodes = jax.tree.leaves(tree, is_leaf=annotations.is_box)
     annotated = [annotations.known_spec(x, tuple(axes)) for x in nodes if jax.tree.leaves(x)]
     return [
@@ -82,6 +83,7 @@ def find_specs(tree: Any, known_specs: dict[str, jax.P | None], axis_name: str) 
 def on_every_device(array: jax.Array) -> jax.Array:
     """Replicates a small array over the devices of a replica, if the replica has several."""
     mesh = jax.sharding.get_abstract_mesh()
+    # The manual axes index the replicas, and the automatic ones the devices of each.
     has_several = mesh.manual_axes and mesh.auto_axes and not mesh.explicit_axes
     return jax.lax.with_sharding_constraint(array, jax.P()) if has_several else array
 

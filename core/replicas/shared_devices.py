@@ -80,6 +80,7 @@ class _Translator:
         Otherwise one device could leave the loop while the others wait in its collectives.
         """
         is_loop = equation.primitive.name == "while"
+        # After `jax.vmap`, a condition that depends on the learner is a vector, not a scalar.
         is_batched = is_loop and equation.params["cond_jaxpr"].out_avals[0].shape != ()
         if is_batched and self._communicates(equation):
             return self._replace(equation, _loop_in_lockstep)
@@ -98,11 +99,13 @@ class _Translator:
         name, options = equation.primitive.name, equation.params
         axes = _list_axes(equation)
         if self.axis_name in axes:
+            # Only the rules of reductions handle further axes beside that of the learners.
             if name not in _RULES or (len(axes) > 1 and name not in _REDUCTIONS):
                 raise _unsupported(f"{name} over the axes {axes}", equation)
             return self._replace(equation, _RULES[name])
         if name in jaxprs.CUSTOM_DERIVATIVES:
             return equation.replace(params=options | self._translate_derivative(options))
+        # Only inside `_TRANSPARENT` primitives, such as loops, is the translated jaxpr what runs.
         if name not in _TRANSPARENT and self._communicates(equation):
             raise _unsupported(f"a collective inside {name}", equation)
         if any(type(effect).__name__ == "OrderedDebugEffect" for effect in equation.effects):
@@ -139,6 +142,7 @@ class _Translator:
 
         That is after the translation if `jax.grad` is applied outside `parallelize`.
         """
+        # The keys are the parameters in which `custom_jvp` and `custom_vjp` keep their rules.
         wrappers = {
             "jvp_jaxpr_fun": self._trace_forward_rule,
             "fwd_jaxpr_thunk": self._trace_forward_rule,
@@ -155,6 +159,8 @@ class _Translator:
     def _trace_forward_rule(self, trace_rule: Callable[..., Any], *flags: bool) -> tuple[Any, ...]:
         """Traces a custom derivative's forward rule, and translates its collectives."""
         results: list[Any] = []
+        # `_trace` only binds the axis names here. The rule returns a jaxpr, which cannot be the
+        # result of a traced function, so it leaves through `results`.
         self._trace(lambda: results.extend(trace_rule(*flags)), self.num_learners)
         jaxpr, *others = results
         return jaxprs.rewrite(jaxpr, self._translate), *others
@@ -163,6 +169,7 @@ class _Translator:
         """Like `call`, for a rule whose arguments and results may be symbolic zeros."""
         results: list[Any] = []
 
+        # Only arrays can pass through `call`; they are then put back among the symbolic zeros.
         def compute_arrays() -> list[jax.Array]:
             results.append(rule(*arguments))
             return [x for x in jax.tree.leaves(results) if isinstance(x, jax.Array)]
@@ -188,6 +195,7 @@ def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
 
 def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
     """Runs a batched while loop until all learners have finished, as ``jax.vmap`` does."""
+    # The constants of the loop's condition, those of its body, and the initial carry.
     of_condition, of_body, start = jaxprs.split_while(options, list(operands))
 
     def check(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
@@ -198,6 +206,7 @@ def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
     def advance(carry: Any) -> Any:
         _, is_running, state = carry
 
+        # A learner that has finished keeps its state while the others go on.
         def select(new: jax.Array, old: jax.Array) -> jax.Array:
             mask = jax.lax.broadcast_in_dim(is_running, old.shape, range(is_running.ndim))
             return jax.lax.select(mask, new, old)
@@ -225,10 +234,11 @@ def _permute(axis: str, options: Any, x: jax.Array) -> jax.Array:
     # Each device builds a table: its k local arrays, one row per message, and a last row of zeros
     # for replicas without a sender. Each replica then reads its row.
     rows, row_of_learner = [local], [-1] * (num_devices * k)
+    # First assume that each sender is on the same device; the messages then overwrite the others.
     for source, target in options["perm"]:
         row_of_learner[target] = source % k
     for number, pairs in enumerate(_list_messages(options["perm"], k)):
-        local_sender = [0] * num_devices
+        local_sender = [0] * num_devices  # for each device, which of its k arrays it sends
         for source, target in pairs:
             local_sender[source // k] = source % k
             row_of_learner[target] = k + number
@@ -273,6 +283,8 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
         raise NotImplementedError(
             f"`axis_index_groups` of different sizes are not supported, got {groups}"
         )
+    # by_distance[d] is the array of the member d places after this one. The final roll turns that
+    # into the group's own order.
     size, by_distance = len(groups[0]), [x]
     for distance in range(1, size):
         pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
@@ -316,11 +328,14 @@ def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
         raise NotImplementedError("`all_to_all` with `axis_index_groups` is not supported")
     split, joined = options["split_axis"], options["concat_axis"]
     sizes = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
+    # Cut the split axis into one part per receiver: its device, and its index on that device.
     parts = x.reshape(*x.shape[:split], *sizes, -1, *x.shape[split + 1 :])
     parts = jnp.moveaxis(parts, (split, split + 1), (0, 1))  # [devices, k, ...] by receiver
     outgoing = jax.lax.all_gather(parts, LOCAL_AXIS, axis=1)  # [devices, senders, receivers, ...]
+    # [devices, k, ...] by sender: the parts that are addressed to this replica.
     incoming = jax.lax.all_to_all(outgoing, axis, 0, 0)[:, :, jax.lax.axis_index(LOCAL_AXIS)]
     by_sender = jnp.moveaxis(incoming, (0, 1), (joined, joined + 1))
+    # Merge the two axes of senders with the axis along which the parts are concatenated.
     return jax.lax.collapse(by_sender, joined, joined + 3)
 
 

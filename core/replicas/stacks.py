@@ -68,7 +68,7 @@ class Groups:
                 items[group[0]] = stack
                 continue
             arrays, structure = jax.tree.flatten(stack)
-            rows = zip(*map(jnp.unstack, arrays), strict=True)
+            rows = zip(*map(jnp.unstack, arrays), strict=True)  # the leaves of each item
             items.update(zip(group, map(structure.unflatten, rows), strict=True))
         return [items[i] for i in range(len(items))]
 
@@ -88,7 +88,7 @@ def find_groups(items: Sequence[Any], labels: Sequence[Hashable] | None = None) 
         arrays, structure = jax.tree.flatten(item)
         size = max((array.size for array in arrays), default=0)
         if not 0 < size <= _LARGEST_STACKED or not all(map(is_whole, arrays)):
-            groups[index].append(index)
+            groups[index].append(index)  # a key that no other item has
             continue
         kind = label, structure, *map(jax.typeof, arrays)
         # Start a new group whenever a stack would exceed `_LARGEST_STACK` elements.
@@ -109,4 +109,5 @@ def is_whole(array: jax.Array) -> bool:
     mesh = jax.typeof(array).sharding.mesh if mesh.empty else mesh
     if mesh.empty:  # `jax.jit` may still be given shardings.
         return jax.device_count() == 1
+    # Along a manual axis, the traced array is already a single device's part.
     return all(size == 1 or axis in mesh.manual_axes for axis, size in mesh.shape.items())

@@ -77,12 +77,14 @@ def announce(axis_name: str | None) -> None:
 
 def _needs_agreement(should_skip: accumulation.ShouldSkip) -> bool:
     """Whether replicas must agree on this skip function's decision, by a collective."""
+    # Inside `guarded`, gradients are finite. Under `across_nodes`, `_check_skips` raises instead.
     never_skips = should_skip is optax.skip_not_finite and is_guarded()
     return not never_skips and not is_for_nodes()
 
 
 def _check_skips() -> None:
     """Raises or logs if ``optax.MultiSteps`` could skip an update on only some replicas."""
+    # The agreement on skips that `announce` sets up takes effect only outside `across_nodes`.
     if not accumulation.may_skip_alone(_list_unguarded_callers(), not is_for_nodes()):
         return
     remedy = "Remove `should_skip_update_fn`; non-finite gradients are already ignored."
@@ -160,7 +162,7 @@ def check(axis_name: str) -> None:
         "`optax.chain(all_reduce(), optax.apply_if_finite(optax.sgd(0.1), 5))`. The "
         "communicating transforms already ignore gradients that contain NaN or infinity."
     )
-    if axis_name in jax.sharding.get_abstract_mesh().manual_axes:
+    if axis_name in jax.sharding.get_abstract_mesh().manual_axes:  # The replicas are devices.
         raise ValueError(
             "`optax.apply_if_finite` must not wrap a transform that communicates between replicas: "
             f"if one replica skipped the update, the others would hang waiting for it. {remedy}"
@@ -176,6 +178,7 @@ def check(axis_name: str) -> None:
 def warn_if_averaged(updates: Any) -> None:
     """Warns if a transform has no replica axis, although its gradients span several devices."""
     meshes = (jax.typeof(x).sharding.mesh for x in jax.tree.leaves(updates))
+    # Without manual axes, the code is outside `shard_map`, where gradients are already global.
     if any(mesh.size > 1 and not mesh.manual_axes for mesh in meshes):
         user_warnings.warn(
             "with `axis_name=None` nothing is saved in communication: on multiple devices, "

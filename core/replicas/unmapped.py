@@ -43,12 +43,14 @@ def check(
         own_weights: the weights, if they differ between replicas.
         synchronizes: whether some steps make the weights equal again, as after local steps.
     """
+    # The mistake is possible only under a `pmap` or `shard_map` that the user has written.
     if surroundings.are_simulated(axis_name) or surroundings.are_nodes():
         return
     call = _find_call(axis_name)
     if call is None or call.maps_all_results:
         return
-    # By its type, since a `scan` or `jit` around the update hides which argument an array was.
+    # Find the state among the arguments by its type, since a `scan` or `jit` around the update
+    # hides which argument an array was.
     states = trees.find(call.arguments, type(state))
     nnx_states = [] if states else _find_nnx_states(call.arguments)
     states += nnx_states
@@ -57,11 +59,11 @@ def check(
     arguments = zip(jax.tree.leaves(call.arguments), call.is_mapped, strict=False)
     mapped = [array for array, is_mapped in arguments if is_mapped]
     is_state_mapped = not set(map(id, mapped)).isdisjoint(map(id, jax.tree.leaves(states)))
-    lacks_state = bool(jax.tree.leaves(own_state)) and not is_state_mapped
+    state_is_unmapped = bool(jax.tree.leaves(own_state)) and not is_state_mapped
     # Weights have no type of their own. They are known by sizes that only unmapped arrays have.
     unmapped_sizes = {x.size for x in jax.tree.leaves(call.arguments)} - {x.size for x in mapped}
-    lacks_weights = any(x.size in unmapped_sizes for x in jax.tree.leaves(own_weights))
-    if not lacks_state and not lacks_weights:
+    weights_are_unmapped = any(x.size in unmapped_sizes for x in jax.tree.leaves(own_weights))
+    if not state_is_unmapped and not weights_are_unmapped:
         return
     what = "the optimizer's state" if own_weights is None else "the weights and their optimizer"
     message = (
@@ -94,6 +96,7 @@ def _find_call(axis_name: str) -> _Call | None:
         if module not in ("jax._src.pmap", "jax._src.shard_map"):
             continue
         variables = frame.f_locals
+        # Frames are known by their local variables: first that of `pmap`, then of `shard_map`.
         if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(variables):
             is_mapped = [axis is not None for axis in variables["in_axes_flat"]]
             out_axes = jax.tree.leaves(variables["out_axes"], is_leaf=lambda axis: axis is None)
@@ -108,7 +111,7 @@ def _find_call(axis_name: str) -> _Call | None:
             parts = (
                 jax.ShapeDtypeStruct(
                     jax.NamedSharding(variables["mesh"], spec).shard_shape(jnp.shape(x)),
-                    jnp.float32,
+                    jnp.float32,  # Any dtype will do, since only sizes are compared.
                 )
                 for x, spec in zip(leaves, variables["in_specs_flat"], strict=True)
             )

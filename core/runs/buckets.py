@@ -36,6 +36,7 @@ def describe_files(folder: Any) -> dict[str, Description]:
     files = {}
     for path, details in client.find(root, detail=True).items():
         encoded = details.get("crc32c")
+        # The listing has the checksum as big-endian bytes in base64.
         crc32c = int.from_bytes(base64.b64decode(encoded)) if encoded else None
         files[path.removeprefix(f"{root}/")] = Description(int(details["size"]), crc32c)
     return files
@@ -82,7 +83,7 @@ class SharedFile:
     def replace(self, content: bytes | None) -> bool:
         """Writes the file, or removes it for None; returns False if it has changed since `read`."""
         stamp = self._wait(self._store.write("", content, if_equal=self._generation))
-        return bool(stamp.generation)
+        return bool(stamp.generation)  # TensorStore leaves it empty if `if_equal` has failed.
 
     def _wait(self, future: Any) -> Any:
         try:

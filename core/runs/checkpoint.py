@@ -70,6 +70,7 @@ def save(
     entries = {
         name: _describe(leaf) | {"random_key": _key_kind(leaf)} for name, leaf in on_device.items()
     }
+    # A leaf whose value differs between processes is stored for all of them, [processes, ...].
     for name in _find_differing(on_device, leaves):
         leaves[name] = _stack_processes(leaves[name])
         entries[name]["process_count"] = jax.process_count()
@@ -82,7 +83,7 @@ def save(
             )
             _write(store, step, leaves, content)
     except Exception:
-        processes.largest(True)  # The others are waiting below.
+        processes.largest(True)  # Tells the other processes, which wait in the same call below.
         raise
     if processes.largest(False):
         raise OSError(f"the first process has failed to save step {step} in {folder}.")
@@ -112,7 +113,9 @@ def _write(store: Store, step: int, leaves: dict[str, np.ndarray], content: Any)
     stored = {name: x for name, x in leaves.items() if x.size}
     stored |= {name: x.view(np.uint8) for name, x in stored.items() if _is_stored_as_bytes(x.dtype)}
     items = {"state": orbax.args.StandardSave(stored), "record": orbax.args.JsonSave(record)}
+    # The scan finds NaN and infinity. These NumPy arrays are copies of the run's JAX arrays.
     scan = divergence.start_scan(leaves, are_device_arrays=True)
+    # Reading the draft back verifies its checksums before it is published.
     store.start_saving(step, items, scan, complete=lambda draft, _: _read(draft))
     store.wait()
 
@@ -162,7 +165,7 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
 
 def check_writable(folder: str | Path) -> None:
     """Raises OSError in all processes, if the first cannot write checkpoints into a folder."""
-    existed = Path(folder).exists()
+    existed = Path(folder).exists()  # The probe below creates the folder.
     error = Store(folder, _LAYOUT).find_write_error() if processes.is_first() else None
     if processes.is_first() and not existed:
         with contextlib.suppress(OSError):  # Only a run with a checkpoint has the folder.
@@ -192,9 +195,10 @@ def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
 
     A user's folder may also have a number as its name.
     """
-    if manifest.NAME in names:
+    if manifest.NAME in names:  # `_ITEMS` tell it from a checkpoint with another layout.
         return Owner.GOSSAMER if names & _ITEMS else None
-    # Up to release 0.8.0. Other programs have orbax write a "state" too, but no "record" beside it.
+    # Releases up to 0.8.0 wrote no manifest. Other programs have orbax write a "state" too, but no
+    # "record" beside it.
     return Owner.GOSSAMER if "record" in names and names <= _ITEMS | ORBAX_MARKS else None
 
 
@@ -234,6 +238,7 @@ def _read_items(checkpoint: str) -> tuple[dict[str, np.ndarray], dict[str, Any]]
             arguments = orbax.args.Composite(state=orbax.args.StandardRestore())
             leaves |= reader.restore(checkpoint, args=arguments).state
     for name, entry in content["leaves"].items():
+        # Undo the view as uint8 of dtypes that orbax lacks. A random key's is no NumPy dtype.
         if not entry["random_key"] and _is_stored_as_bytes(dtype := jnp.dtype(entry["dtype"])):
             leaves[name] = leaves[name].view(dtype)
     return leaves, content
@@ -260,6 +265,7 @@ def _unflatten(template, leaves, entries, path):
 
     Older optimizer states, half-precision leaves and another number of replicas are converted.
     """
+    # Old checkpoints may have error-feedback residuals of arrays that the template leaves out.
     template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     leaves, entries = _convert_optimizer(leaves, entries, expected)
@@ -270,6 +276,7 @@ def _unflatten(template, leaves, entries, path):
     for name in stored.keys() & expected.keys():
         if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
             leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
+    # `counter` names a leaf of shape [replicas], whose length may have changed since the save.
     if counter := _find_learner_counter(stored, expected):
         leaves = _for_learners(leaves, stored, counter, expected[counter]["shape"][0], path)
     if counter == "steps" and not any(map(_is_statistic, stored)):
@@ -296,6 +303,7 @@ def _convert_optimizer(
 ) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
     """Converts an older release's optimizer state to the expected leaves and their entries."""
     leaves = stored_states.convert_arrays(leaves, expected)
+    # Leaves that the conversion has created need the expected dtype, and an entry in the record.
     for name in leaves.keys() - entries.keys():
         leaves[name] = leaves[name].astype(jnp.dtype(expected[name]["dtype"]))
         entries = entries | {name: _describe(leaves[name]) | {"random_key": None}}
@@ -343,10 +351,11 @@ def _for_learners(
     def resize(name: str, x: np.ndarray) -> np.ndarray:
         if name == "steps":  # Asynchronous replicas continue from their mean step count.
             return np.full(num_learners, x.sum() // num_stored, x.dtype)
+        # Random keys are stored as raw integers; as typed keys, `replicate` splits them.
         is_key = stored[name]["dtype"].startswith("key")
         mean = learners.average(jax.random.wrap_key_data(jnp.asarray(x)) if is_key else x)
-        rows = learners.replicate(mean, num_learners)
-        return np.asarray(jax.random.key_data(rows) if is_key else rows)
+        copies = learners.replicate(mean, num_learners)
+        return np.asarray(jax.random.key_data(copies) if is_key else copies)
 
     return {name: resize(name, x) for name, x in leaves.items()}
 

@@ -87,6 +87,7 @@ class CheckpointFolder:
         names, checkpoints = _list_names(self.path), {}
         for name in sorted(names):  # A step comes before its stand-in.
             step = _parse_step(name)
+            # Skip the user's entries, a stand-in whose step is finished, and unfinished steps.
             if step is None or step in checkpoints or self._mark(name).name in names:
                 continue
             if owner := self._find_owner(self.path / name):
@@ -121,16 +122,17 @@ class CheckpointFolder:
         is_occupied = target.exists() and (not target.is_dir() or _list_names(target))
         if is_occupied and not self._find_owner(target):
             raise FileExistsError(f"{target}: is there, and is no checkpoint; move it elsewhere.")
-        if self._can_rename:
+        if self._can_rename:  # On a disk, the draft has a name of its own until `publish`.
             return
-        if is_occupied and step == continued_step:
+        # In a bucket, the draft is written under the step's name, which must be free and marked.
+        if is_occupied and step == continued_step:  # The run saves its own step once more.
             # A bucket moves a folder file by file, which would leave neither half complete.
             self._discard(self._stand_in(step))
             buckets.copy_folder(target, self._stand_in(step))
             self._mark(step).write_text("")
             _remove_tree(target)
             return
-        if is_occupied:
+        if is_occupied:  # by a checkpoint that is not part of this run's history
             self._set_aside(target)
         self._mark(step).write_text("")
 
@@ -157,7 +159,7 @@ class CheckpointFolder:
         if self._can_rename:
             os.rename(draft, target)
             sync(self.path)  # Old checkpoints are removed next.
-        else:
+        else:  # In a bucket, the draft already has the step's name, and only its mark hides it.
             self._mark(step).unlink()
         with housekeeping(f"remove the checkpoints that {target} replaces"):
             self._discard(self._stand_in(step))
@@ -170,7 +172,7 @@ class CheckpointFolder:
             return
         with contextlib.suppress(OSError):
             for name in _list_names(self.path):
-                if name.startswith(draft.name):
+                if name.startswith(draft.name):  # also orbax's temporary folder for it
                     _remove_tree(self.path / name)
 
     def remove(self, step: int) -> None:
@@ -216,7 +218,7 @@ class CheckpointFolder:
     def _remove_unfinished(self, next_step: int) -> None:
         """Removes the drafts, marked checkpoints and unused stand-ins of interrupted saves."""
         for name in _list_names(self.path):
-            marked = _MARK.fullmatch(name)
+            marked = _MARK.fullmatch(name)  # ".<step>.unfinished"; group 1 is the step
             if marked and int(marked[1]) == next_step:
                 self._remove_under_mark(next_step)  # It is in the way, so a failure fails the save.
                 continue
@@ -266,7 +268,7 @@ def housekeeping(task: str) -> Iterator[None]:
 
 def sync(path: Location) -> None:
     """Makes a file, or a folder's entries, survive a power failure; a bucket always does."""
-    if not isinstance(path, Path) or is_in_bucket(path) or os.name == "nt":
+    if not isinstance(path, Path) or is_in_bucket(path) or os.name == "nt":  # "nt" is Windows
         return
     descriptor = os.open(path, os.O_RDONLY)
     try:

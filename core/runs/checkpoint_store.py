@@ -61,6 +61,7 @@ class Store:
         self._folder = CheckpointFolder(folder, layout)
         self._keep, self._is_collective, self._write_seconds = keep, is_collective, write_seconds
         token = secrets.randbits(31)
+        # It names this store's drafts and exchanges. The maximum gives all processes the same one.
         self._token = processes.largest(token) if is_collective else token
         self._writing: concurrent.futures.Future[None] | None = None
         self._attempts = itertools.count()  # A step may be saved more than once.
@@ -109,13 +110,15 @@ class Store:
             return self._restore_chosen(read, chosen_step, paths)
         manifests = {step: _read_manifest(path) or _UNKNOWN for step, path in paths.items()}
         steps = self._without_passed_over(manifests, remedy)
+        # For each step, the evidence that its weights have diverged, or None.
         diverged = {
             step: divergence.judge(
                 manifests[step].findings, initial, is_collective=self._is_collective
             )
             for step in steps
         }
-        # If all have diverged, starting over would lose them; the user must decide that.
+        # Try the newest first, and diverged ones last. If all have diverged, one is still resumed:
+        # starting over would lose them, and the user must decide that.
         for step in sorted(steps, key=lambda step: (bool(diverged[step]), -step)):
             try:
                 result = self._read(read, step, paths[step])
@@ -125,6 +128,7 @@ class Store:
                 )
                 continue
             self._report_divergence(step, diverged, remedy)
+            # Arrays that have become mostly non-finite, which alone does not prove divergence.
             suspects = divergence.list_suspects(
                 manifests[step].findings, initial, is_collective=self._is_collective
             )
@@ -140,7 +144,7 @@ class Store:
                 f"`folder` holds only damaged checkpoints, of steps {steps} in "
                 f"{self._folder.path}; restore it from a backup, or remove it to start again."
             )
-        self._continued_step = -1
+        self._continued_step = -1  # a new run
         return None
 
     def start_saving(
@@ -173,6 +177,7 @@ class Store:
         attempt = next(self._attempts)
         continued_step = step if self._continued_step is None else min(self._continued_step, step)
         draft = self._folder.name_draft(step, self._token)
+        # Each exchange between the processes needs a new name, which all derive in the same order.
         topics = (f"{attempt}/{number}" for number in itertools.count())
 
         def exchange(value: Any) -> list[Any]:
@@ -191,6 +196,7 @@ class Store:
         with self._failing_together(f"{attempt}/prepared", step):
             self._prepare(step, continued_step)
         if self._is_collective:
+            # With a name, orbax's barriers use the coordinator, and so no collective on a device.
             name = f"{self._token}-{attempt}" if are_devices_busy else None
             writer = open_collective_orbax(self._write_seconds, lambda: exchange(None), name)
         else:
@@ -259,6 +265,7 @@ class Store:
 
     def _check_lock(self) -> None:
         if self._is_leader:
+            # Raises if another run has taken the folder over, or if that cannot be ruled out.
             folder_lock.check(self._folder.path, needs_proof=True)
 
     def _prepare(self, step: int, continued_step: int) -> None:
@@ -297,6 +304,7 @@ class Store:
             if is_lost or isinstance(error, OSError):
                 raise
             raise OSError(f"{self._locate(step)}: {orbax_errors.reason(error)}") from error
+        # Each process sends None for success, or [is_lost, reason]. A timeout gives no list at all.
         failures = self.exchange(topic, None, self._write_seconds) or [[False, "it is too slow"]]
         for is_lost, reason in filter(None, failures):
             if is_lost:
@@ -345,7 +353,7 @@ class Store:
     ) -> list[int]:
         """Lists the steps that may be resumed, without those that release 0.10.0 marked to skip."""
         passed_over = [step for step, found in manifests.items() if found.is_passed_over]
-        if self._is_collective:
+        if self._is_collective:  # All processes go by what the first one sees.
             passed_over = processes.collect(passed_over)[0]
         steps = [step for step in manifests if step not in passed_over]
         if passed_over and self._is_leader:
@@ -371,6 +379,7 @@ class Store:
         if diverged[resumed]:
             user_warnings.log(f"{problem}, and there is no earlier checkpoint without that.")
             return
+        # Unless most of the state is affected, the divergence is a guess, which is only logged.
         report = user_warnings.warn if evidence.is_most_of_state else user_warnings.log
         report(
             f"{problem}. Resuming from step {resumed}; with the same data and settings, it may "
@@ -381,6 +390,7 @@ class Store:
         """Removes our old checkpoints, see `retention`."""
         checkpoints = self._folder.list_checkpoints()
         manifests = {step: _read_manifest(x.path) for step, x in checkpoints.items()}
+        # `finite_array` names an array that is healthier at that step than at all later ones.
         for step, finite_array in retention.find_old(manifests, self._keep):
             if checkpoints[step].owner is not Owner.GOSSAMER:
                 continue
@@ -388,7 +398,7 @@ class Store:
                 with housekeeping(f"remove {self._locate(step)}"):
                     self._check_lock()
                     self._folder.remove(step)
-            elif step != self._reported_step:
+            elif step != self._reported_step:  # Do not repeat the message at each save.
                 self._reported_step = step
                 user_warnings.log(
                     f"keeping checkpoint {self._locate(step)}, because `{finite_array}` has NaN "

@@ -31,6 +31,7 @@ def sum_own_files(checkpoint: Location) -> dict[str, Checksum]:
     checksums: dict[str, Checksum] = {}
     for name in filter(_is_own, listed or _list_files(checkpoint)):
         known = listed.get(name)
+        # Use the bucket's listing if it has a checksum, or if the file is too large to download.
         if known and (known.crc32c is not None or known.size > _SMALL_BYTES):
             checksums[name] = known
         else:
@@ -45,10 +46,11 @@ def find_changed(checkpoint: Location, checksums: Mapping[str, Checksum]) -> str
     """Returns the name of a file whose checksum is wrong; raises if a file is missing."""
     listed = buckets.describe_files(checkpoint) if is_in_bucket(checkpoint) else {}
     for name, expected in checksums.items():
-        if isinstance(expected, int):
+        if isinstance(expected, int):  # a CRC-32; otherwise, the size and CRC-32C from a bucket
             is_intact = _compute_crc32(checkpoint / name) == expected
         else:
             found = listed.get(name) or _describe(checkpoint / name)
+            # If either checksum is unknown, only the sizes are compared.
             crcs = {found.crc32c, expected.crc32c} - {None}
             is_intact = found.size == expected.size and len(crcs) <= 1
         if not is_intact:
@@ -74,6 +76,7 @@ def _list_files(folder: Location, prefix: str = "") -> Iterator[str]:
     """Lists the files below a folder, without those that only other processes write."""
     for entry in folder.iterdir():
         name = prefix + entry.name
+        # A name without a process index gives 0, and may be a folder with this process's files.
         if find_writer(name) not in (0, jax.process_index()):
             continue
         if entry.is_dir():

@@ -65,6 +65,7 @@ def start_scan(
             shard_findings = [measure() for measure in shard_measures]
             findings = merge([findings, *({name: x} for x in shard_findings if x)])
         # If arrays with scattered NaNs make up most of the state, they all count as affected.
+        # "Scattered" means not confined to whole rows, as when one model of a sweep diverges.
         spreading = (name for name, x in findings.items() if x.has_nan and x.is_scattered)
         with_nan = [name for name in spreading if name in jax_sizes]
         if sum(jax_sizes[name] for name in with_nan) > total_size / 2:
@@ -80,6 +81,7 @@ def merge(parts: Iterable[Mapping[str, Any]]) -> Findings:
     for part in parts:
         for name, flags in part.items():
             known = merged.get(name, Finding(False, False, False, False))
+            # A flag holds for an array if it holds for any of its shards.
             merged[name] = Finding(*(old or new for old, new in zip(known, flags, strict=True)))
     return merged
 
@@ -92,6 +94,7 @@ def list_suspects(
     for name in sorted(name for name, finding in findings.items() if finding.is_mostly_affected):
         array = initial.get(name)
         if _is_float_array(array):
+            # A measure gives None for a finite shard.
             is_deliberate = any(_start_measure(x)() for x in _list_shards(array, all_replicas=True))
         else:  # An abstract array has no values, and programs begin with infinity, not with NaN.
             is_deliberate = not findings[name].has_nan
@@ -120,15 +123,17 @@ def judge(
     randomly_initialized = [
         x for x in suspects if _holds_anywhere(_is_varied(initial[x]), is_collective)
     ]
+    # The first rule: weights start random, and take most of the state with them.
     if randomly_initialized and are_most_of_state(suspects):
         return Divergence(randomly_initialized[0], is_most_of_state=True)
+    # The second rule: weights that start constant are most of the state, and lose every element.
     all_non_finite = [name for name in suspects if findings[name].is_wholly_affected]
     if all_non_finite and are_most_of_state(all_non_finite):
         return Divergence(all_non_finite[0], is_most_of_state=True)
+    # The rest are guesses. Of an abstract initial array, only the shape is known.
     abstract = [name for name in suspects if not _is_float_array(initial[name])]
-    is_spreading = (
-        bool(randomly_initialized) and len(suspects) > 1
-    )  # as from adapters on a frozen model
+    # Small random weights have taken other arrays with them, as adapters on a frozen model do.
+    is_spreading = bool(randomly_initialized) and len(suspects) > 1
     if is_spreading or (abstract and are_most_of_state(abstract)):
         return Divergence((randomly_initialized or abstract)[0], is_most_of_state=False)
     return None
@@ -204,6 +209,7 @@ def _measure(values: Any, numpy: Any) -> tuple[Any, Any, Any, Any]:
     is_finite = numpy.isfinite(values)
     if numpy is np and is_finite.all():  # the usual case, in one pass
         return 0.0, False, True, False
+    # Non-finite values are scattered, unless they fill some rows entirely and spare all others.
     is_scattered = True
     if values.ndim > 1:
         row_axes = tuple(range(1, values.ndim))

@@ -77,6 +77,7 @@ def check(folder: str | os.PathLike[str], *, needs_proof: bool = False) -> None:
         OSError: with `needs_proof`, if one may have, and the lock file cannot be read.
     """
     for name, lease in list(_leases.items()):
+        # Only a lease on this folder, or on one above it, matters.
         if not f"{_name(folder)}/".startswith(f"{name}/"):
             continue
         if lease.is_lost():
@@ -96,7 +97,7 @@ def _name(folder: str | os.PathLike[str]) -> str:
 @contextlib.contextmanager
 def _hold_alone(folder: str, may_nest: bool) -> Iterator[None]:
     """Takes a folder's lock and lease in this process; raises `InUseError` if it is held."""
-    if folder in _leases:
+    if folder in _leases:  # This process holds it already; only the same thread may enter again.
         if not may_nest or _leases[folder].thread != threading.get_ident():
             raise locks.InUseError
         yield
@@ -110,6 +111,7 @@ def _hold_alone(folder: str, may_nest: bool) -> Iterator[None]:
             try:
                 stack.enter_context(locks.sole_writer(folder))
             except locks.InUseError:
+                # A frozen holder keeps its lock. Deleting the file lets us lock a new one.
                 _remove_if_abandoned(file)
                 stack.enter_context(locks.sole_writer(folder))
         _leases[folder] = stack.enter_context(lease)
@@ -168,6 +170,7 @@ class _Lease(abc.ABC):
 
     def is_lost(self) -> bool:
         """Returns whether another process has taken over."""
+        # An expired lease is renewed at once, before another process can take over.
         self._update(renews=self.has_expired())
         return self._is_lost
 
@@ -190,6 +193,7 @@ class _Lease(abc.ABC):
                 self._is_lost = not self._compare_and_renew(renews)
             except FileNotFoundError:
                 # Either the next holder has finished already, or somebody has deleted the file.
+                # Only an expired lease can have had a successor. In both cases, the lease ends.
                 self._is_lost, self._renewed_time = self.has_expired(), None
             except OSError:  # A network failure proves nothing; the next renewal tries again.
                 pass
@@ -255,6 +259,7 @@ class _BucketLease(_Lease):
             is_written = self._file.replace(self._next_content())
         except OSError:  # The bucket is read-only.
             return False
+        # A refused write means that another process was faster, unless the file has our own token.
         if not is_written and not self._compare_and_renew(renews=False):
             raise locks.InUseError
         return True

@@ -37,7 +37,7 @@ def write(checkpoint: Location, manifest: Manifest) -> None:
         "format": FORMAT,
         "checksums": manifest.checksums,
         "findings": manifest.findings,
-        "rejection": manifest.exception,
+        "rejection": manifest.exception,  # the file format's name for this field
     }
     record = {"content": content, "crc32": sum_json(content)}
     (checkpoint / NAME).write_text(json.dumps(record))
@@ -50,6 +50,7 @@ def read(checkpoint: Location) -> Manifest | None:
     try:
         buckets.forget_listings(checkpoint)
         names = {entry.name for entry in checkpoint.iterdir()}
+        # With any file of ours, a missing manifest is damage. Without one, none was written.
         if not any(map(is_own_file, names)):
             return None
         record = json.loads((checkpoint / NAME).read_bytes())
@@ -92,6 +93,7 @@ def verify(checkpoint: Location, *, is_collective: bool) -> Manifest | None:
     try:
         manifest = read(checkpoint)
         listed = manifest.checksums if manifest else {}
+        # Share the files by the process that wrote them; there may be fewer processes than then.
         own = {
             name: x for name, x in listed.items() if checksums.find_writer(name) % count == index
         }

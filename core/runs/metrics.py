@@ -65,7 +65,7 @@ class Log:
         if not self._enabled:
             return
         self._file.close()
-        if "_events" in vars(self):
+        if "_events" in vars(self):  # Reading the cached property would open a new file.
             self._events.close()
 
     @functools.cached_property
@@ -96,6 +96,7 @@ class _EventFile:
         self._make_scalar = summary.scalar
         # Event files are named by the second they begin in; the suffix tells restarts apart.
         self._writer = event_file_writer.EventsWriter(str(folder / "events"), f".{step}")
+        # With this file version, START makes TensorBoard drop older events from its step on.
         start = self._messages.SessionLog(status=self._messages.SessionLog.START)
         self._add(step + 1, file_version="brain.Event:2")
         self._add(step + 1, session_log=start)
@@ -181,6 +182,7 @@ def cut_log(path: str | Path, step: int) -> None:
     # Every line that `Log` writes begins like `expected`, even a partly written one.
     start = path.read_bytes()[:64].partition(b"\n")[0].rstrip(b"\0").decode(errors="replace")
     expected = '{"step": 0, "time": '
+    # Replace the step by 0. A torn first line may be shorter than `expected`.
     numberless = re.sub(r"\d+", "0", start, count=1)
     if not (numberless.startswith(expected) or expected.startswith(numberless)):
         raise ValueError(f"{path}: is the log of another program; choose another folder.")

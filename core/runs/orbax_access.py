@@ -40,7 +40,7 @@ def open_collective_orbax(
     """
     from orbax import checkpoint as orbax
 
-    def barrier(*, key: str, timeout_ms: int) -> None:
+    def barrier(*, key: str, timeout_ms: int) -> None:  # orbax requires this signature
         wait_for_all()
 
     together = orbax.options.MultiprocessingOptions()

@@ -30,6 +30,7 @@ def as_one_error(path: Path) -> Iterator[None]:
         for thread in set(threading.enumerate()) - earlier_threads:
             if type(thread).__module__.startswith("orbax."):
                 threading.Thread.join(thread, _PATIENCE_SECONDS)  # its own `join` raises again
+        # Prefer the system's own error, such as a full disk, if orbax's message mentions one.
         raise whole_file.as_system_error(error, path) or OSError(
             f"{path}: the checkpoint cannot be written and read back ({reason(error)}); earlier "
             "ones stay. Move the run to another disk or folder."

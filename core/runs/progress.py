@@ -56,7 +56,7 @@ class Display:
         self._compiling = 0.0  # seconds since the mark
         monitoring.register_event_duration_secs_listener(self._note_compilation)
         self._console = self._console or rich.console.Console(stderr=True)
-        self._mark = (self._start, time.monotonic())
+        self._mark = (self._start, time.monotonic())  # the step and time from which speed counts
         if _can_draw(self._console):
             self._bar = _make_bar(self._console)
             self._task = self._bar.add_task(
@@ -77,12 +77,12 @@ class Display:
 
     def advance(self, step: int) -> None:
         """Records that `step` steps are finished."""
-        if step == self._start + 1:
+        if step == self._start + 1:  # The first step includes compilation, so speed counts from it.
             self._set_mark(step)
         if self._bar is not None:
             self._bar.update(self._task, completed=step)
             if step == self._start + 1:
-                self._bar.update(self._task, metrics="")
+                self._bar.update(self._task, metrics="")  # removes the word "compiling"
 
     def note_wait(self, seconds: float) -> None:
         """Records that the devices have waited for a batch."""
@@ -93,6 +93,7 @@ class Display:
         if not self._enabled:
             return
         shown = _format(metrics, ("loss", "learning_rate")) + self._validation
+        # The fraction of the time since the last report that was spent waiting for batches.
         waiting = self._waited / max(time.monotonic() - self._mark[1], 1e-9)
         if waiting >= _NOTABLE_WAIT and self._waited >= _NOTABLE_SECONDS:
             shown += f"  waits for data {waiting:.0%} of the time"
@@ -113,7 +114,7 @@ class Display:
             return
         self._validation = "  validation: " + _format(metrics, metrics)
         self.say(f"step {step}/{self._total}{self._validation}")
-        self._set_mark(step)
+        self._set_mark(step)  # Speed excludes the time of the validation.
 
     def say(self, line: str) -> None:
         """Prints one line, above the bar where there is one."""
@@ -127,7 +128,8 @@ class Display:
         if step == marked_step:
             return None
         seconds = self._mark[1] - marked_time
-        # Steps that were started before go on while the next program is compiled.
+        # Steps that were started before go on while the next program is compiled. So compilation
+        # time is subtracted only down to a tenth of the interval.
         return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
 
     def _set_mark(self, step: int) -> None:
@@ -202,12 +204,13 @@ class Amount:
     def report(self, done: float, note: str = "") -> None:
         """Sets the amount done; without a bar, prints lines at equal fractions of the total."""
         self._done = done
-        self._mark = self._mark or (done, time.monotonic())
+        self._mark = self._mark or (done, time.monotonic())  # The pace counts from the first call.
         shown = f"{done}" if isinstance(done, int) else f"{done:.2f}"
         line = f"{shown} of {self._total:g} {self._unit}  {note}".rstrip()
         if self._bar is not None:
             self._bar.update(self._task, completed=done, description=texts.one_line(line))
         elif self._console is not None and self._is_line_due():
+            # The total has `_log_lines` equal shares; this many are complete, and need no line.
             self._lines = int(done / self._total * self._log_lines)
             self._last_line_time = time.monotonic()
             self._console.out(texts.visible(line + self._describe_time_left()), highlight=False)

@@ -28,7 +28,9 @@ def find_old(
         found = manifests[step]
         # A damaged checkpoint counts as no better than the newer ones.
         problems = newer_problems if found is None else _list_problems(found)
+        # The problems that all newer checkpoints have, and this one has not: a reason to keep it.
         absent_here = (newer_problems or set()) - (problems or set())
+        # Provisional checkpoints, saved after an exception, do not make a regular one older.
         age = position if step in provisional else position - len(provisional)
         if age >= keep:
             yield step, min(absent_here)[0] if absent_here else None

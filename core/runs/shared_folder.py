@@ -35,7 +35,7 @@ def find_outsiders(folder: str | os.PathLike[str]) -> list[int]:
     from etils import epath  # the paths of orbax, which may lead into a bucket
 
     # A new name each time, since NFS clients remember for a minute that a file was missing.
-    token = processes.largest(secrets.randbits(31))
+    token = processes.largest(secrets.randbits(31))  # The maximum is the same in all processes.
     marker = epath.Path(folder) / f".shared-{token}"
     if processes.is_first():
         marker.parent.mkdir(parents=True, exist_ok=True)

@@ -28,6 +28,7 @@ def periodic(measure: Diagnostics, every: int, axis_name: str = "learner") -> Di
         raise ValueError(f"`every` must be at least 1, got {every}.")
 
     def diagnostics(state, batch, key, gradients):
+        # Under `jax.vmap`, a per-replica step would make the branch below run in every step.
         state = state._replace(step=collectives.share_step(state.step, axis_name))
         arguments = state, batch, key, gradients
         return measure_if((state.step + 1) % every == 0 if every > 1 else True, measure, *arguments)

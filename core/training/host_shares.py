@@ -44,6 +44,7 @@ class Share:
         first_axis = sharding.update(spec=jax.P(*sharding.spec[:1]))
         (shard_length,) = first_axis.shard_shape((length,))
         indices = first_axis.addressable_devices_indices_map((length,)).values()
+        # Each index is a tuple with one slice of the dummy axis, whose start tells the shard.
         shards = {(index[0].start or 0) // shard_length for index in indices if index}
         return cls(length // shard_length, tuple(sorted(shards)))
 
@@ -68,7 +69,7 @@ def reading_shares(batches: Any, sharding: jax.NamedSharding | None) -> Iterator
         batches: any iterator.
         sharding: the sharding that the step gives to each array of a batch, if it is known.
     """
-    is_ours = hasattr(batches, "set_sharding")
+    is_ours = hasattr(batches, "set_sharding")  # a method of `loader.Loader`
     if sharding is None or sharding.is_fully_addressable or not is_ours or batches.sharding:
         yield
         return

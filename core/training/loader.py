@@ -54,7 +54,7 @@ class Loader(ReadAhead):
     ):
         self._load, self._num_devices = load, num_devices
         self._checksums = {name: _checksum(value) for name, value in (arguments or {}).items()}
-        self._whole_batches = 0
+        self._whole_batches = 0  # the number of batches read without a sharding
         super().__init__(self._bind(Share()), num_readers, length=length, copies=copies)
         self.set_sharding(sharding)
 
@@ -72,7 +72,7 @@ class Loader(ReadAhead):
                 f"`num_devices` must be a multiple of the {share.num_shards} shards of `sharding`, "
                 f"got {self._num_devices}; it counts the devices of all hosts."
             )
-        self.close()
+        self.close()  # drops the batches that were read ahead with the old share
         self.sharding, self._share, self._read = sharding, share, self._bind(share)
 
     def get_state(self) -> dict[str, Any]:
@@ -85,7 +85,7 @@ class Loader(ReadAhead):
 
         States of releases up to 0.11.0 have no arguments to compare.
         """
-        stored = state.get("arguments", self._checksums)
+        stored = state.get("arguments", self._checksums)  # a checksum for each argument's name
         names = sorted(stored.keys() | self._checksums.keys()) if self._checksums else []
         differing = [f"`{name}`" for name in names if stored.get(name) != self._checksums.get(name)]
         if differing:
@@ -103,13 +103,14 @@ class Loader(ReadAhead):
 
     def _arrange(self, rows: np.ndarray) -> Any:
         """Adds the device axis to this process's rows; with a sharding, returns a global array."""
+        # The batch has `num_shards` equal shards, of which `rows` holds `num_local`.
         num_shards, num_local = self._share.num_shards, len(self._share.shards)
         if self._num_devices is not None:
             local_devices = self._num_devices // num_shards * num_local
             rows = rows.reshape(local_devices, len(rows) // local_devices, *rows.shape[1:])
         if self.sharding is None:
             return rows
-        shape = len(rows) // num_local * num_shards, *rows.shape[1:]
+        shape = len(rows) // num_local * num_shards, *rows.shape[1:]  # of the global batch
         return jax.make_array_from_process_local_data(self.sharding, rows, shape)
 
     def _count_whole_batch(self) -> None:
@@ -118,6 +119,7 @@ class Loader(ReadAhead):
         The hint is logged once, and is no error, since the processes may be independent runs.
         """
         self._whole_batches += 1
+        # Training draws many batches from an endless loader; initialization and evaluation do not.
         is_training = self._whole_batches == _TRAINING_BATCHES and self._length == sys.maxsize
         if is_training and jax.distributed.is_initialized() and processes.are_several():
             user_warnings.log(

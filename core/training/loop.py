@@ -139,6 +139,7 @@ def fit[State](
     _check_shared(folder)
     fingerprint = None
     if check_start:
+        # The learning rates at the start of each quarter of the run stand for the schedule.
         rates = [schedule(num_steps * part // 4) for part in range(4)] if schedule else []
         fingerprint = run_start.describe(state=state, schedule=rates)
     state, memory = _resume(folder, state, batches, num_steps, fingerprint)
@@ -163,9 +164,10 @@ def fit[State](
         nonlocal saved_step
         position = known_position
         if position is not None and position_step < memory.step:
+            # The position is of an earlier step, so a restart must skip the batches since then.
             position = {"after": position, "skip": memory.step - position_step}
         positions = processes.collect(position)
-        if any(other != positions[0] for other in positions):
+        if any(other != positions[0] for other in positions):  # `_resume` gives each its own.
             position = {"of_processes": positions}
         saved = dataclasses.replace(memory, window=window.values, data=position)
         metadata = dataclasses.asdict(saved)
@@ -207,6 +209,7 @@ def fit[State](
 
     def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
         """Validates, logs the metrics and saves a new best state; on failure, saves the run."""
+        # A checkpoint that is saved while this flag is set repeats the validation when it resumes.
         number, memory.is_validation_due = memory.step, True
         watchdog.pause()
         try:
@@ -214,6 +217,7 @@ def fit[State](
                 measured = {name: float(value) for name, value in validate(state).items()}
         except BaseException as error:
             watchdog.reset()
+            # Saving needs all processes, each with a state that `validate` has not donated.
             if _agree_on_validation(state, number, has_failed=True):
                 store_finished_steps()
             else:
@@ -240,12 +244,13 @@ def fit[State](
         """Checks the unlogged steps for divergence, records the data position, and saves."""
         nonlocal state, known_position, position_step
         _watch(memory, window.drain(), max_skipped, schedule, folder)
-        if not is_read:
+        if not is_read:  # `state` may still be a placeholder, see `read` of `fit`.
             state = read(state)
         known_position, position_step = _position(batches), memory.step
         save_checkpoint()
 
-    # A `place` of the caller's may expect whole batches.
+    # `parallelize` leaves the sharding of its batches on the step, so that each process can read
+    # only its rows. A `place` of the caller's may expect whole batches.
     batch_sharding = getattr(step, "learner_sharding", None) if place is _as_it_is else None
     with (
         interruption.Interruption() as stop,  # before anything tells that the run has begun
@@ -260,6 +265,7 @@ def fit[State](
             run_validation(validate)
             try_saving(store_finished_steps)
         for number in range(start + 1, num_steps + 1):
+            # Record how the run begins; `_resume` compares later calls on a finished run with it.
             if number == 1 and fingerprint is not None:
                 memory.start, memory.origin = fingerprint, _position(batches)
             wait_start = time.monotonic()
@@ -284,6 +290,7 @@ def fit[State](
                 break
             if _is_computed(values):  # else the devices still had work meanwhile
                 display.note_wait(time.monotonic() - wait_start)
+            # The first batch can be compared later only if the iterator can go back to it.
             if number == 1 and memory.start and memory.origin is not None:
                 memory.start |= _describe_batch(batch)
             state, values = step(state, place(batch))
@@ -307,6 +314,7 @@ def fit[State](
             if is_validated and validate is not None:
                 state = read(state)
                 run_validation(validate)
+            # Several processes agree on a signal by a collective, so they do it only at log lines.
             if is_logged or not processes.are_several():
                 # Read once: a signal may come at any moment.
                 signal = processes.largest(stop.received or 0)
@@ -343,13 +351,14 @@ class _Memory:
 
 def _agree_on_validation(state: Any, step: int, has_failed: bool) -> bool:
     """Returns whether all processes must save now, because a validation has failed in any."""
+    # A state whose arrays were donated to a jitted function cannot be saved.
     is_intact = not any(x.is_deleted() for x in jax.tree.leaves(state) if isinstance(x, jax.Array))
     # After an exception, the others may never come: they may wait for this one in a collective.
     seconds = processes.FAILURE_SECONDS if has_failed else math.inf
     reports = processes.exchange(
         f"validation/{next(_VALIDATIONS)}", [has_failed, is_intact], seconds
     )
-    if reports is None and not has_failed:
+    if reports is None and not has_failed:  # None: some process has not come, or has given up.
         raise RuntimeError(f"`validate` has failed in another process, after step {step}.")
     if reports is None:
         return False
@@ -375,6 +384,7 @@ def _check_shared(folder: Path) -> None:
     problem = f"processes {outsiders} cannot see what process 0 writes to {folder}"
     remedy = f"{shared_folder.REMEDY}, or copy the folder to every host before resuming"
     latest = max(checkpoint.steps(folder / "checkpoints"), default=0)
+    # The maximum and the minimum over all processes.
     newest, oldest = processes.largest(latest), -processes.largest(-latest)
     if newest != oldest:
         raise shared_folder.NotSharedError(
@@ -393,6 +403,7 @@ def _resume[State](
     call, unless that is None.
     """
     restored = checkpoint.restore(folder / "checkpoints", state)
+    # Each process reports the step that it has restored, or None.
     if len(resumed := set(processes.collect(restored and restored[0]))) > 1:
         raise ValueError(
             f"`run_folder` must have the same intact checkpoint on all hosts, but they would "
@@ -404,6 +415,7 @@ def _resume[State](
         return jax.tree.map(jnp.copy, state), _Memory()
     _, state, metadata = restored
     memory = _Memory(**metadata)
+    # A finished run is returned as it is, so it must have begun as this call would.
     if memory.step >= num_steps and fingerprint is not None:
         if memory.step > num_steps:
             raise ValueError(
@@ -411,11 +423,13 @@ def _resume[State](
                 f"{num_steps}; choose another `run_folder`."
             )
         if memory.origin is not None and hasattr(batches, "set_state"):
+            # Go back to the run's first data position, to compare the first batch too.
             batches.set_state(_decode_position(memory.origin))
             fingerprint |= _describe_batch(_next(batches, 1, num_steps))
         run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
     elif fingerprint is not None:  # an unfinished run adopts the fingerprint of the latest call
         memory.start = (memory.start or {}) | fingerprint
+    # `memory.data` is the iterator's position; processes whose positions differed stored one each.
     if memory.data is not None and "of_processes" in memory.data:
         memory.data = checkpoint.select_own(
             memory.data["of_processes"], "the data position", folder
@@ -430,7 +444,7 @@ def _resume[State](
         batches.set_state(_decode_position(memory.data.get("after", memory.data)))
         for number in range(memory.step - memory.data.get("skip", 0), memory.step):
             _next(batches, number + 1, memory.step)
-    else:
+    else:  # A plain iterator has no position, so the batches of finished steps are skipped.
         for number in range(memory.step):
             _next(batches, number + 1, memory.step)
     return state, memory
@@ -447,6 +461,7 @@ def _watch(memory, steps, max_skipped, schedule, folder) -> None:
     It updates the count of skipped steps and the last finite loss in `memory`.
     """
     for number, values in enumerate(steps, start=memory.step - len(steps) + 1):
+        # `train_step` reports 0 for a skipped step; a mean over replicas may be a fraction.
         finite = values.get("finite", 1.0) == 1.0
         memory.skipped = 0 if finite else memory.skipped + 1
         if finite and np.isfinite(values.get("loss", np.nan)):

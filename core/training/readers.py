@@ -71,6 +71,7 @@ class ReadAhead(grain.DatasetIterator):
         super().__init__()
         self._read, self._num_readers = load, num_readers
         self._length, self._state_key = length, state_key
+        # Whether threads may yet give way to processes, which pays only with more readers.
         self._may_change = copies and num_readers > _MOST_THREADS
         self.num_processes = 0  # that read at present
         self._number = 0
@@ -86,10 +87,11 @@ class ReadAhead(grain.DatasetIterator):
                 batch = self._fetch()
                 break
             except Exception as error:
-                if not self.num_processes:
+                if not self.num_processes:  # Threads were reading, so there is no fallback.
                     raise
                 self._recover(error)
         self._number += 1
+        # After waiting for threads for so many seconds in all, processes may be worth their start.
         if self._may_change and self._waited > _PATIENCE:
             self._consider_processes(batch)
         return batch
@@ -114,6 +116,7 @@ class ReadAhead(grain.DatasetIterator):
         if self._stream is None:
             self._stream = self._start_processes() if self.num_processes else self._start_threads()
             batch = next(self._stream)
+            # The wait for the first batch includes the workers' start, and does not count.
             self._started, self._waited = time.monotonic(), 0.0
         else:
             asked = time.monotonic()
@@ -143,7 +146,7 @@ class ReadAhead(grain.DatasetIterator):
                 grain.MultiprocessingOptions(self.num_processes),
                 worker_init_fn=lambda _index, _count: interruption.exit_with_parent(),
             )
-            with interruption.shield_children():
+            with interruption.shield_children():  # The workers start with SIGINT, SIGTERM blocked.
                 stream = iter(batches)
                 on_failure.callback(stream.close)
                 # grain starts its processes in the background; each has once it has given a batch.
@@ -174,11 +177,11 @@ class ReadAhead(grain.DatasetIterator):
         """Switches to processes if the threads are too slow and memory allows more readers."""
         if self._waited < _NOTABLE_SHARE * (time.monotonic() - self._started):
             return
-        self._may_change = False
+        self._may_change = False  # The decision is made only once.
         batch_bytes = sum(x.nbytes for x in jax.tree.leaves(batch))
         number = min(self._num_readers, _max_processes(batch_bytes, _pickled_bytes(self._read)))
         if number > _MOST_THREADS:
-            self.close()
+            self.close()  # The next batch starts the processes.
             self.num_processes = number
             atexit.register(_close_at_exit, weakref.ref(self))
 

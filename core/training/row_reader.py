@@ -41,6 +41,7 @@ class RowReader:
         """Returns ``[read(row) for row in rows]``; `read` must not depend on the order of calls."""
         if not self._may_use_threads:
             return [read(row) for row in rows]
+        # Once storage has proved slow, the next `_concurrent_batches` go straight to the threads.
         results = self._read_while_fast(read, rows) if self._concurrent_batches <= 0 else []
         if len(results) < len(rows):
             self._concurrent_batches -= 1
@@ -61,9 +62,10 @@ class RowReader:
                 continue
             cpu_start, cpu_clock = cpu_clock, time.thread_time()
             cpu_seconds = cpu_clock - cpu_start  # also for any fast rows since the last slow one
-            io_seconds = clock - start - cpu_seconds
+            io_seconds = clock - start - cpu_seconds  # time spent waiting rather than computing
             is_slow = io_seconds > max(_SLOW_SECONDS, _SLOW_SHARE * cpu_seconds)
             self._slow_rows = self._slow_rows + 1 if is_slow else 0
+            # After enough slow rows in succession, threads read the rest, and the next batches too.
             if self._slow_rows >= _SLOW_ROWS:
                 self._slow_rows, self._concurrent_batches = 0, _CONCURRENT_BATCHES
                 break

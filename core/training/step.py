@@ -74,6 +74,7 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
         parts = (jax.tree.map(divide, batch), jax.random.split(key, num_parts))
         shapes = jax.eval_shape(gradient, params, *jax.tree.map(lambda x: x[0], parts))
         zeros = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), shapes)
+        # Unlike `jax.lax.scan`, it lets the zeros become per-device sums under `shard_map`.
         total, _ = varying.scan(add, zeros, parts)
         return jax.tree.map(lambda x: x / num_parts, total)
 
@@ -236,6 +237,7 @@ def train_step(
         key = jax.random.fold_in(state.key, state.step)
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)
+        # `gradient_params` gives the current parameters, or those of a delayed optimizer.
         (value, details), gradients = gradient(
             gossip.gradient_params(state.opt_state, state.params), batch, key
         )
@@ -247,7 +249,7 @@ def train_step(
             )
         grad_norm = optax.tree.norm(gradients)
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
-        if global_axis is not None:
+        if global_axis is not None:  # A step counts as finite only if it is so on all replicas.
             finite = jax.lax.pmin(finite.astype(jnp.int32), global_axis) == 1
         # `MultiSteps` may skip a bad microbatch, which no replica may do alone.
         if not can_skip or trees.find(state.opt_state, optax.MultiStepsState):
@@ -265,6 +267,7 @@ def train_step(
                 gradients, state.opt_state, state.params, **update_options
             )
         params = optax.apply_updates(state.params, updates)
+        # `if_finite(new, old)` takes the new pytree after a finite step, and else keeps the old.
         if_finite = functools.partial(jax.tree.map, functools.partial(jnp.where, finite))
         statistics = if_finite(statistics, state.statistics)
         if can_skip:
@@ -277,6 +280,7 @@ def train_step(
             skipped=jnp.where(finite, 0, state.skipped + 1),
             statistics=statistics,
         )
+        # Metrics become floats of at least 32 bits, so that they can be averaged.
         report = {name: jnp.asarray(x, trees.wide_dtype(x)) for name, x in metrics.items()}
         if global_axis is not None:
             report = jax.lax.pmean(report, global_axis)
@@ -289,6 +293,7 @@ def train_step(
     def step(state, batch):
         return update(state, differentiate(state, batch))
 
+    # A `SplitStep` computes the same, but lets `parallelize` compile the two parts separately.
     return SplitStep(differentiate, update) if varying_shapes else step
 
 
@@ -313,10 +318,11 @@ def staged(
         >>> sparse = gossamer.train_step(loss, optimizer, axis_name="learner")
         >>> step = staged(gossamer.parallelize(dense, 8), 500, gossamer.parallelize(sparse, 8))
     """
-    past = False
+    past = False  # whether the first `num_first` steps are over
 
     def step(state, batch):
         nonlocal past
+        # Reading the counter waits for the device, so it is not read again after the switch.
         past = past or int(np.max(processes.local(state.step))) >= num_first
         return (then if past else first)(state, batch)
 
@@ -344,6 +350,7 @@ def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) ->
     def measure(params: Any) -> jax.Array:
         return trees.widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
 
+    # Under `jax.vmap`, a per-replica step would make the measurement run in every step.
     is_due = collectives.share_step(state.step, axis_name) % every == 0 if every > 1 else True
     return measure_if(is_due, measure, state.params)
 
@@ -355,9 +362,9 @@ def _keeps_learners_equal(opt_state: Any) -> bool:
     """
     states = _links(opt_state)
     kinds = set(map(type, states))
-    if gossip.MixState in kinds:
+    if gossip.MixState in kinds:  # gossip, which only draws the replicas together
         return False
-    if kinds & {gossip.MeanState, ErrorFeedbackState}:
+    if kinds & {gossip.MeanState, ErrorFeedbackState}:  # `all_reduce`, or a gradient compressor
         return True
     partitions: list[Any] = [
         x.inner_states.values() for x in states if isinstance(x, optax.PartitionState)

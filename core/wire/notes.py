@@ -101,11 +101,13 @@ def read(jaxpr: Any) -> list[Fact]:
                 yield from dict.fromkeys(inside) if is_exchange else inside
 
     facts = list(walk(jaxpr, 1, attached=False))
+    # An attached fact counts only if its array is used, so those are read after removing dead code.
     if any(walk(jaxpr, 1, attached=True)):
         used, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
         facts += walk(used, 1, attached=True)
     # Each call of a step of `per_node` notes its gradients once, without names.
     unnamed_gradients = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
+    # Those are summed. Equal misses all stay, as each stands for bytes sent; other facts stay once.
     others: list[Fact] = [
         x for x in dict.fromkeys(facts) if x not in unnamed_gradients and not isinstance(x, Miss)
     ]

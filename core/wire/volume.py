@@ -64,6 +64,7 @@ def list_messages(
             elif instruction.kind == "conditional":
                 branches = (in_branch(branch, counted) for branch in instruction.called)
                 messages += max(branches, key=total_bytes)
+            # A loop with this mark runs at most once, see `in_place.only_if`.
             elif instruction.kind == "while" and notes.is_branch(instruction.rest):
                 messages += in_branch(instruction.called[0], counted)
             elif instruction.kind == "while":
@@ -84,6 +85,7 @@ def list_messages(
         # Compilers merge collectives and drop their names, so any operation may bear the mark.
         text = "".join(x.rest for x in program.computations[name].instructions)
         shares = notes.find_shares(text)
+        # The marks of enclosing branches appear here too, and must not be applied twice.
         share = math.prod(shares - counted)
         if share < 1 and not with_periodic:
             return []
@@ -115,6 +117,7 @@ def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
     if not instruction.called or instruction.kind in ("async-update", "async-done"):
         return False
     called = program.computations[instruction.called[0]]
+    # `chains` are the asynchronous collectives of which a fusion has a part, or the start.
     return not called.chains() or bool(called.chains("Start"))
 
 

@@ -57,7 +57,7 @@ def split_tracks(
         ]
         for index, copy in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
             channels[num_earlier + index + 1] = _column(copy, index)
-        num_earlier += num_channels
+        num_earlier += num_channels  # before merging, so that later tracks keep their numbers
     if not channels:
         raise ValueError(f"{name}: has {num_earlier} channel(s), so there is no {channel}.")
     return channels
@@ -97,6 +97,7 @@ def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.
     beginning, all_blocks = peek(blocks, sample_rate)
     if not len(beginning):
         return all_blocks
+    # For each second: the channels' powers, and which of them hear the same.
     seconds = [comparison for _, comparison in microphones.compare_all([beginning], sample_rate)]
     if _is_one_sound(beginning, seconds, sample_rate):
         return microphones.merge(all_blocks, sample_rate, microphones.find_best(seconds))
@@ -109,11 +110,13 @@ def is_overheard(samples: np.ndarray, index: int, sample_rate: int) -> bool:
     Of channels with the same speech, this is false for the best one, so the speech is not lost.
     """
     energies = sum_energies(samples)
+    # Earlier channels are favored, so that the choice between equally loud ones is stable.
     scores = energies / _EARLIER_CHANNEL_BONUS ** np.arange(len(energies))
     for better in np.flatnonzero(scores > _CLEAR_LEAD * scores[index]):
         pair = samples[:, [better, index]]
         if hear_the_same(pair, sample_rate):
             return True
+        # The energy that the channel has left once its echo of the better one is removed.
         _, residual = sum_energies(np.concatenate(list(crosstalk.remove([pair], sample_rate))))
         if residual < _MAX_ECHO_RESIDUAL * energies[index]:
             return True
@@ -140,7 +143,8 @@ def hear_the_same(samples: np.ndarray, sample_rate: int) -> bool:
 
 def _is_one_sound(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
     """Implements `hear_the_same`; `seconds` has the channel comparison of each second."""
-    # A large swing in the balance means that each channel has its own talker.
+    # The swing is how far, in dB, the level difference of two channels moves over time. A large
+    # one means that each channel has its own talker.
     swing = _least_swing(seconds)
     if swing < _CALL_SWING and _are_copies(samples, sample_rate):
         return True
@@ -177,6 +181,7 @@ def _least_swing(seconds: Sequence[Comparison]) -> float:
     has_sound = np.array([second.has_sound for second in seconds])
     swings = []
     for first, second in itertools.combinations(np.flatnonzero(has_sound.any(0)), 2):
+        # The level difference in each second in which either channel has sound.
         balance = (levels[:, first] - levels[:, second])[has_sound[:, [first, second]].any(1)]
         low, high = np.quantile(balance, _SWING_QUANTILES)
         swings.append(float(high - low))
@@ -185,10 +190,11 @@ def _least_swing(seconds: Sequence[Comparison]) -> float:
 
 def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
     """Whether the channels are microphones in one room, however reverberant it is."""
-    best = microphones.find_best(seconds)
+    best = microphones.find_best(seconds)  # the index of the clearest channel
     others = np.arange(samples.shape[1]) != best
     has_sound = np.array([second.has_sound for second in seconds]) & others  # [seconds, channels]
     is_alike = np.array([second.is_alike[best] for second in seconds]) & has_sound
+    # In a room, the other channels mostly hear the same as the best one, whenever they have sound.
     if is_alike.sum() <= _MIN_ALIKE_SHARE * has_sound.sum():
         return False
     if has_sound.any(0).sum() > 1:  # too many channels for a call
@@ -211,6 +217,7 @@ def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
     is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
     other_energies = np.delete(energies, main, axis=1)
     copied = (other_energies * np.delete(is_copy, main, axis=1)).sum()
+    # The second bound rules out faint copies, which are only an echo on the line of a call.
     return copied > max(_MIN_COPIED_SHARE * other_energies.sum(), _ECHO_SHARE * energies.sum())
 
 
@@ -227,7 +234,7 @@ def correlate(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
     Returns:
         ``[channels]``, from 0 to 1; 0 where either is silent.
     """
-    whitened = np.diff(samples, axis=0, prepend=samples[:1])
+    whitened = np.diff(samples, axis=0, prepend=samples[:1])  # removes hum and DC offset
     max_lag = round(_MAX_LAG_SECONDS * sample_rate)
     fft_size = 1 << (len(samples) + 2 * max_lag).bit_length()  # padded, so that no lag wraps around
     spectra = np.fft.rfft(whitened, fft_size, axis=0)

@@ -26,12 +26,14 @@ class Meter:
         """Tells whether the next chunk, and several before it, stand out from the background."""
         if len(chunk) < 2:
             return False
-        emphasized = chunk[1:] - _PREEMPHASIS * chunk[:-1]
+        emphasized = chunk[1:] - _PREEMPHASIS * chunk[:-1]  # without hum and rumble
         level = 10 * math.log10(float(emphasized @ emphasized) / len(emphasized) + 1e-12)
         self._levels.append(level)
+        # Levels are in dB, and the quietest chunk of the last few seconds is the background.
         threshold = max(min(self._levels) + _ABOVE_BACKGROUND, _MIN_LEVEL)
         if level <= threshold:
             return False
         recent = [*itertools.islice(reversed(self._levels), RECENT_CHUNKS)]
+        # A steady level is a tone or a noise; a few loud chunks are only a click.
         is_steady = max(recent) - min(recent) < _MIN_RANGE
         return not is_steady and sum(x > threshold for x in recent) >= _MIN_LOUD_CHUNKS

@@ -34,11 +34,13 @@ def find_distinct(
         The blocks by channel number, from 1 through all tracks. Merged channels take the lowest.
     """
     merge = functools.partial(channel_choice.merge_copies, sample_rate=sample_rate)
+    # None asks for all channels, so no name is needed for the error about a missing one.
     channels = channel_choice.split_tracks(tracks, "", None, merge)
     if len(tracks) > 1:
         channels = _merge_copies(channels, sample_rate)
     if len(tracks) == 1 or len(channels) == 1:
         return channels
+    # Rejoin the channels in blocks of a second, mute the sources of a mix, and remove echoes.
     blocks = _mute_stems(channel_choice.join(channels.values(), sample_rate), sample_rate)
     cleaned = channel_choice.split_tracks([crosstalk.remove(blocks, sample_rate)], "", None)
     return dict(zip(channels, cleaned.values(), strict=True))
@@ -75,6 +77,7 @@ def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.n
     """Silences each stem of blocks ``[samples, channels]`` wherever its mix has the same sound."""
     beginning, blocks = channel_choice.peek(blocks, sample_rate)
     mixes = _find_mixes(beginning, sample_rate)
+    # Each excerpt is a second, `core`, with half a second of context on either side.
     for samples, core in excerpts.regroup(blocks, sample_rate, sample_rate // 2):
         second = samples[core].copy()
         for stem, mix in mixes.items():
@@ -94,10 +97,11 @@ def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
         totals += energies
         for mix in range(num_channels):
             is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
+            # A much quieter channel has only an echo of the stem, and is no mix of it.
             shared[mix] += energies * is_alike * (energies[mix] >= _MIN_MIXED_POWER * energies)
     shares = shared / np.maximum(totals, 1e-20)  # [mix, stem]
 
     # A mix contains more than its stem. It is never muted itself, so a cycle cannot mute all audio.
     is_stem = (shares > _MIN_STEM_SHARE) & (shares > shares.T)
-    is_stem[is_stem.any(axis=0)] = False
+    is_stem[is_stem.any(axis=0)] = False  # A channel that is a stem cannot serve as a mix.
     return {int(stem): int(mix) for mix, stem in np.argwhere(is_stem)}

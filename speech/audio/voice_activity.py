@@ -70,6 +70,7 @@ class Activity:
                 extends_last = spans and span[0] - spans[-1][1] < _JOINED_SECONDS
                 start = spans.pop()[0] if extends_last else span[0]
                 spans.append((start, span[1]))
+        # Live, loud audio after speech must not prolong the utterance, or the listener would wait.
         return is_loud and not (self._is_live and follows_speech)
 
     def take(self, start: float, end: float) -> Heard:
@@ -128,6 +129,7 @@ def utterances(
         speech_chunks = 0
         for chunk, probability in judged:
             speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
+            # Speech starts after several likely chunks in a row, and goes on at a lower threshold.
             has_speech |= speech_chunks == _START_CHUNKS
             is_speech = has_speech and probability > _CONTINUE_PROBABILITY
             is_loud = advance(chunk, is_speech, has_speech)
@@ -148,11 +150,13 @@ def utterances(
         is_loud = advance(chunk, is_speech, False)
         recent.append(chunk)
         if is_speech or is_loud:
+            # `recent` is long enough for loud audio, which is noticed later; speech needs less.
             while is_speech and len(recent) > _MARGIN_CHUNKS + _START_CHUNKS:
                 recent.popleft()
             yield position - sum(map(len, recent)), follow_utterance(is_speech)
             speech_chunks, reported = 0, position
         elif position - reported > _IDLE_SECONDS * sample_rate:
+            # An empty utterance reports progress, up to the margin that the next one may include.
             reported = position - sum(map(len, recent))
             yield reported, iter(())
 
@@ -165,6 +169,7 @@ def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.
     """
     size = round(_CHUNK_SECONDS * sample_rate)
     rate = 8000 if sample_rate == 8000 else 16_000  # the network knows these two
+    # `rest` holds the samples that fill no chunk yet; `STALL` also serves as an empty array.
     rest, peak, chunks_to_skip = STALL, 0.0, 0
     with _detector(rate) as detect:
         for block in itertools.chain(blocks, [STALL]):

@@ -13,6 +13,7 @@ def group(waveforms: Sequence[np.ndarray], sample_rate: int) -> Iterator[list[in
     """Yields batches of indices of similarly long waveforms ``[samples]``, the longest first."""
     order = sorted(range(len(waveforms)), key=lambda index: -len(waveforms[index]))
     while order:
+        # The longest remaining waveform sets the padded length, and so how many fit in a batch.
         bound = _bound(len(waveforms[order[0]]), sample_rate)
         rows = max(1, int(BATCH_SECONDS * sample_rate / bound))
         yield order[:rows]

@@ -29,6 +29,7 @@ def read() -> str | None:
         return named
     if not os.path.isfile(path := find_file()):
         return None
+    # An editor may have added UTF-8's byte order mark.
     stored = os.fsdecode(path.read_bytes().removeprefix(b"\xef\xbb\xbf")).strip()
     if os.path.isabs(stored) and not os.path.exists(stored):
         raise ValueError(

@@ -19,6 +19,7 @@ def find_network(folder: str | Path) -> Literal["whisper", "parakeet"] | None:
         fields = json.loads(Path(folder, "config.json").read_bytes()).keys()
     except (OSError, ValueError, AttributeError):
         return None
+    # Only a fine-tuning run has a base model and a LoRA rank, and only Parakeet's has `blocks`.
     if not {"start_from", "rank"} <= fields:
         return None
     return "parakeet" if "blocks" in fields else "whisper"

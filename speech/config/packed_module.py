@@ -32,6 +32,7 @@ class Description:
 def add_description(header: Mapping[str, str], description: Description) -> dict[str, str]:
     """Returns the header of a file of weights with the description of its recognizer."""
     fields = cattrs.unstructure(description)
+    # Where a header has "contents", the checksum covers no other entry of it.
     if "contents" not in header:
         return {**header, _KEY: json.dumps(fields)}
     contents = json.loads(header["contents"])
@@ -46,6 +47,7 @@ def read_description(path: str | os.PathLike[str]) -> Description | None:
         ValueError: if the header is damaged.
     """
     header = packed_file.read_header(path)
+    # A search of the text rules out most other files before any JSON is parsed.
     if _KEY not in header and f'"{_KEY}"' not in header.get("contents", ""):
         return None
     with packed_file.refuse_damage(path, "recognizer"):
@@ -55,5 +57,6 @@ def read_description(path: str | os.PathLike[str]) -> Description | None:
             fields = json.loads(header["contents"])["notes"].get(_KEY)
         if fields is None:
             return None
+        # Fill in the data options that the file's release applied without storing them.
         data = upgrade_config({"data": fields["data"]})["data"]
         return cattrs.structure(fields | {"data": data}, Description)

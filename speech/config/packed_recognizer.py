@@ -42,6 +42,7 @@ def run_file(folder: str | Path) -> Path:
 def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
     """Parses the configuration and vocabulary; the former does not name an edited policy."""
     stored = upgrade_config(json.loads(header["config"]))
+    # A policy that the user has edited is stored as "custom", which is no valid `quantize` option.
     if stored.get("quantize") == CUSTOM:
         stored = stored | {"quantize": None}
     return (

@@ -14,7 +14,7 @@ _HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER
 
 def is_parakeet(model: str | Path) -> bool:
     """Whether a model is Parakeet; for a hub name, this downloads its configuration."""
-    if network := find_network(model):
+    if network := find_network(model):  # the folder of a fine-tuning run
         return network == "parakeet"
     if not is_pretrained(model):
         return False
@@ -26,14 +26,16 @@ def is_parakeet(model: str | Path) -> bool:
 
 def is_pretrained(model: str | Path) -> bool:
     """Whether a model comes from transformers, PEFT or `gossamer quantize`, or is fine-tuned."""
-    names = "adapter_config.json", "quantized.safetensors"
+    names = "adapter_config.json", "quantized.safetensors"  # of PEFT, and of `gossamer quantize`
     if find_network(model) or any(os.path.isfile(Path(model, name)) for name in names):
         return True
     if os.path.isfile(model):
         return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")
     try:
+        # Every configuration of transformers has this key.
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
+        # A short name, such as `whisper-base`, means a hub model unless a local path has it.
         if model in hub_names.SHORT_NAMES:
             return not os.path.exists(model)
         # OWNER/NAME is a hub name, unless OWNER is a local folder.

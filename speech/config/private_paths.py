@@ -34,7 +34,7 @@ def hide_corpus(name: str) -> str:
     path = Path(name)
     if name == _BUNDLED_CORPUS or is_hidden(name):
         return name
-    if path.is_dir():
+    if path.is_dir():  # A folder is known by the names and sizes of its files.
         files = sorted(file for file in path.rglob("*") if file.is_file())
         listing = [(file.relative_to(path).as_posix(), file.stat().st_size) for file in files]
         content = json.dumps(listing).encode()
@@ -72,6 +72,8 @@ def hide_data(data: DataConfig) -> DataConfig:
 
 def hide_transducer(config: SpeechConfig) -> SpeechConfig:
     """Returns a transducer's configuration without local paths, for its model file."""
+    # The trunk is a frozen encoder, and the alternatives are a file of n-best lists. Below, `x and
+    # ...` leaves an option that is None as it is.
     trunk, alternatives = config.model.trunk, config.label_noise.alternatives
     is_bundled = config.start_from in bundled.shipped()
     return dataclasses.replace(
@@ -85,6 +87,7 @@ def hide_transducer(config: SpeechConfig) -> SpeechConfig:
 
 def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
     """Returns a hybrid's `config.json` without local paths; `data` is hidden already."""
+    # "learned" is the record of the training recordings.
     return stored | {
         "data": stored["data"] | {"corpus": data.corpus, "learned": ""},
         "lexicon": _shorten(stored["lexicon"]),
@@ -106,6 +109,7 @@ def restore_transducer(config: SpeechConfig, model_file: str | os.PathLike[str])
     run = _read_run(model_file)
     model, noise = config.model, config.label_noise
     trunk = run.get("model", {}).get("trunk")
+    # The frozen encoder's path was shortened, not hidden; restore it only if it is the same one.
     if trunk is not None and _shorten(trunk) == model.trunk:
         model = dataclasses.replace(model, trunk=trunk)
     if is_hidden(noise.alternatives):
@@ -140,4 +144,5 @@ def _read_run(model_file: str | os.PathLike[str]) -> dict[str, Any]:
     except (OSError, ValueError):
         return {}
     is_speech_run = isinstance(stored, dict) and isinstance(stored.get("data"), dict)
+    # Only the data options of a transducer's or a hybrid's run have length buckets.
     return stored if is_speech_run and "buckets" in stored["data"] else {}

@@ -21,6 +21,7 @@ def annealed(epochs: int, *, after: int, factor: float, start: float = 1.0) -> K
     """
     knots = [(0.0, start), (after / epochs, 1.0)]
     for cuts, epoch in enumerate(range(after, epochs), start=1):
+        # Two knots with the same factor keep the rate constant throughout an epoch.
         knots += [(epoch / epochs, factor**cuts), ((epoch + 1) / epochs, factor**cuts)]
     return tuple(knots)
 

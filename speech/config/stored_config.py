@@ -21,13 +21,14 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     if not isinstance(data, dict):
         return stored
     data = dict(data)
+    # The numbers in these comments are the releases that did not store the key.
     if data.get("table_rules") is None:  # up to 0.3.0; later releases copied that as null
         data["table_rules"] = TableRules.V0_3
         if "buckets" in data and data.get("split_by") is None:  # 0.1.0; no fine-tuning has buckets
             data["split_by"] = "texts"
     if data.get("whole_recordings") is None:  # up to 0.6.0
         data["whole_recordings"] = False
-    if "pdfs" in stored:  # a hybrid's run
+    if "pdfs" in stored:  # the number of tied HMM states, which only a hybrid's run has
         stored = {"older_batches": True, "keeps_scales": False} | stored  # up to 0.11.0
     return stored | {"data": data}
 

@@ -36,7 +36,7 @@ def find_all(config: SpeechConfig, run: str | os.PathLike[str]) -> SpeechConfig:
 
 def find_trunk(config: SpeechConfig, run: str | os.PathLike[str]) -> SpeechConfig:
     """Returns a transducer's configuration with the path of any frozen encoder resolved."""
-    name = config.model.trunk
+    name = config.model.trunk  # the frozen encoder
     if name is None or os.path.exists(name):  # its digest is checked later
         return config
     model = dataclasses.replace(config.model, trunk=find(name, run, is_model=True))

@@ -44,6 +44,7 @@ class Preparation:
         for index, row in enumerate(self._rows):
             if row.split != split:
                 continue
+            # Samples as bytes, or an error message. A row is spooled if its file was read before.
             outcome = spool.take(index) if index in spool else self._read_file(index)
             if isinstance(outcome, bytes):
                 name = row.name.encode(errors="backslashreplace")  # may be a file name
@@ -134,6 +135,7 @@ def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
 def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:
     """Yields the index of each row of one file, with its 16-bit samples or an error message."""
     path = rows[0].path
+    # Earlier releases read only the first of joined M4A or WebM files; their runs keep that rule.
     ends_early = not reading.whole_media and joined_files.is_media_container(path)
     channels = (reading.channel if row.channel is None else row.channel for row in rows)
     waveforms = segments.read(

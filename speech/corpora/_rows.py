@@ -62,7 +62,8 @@ def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
-    # Data prepared by earlier releases keep their digest, unless they may lack some audio.
+    # Data prepared by earlier releases keep their digest, unless they may lack some audio. So the
+    # options that the repr omits enter the digest only if they can affect one of these files.
     paths = {row.path for row in rows}
     if reading.whole and any(map(containers.may_end_early, paths)):
         digest.update(b"whole")
@@ -90,7 +91,8 @@ def _may_fail_checks(rows: Sequence[Row]) -> bool:
     """Whether, judging by file headers, any row might fail `Reading.checks_recordings`."""
     find_seconds = functools.cache(duration.find_sure_seconds)
     for row in rows:
-        seconds = find_seconds(row.path)
+        seconds = find_seconds(row.path)  # None if only decoding can tell
+        # The checks: a row must end within its recording, and be long enough for its text.
         if seconds is None or (row.end or 0) > seconds + TIME_ROUNDING:
             return True
         if speech_rate.describe_excess(row.text, (row.end or seconds) - (row.start or 0)):

@@ -90,7 +90,7 @@ class Utterances(Sequence[Utterance]):
     def __getitem__(self, index: slice) -> "Utterances": ...
     def __getitem__(self, index):
         """One utterance, or a lazy slice."""
-        chosen = range(len(self))[index]
+        chosen = range(len(self))[index]  # resolves negative indices and slices, and checks bounds
         if isinstance(chosen, int):
             return self.read(chosen)
         return self.select(chosen)
@@ -170,7 +170,7 @@ class Corpus:
         if list(splits) == [row.split for row in self.rows]:
             return self
         rows = [row._replace(split=split) for row, split in zip(self.rows, splits, strict=True)]
-        utterances = self.as_test().test
+        utterances = self.as_test().test  # all of them, in the order train, dev, test
         if len(utterances) == len(rows):  # as none was skipped, no audio is loaded for the names
             ordered = sorted(self.rows, key=lambda row: ("train", "dev", "test").index(row.split))
             names = map(_stored_name, ordered)
@@ -319,6 +319,7 @@ def read_rows(
     rules: TableRules,
 ) -> Listed:
     """Parses a manifest without opening its recordings; `manifest` describes the arguments."""
+    # `manifest_file.read` fills these. `unsplit` lists the rows without a split of their own.
     skipped: list[str] = []
     unsplit: list[str] = []
     speakers: dict[str, str] = {}
@@ -471,7 +472,7 @@ def _stored_name(row: records.Row) -> str:
 
 def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:
     """Opens one split. The first call scans it for durations and texts, and caches them."""
-    if split not in folder.shard_lengths:
+    if split not in folder.shard_lengths:  # The split has no records.
         return Utterances.of(())
     reader = _Stored(folder.open(split), sample_rate)
     index = folder.path / f"index-{split}.json"

@@ -93,14 +93,18 @@ class StandaloneModel(PretrainedNetwork):
         assert self.head is not None
         items = list(inputs[0])
         answers: list[Any] = [None] * len(items)
+        # The reader preprocesses and regroups the items; `positions` are their indices in `items`.
+        # A batch may have further rows of padding, which `zip` drops.
         for positions, batch in self.reader.batches(items):
             for row, (position, x) in enumerate(zip(positions, self._answer(batch), strict=False)):
+                # The attention mask tells which tokens or frames of the answer are padding.
                 answers[position] = self.head.trim(x, batch[MASK][row]) if MASK in batch else x
                 if np.isnan(answers[position]).any():  # whose `argmax` would be the first label
                     raise ValueError(
                         f"the model gives NaN for the input at index {position}, "
                         f"{items[position]!r:.60}. Remove that input from the list."
                     )
+        # Answers per token or per frame differ in length, so they cannot be stacked.
         return answers if self.head.kind in ("tokens", "ctc", "span") else np.array(answers)
 
     def classify(self, inputs: Sequence[Any]) -> list[Any]:
@@ -115,9 +119,9 @@ class StandaloneModel(PretrainedNetwork):
                 "`model(inputs)` to get its embeddings or scores."
             )
         labels, logits = self.head.labels, self(inputs)
-        if self.head.kind == "class":
+        if self.head.kind == "class":  # exactly one label per input
             return [labels[number] for number in logits.argmax(-1)]
-        if self.head.kind == "classes":
+        if self.head.kind == "classes":  # any number: those with a probability above one half
             return [
                 [labels[number] for number in np.flatnonzero(row > 0).tolist()] for row in logits
             ]
@@ -143,7 +147,7 @@ class StandaloneModel(PretrainedNetwork):
             raise TypeError("`pairs` must be a list of string pairs, as in [(question, passage)].")
         assert isinstance(self.reader, TextReader)
         most = self.reader.max_length
-        # One more, to see whether any is cut.
+        # Truncate at one token more than the model accepts, to see which pairs are too long.
         encodings = self.reader.cut_at(most + 1).encode(pairs)
         if any(len(encoding) > most for encoding in encodings):  # The answer may be in the rest.
             raise ValueError(
@@ -171,8 +175,10 @@ class StandaloneModel(PretrainedNetwork):
             return [self.head.answer(outputs, given), is_valid]
 
         arrays = [*named.values()]
+        # The first input's shape is the key under which the compiled function is cached.
         answers, is_valid = self._programs.run(answer, self._weights, arrays[0].shape, *arrays)
         if not np.asarray(is_valid):  # which is faster than JAX's own conversion
+            # Run again with each check reported separately, to raise the error of the failed one.
             function.run_and_verify(self._run_with_checks, self.params, named)
         return np.asarray(answers)
 
@@ -183,6 +189,8 @@ class StandaloneModel(PretrainedNetwork):
         outputs, is_valid = self._run_with_validity(self.params, named)
         if any(isinstance(x, Tracer) for x in jax.tree.leaves(outputs)):
             return outputs  # to a caller's own program, which stays pure
+        # If a check has failed, or a float64 input needs more digits than float32 has, run again
+        # with each check reported separately, to raise an error that names the cause.
         if not np.asarray(is_valid) or function.loses_units(named):
             function.run_and_verify(self._run_with_checks, self.params, named)
         return jax.tree.map(np.asarray, outputs)  # which is faster than `jax.device_get`
@@ -207,6 +215,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _programs(self) -> compiled.ProgramCache:
+        # The compiled code depends on the graph, and on whether the native kernels are available.
         variant = f"{hashlib.sha256(self._description).hexdigest()} {calls.register()}"
         folder = caching.cache_dir() / "standalone" / "programs"
         return compiled.ProgramCache(folder, _SOURCES, for_inference, variant)
@@ -271,6 +280,7 @@ def load_pretrained(
         return packed_layers.load(path, apply)
     if apply is not None:
         return network.load_pretrained(path, apply, like)
+    # Without `apply`, the file must hold its own graph, as one more tensor among the parameters.
     loaded = network.load_pretrained(path, _no_function)
     if not isinstance(loaded.params, dict) or _DESCRIPTION not in loaded.params:
         raise ValueError(
@@ -305,6 +315,7 @@ def _make_reader(
         length = limit_length(function.graph, params, reader.max_length, reader.pad_id)
         return reader.cut_at(length)
     if isinstance(reader, ImageReader) and description["format"] in _EARLIER_FORMATS:
+        # These formats store no preprocessing rules; they imply those of release 0.4 or 0.5.
         is_of_0_4 = description["format"] == "gossamer-standalone-1"
         return dataclasses.replace(reader, rules=ImageRules.V0_4 if is_of_0_4 else ImageRules.V0_5)
     return reader
@@ -315,6 +326,7 @@ def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
     base_bytes, ratio = limits.UNPACKED
     largest = base_bytes + ratio * len(packed)
     with packed_file.refuse_damage(path, weight_file.KIND):
+        # Stop one byte beyond the limit, which is enough to show that it is exceeded.
         text = zlib.decompressobj().decompress(packed, largest + 1)
     if len(text) > largest:
         raise ValueError(
