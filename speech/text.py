@@ -73,6 +73,7 @@ def normalize(text: str, *, language: str = "en") -> str:
     text = unicodedata.normalize("NFC", text).lower()
     if language == "en":
         if not text.isascii():
+            # Split accents off their letters and drop them; `_LETTERS` spells the others, as ß.
             decomposed = unicodedata.normalize("NFKD", text)
             plain = "".join(c for c in decomposed if not unicodedata.combining(c))
             text = plain.translate(_LETTERS)
@@ -80,6 +81,7 @@ def normalize(text: str, *, language: str = "en") -> str:
     else:
         # Lower-casing may decompose (Turkish dotted I), hence form C once more.
         text = unicodedata.normalize("NFC", text)
+        # Unicode's categories L, M and N are letters, combining marks and numbers.
         text = "".join(c if c == "'" or unicodedata.category(c)[0] in "LMN" else " " for c in text)
     # An apostrophe is a letter inside or at the edge of a word, a quotation mark around one.
     if "'" not in text:

@@ -55,6 +55,7 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
         [Transcript(text='a b', labels=[], score=-3.0)]
     """
     best = [Transcript("", [], 0.0)]
+    # Extend each of the best transcripts so far by each hypothesis of the next piece.
     for piece in pieces:
         pairs = [_concatenate(left, right) for left in best for right in piece]
         ranked = sorted(pairs, key=lambda transcript: -transcript.score)

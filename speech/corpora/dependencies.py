@@ -33,7 +33,8 @@ def digest_states(paths: Iterable[str | os.PathLike[str]]) -> str:
             status = os.stat(path)
             # No program can set st_ctime back, as `cp -p` and `tar` do with st_mtime.
             state = f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
-        except (OSError, ValueError):
+        except (OSError, ValueError):  # a path with a null byte raises `ValueError`
             state = "missing"
+        # `!a` escapes file names that are not valid Unicode, which `encode` would reject.
         digest.update(f"{os.fspath(path)!a} {state}\n".encode())
     return digest.hexdigest()

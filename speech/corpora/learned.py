@@ -75,6 +75,7 @@ def find_sources(
     digests = dict(zip(paths, _digest_files(paths, prepared), strict=True))
     return [
         Source(
+            # An empty or unreadable file has an empty digest, and so an empty fingerprint.
             fingerprint=digests[row.path] and f"{digests[row.path]}/{row.channel or 0}",
             start=row.start or 0.0,
             end=math.inf if row.end is None else row.end,
@@ -101,6 +102,7 @@ def describe(sources: Sequence[Source]) -> str:
         if len({part.split for part in parts}) == 1:
             recordings[parts[0].split].append(recording)
         else:
+            # Several splits share this recording, so the record needs the times of each part.
             segments[recording] = [
                 (_round_time(part.start) or 0.0, _round_time(part.end), part.split)
                 for part in parts
@@ -146,6 +148,7 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
             if split == "train":
                 learned_rows.add(index)
             elif split is not None and not has_splits:
+                # An earlier run held this audio out, as "dev" or "test".
                 splits[index] = split
         trained, shared = _find_speakers(run, sources, earlier_splits)
         # A run that adapts a model to a voice holds out rows of that very voice.
@@ -174,10 +177,12 @@ def _find_earlier_splits(
         recording = source.recording
         if recording in whole:
             return whole[recording]
+        # A recording that several splits shared is matched by the times of its segments.
         by_split = timelines.get(recording, {})
         found = {split for split, timeline in by_split.items() if timeline.holds(source)}
         if has_splits and source.split == "dev" and "dev" in found:
             return "dev"  # its user chose to validate on training audio, as to check overfitting
+        # "train" comes first, so that audio that was trained on is not held out.
         return next((split for split in ("train", "dev", "test") if split in found), None)
 
     return [find(source) for source in sources]
@@ -195,6 +200,7 @@ class _Timeline:
 
     def holds(self, source: Source) -> bool:
         """Whether a row's audio overlaps enough with one of the segments to be the same speech."""
+        # Segments before `first` end before the row starts; those from `last` on start after it.
         first = bisect.bisect_left(self._latest_ends, source.start)
         last = bisect.bisect_right(self._starts, source.end)
         return any(_is_same_speech(source, *self._segments[i]) for i in range(first, last))
@@ -220,14 +226,14 @@ def _find_speakers(
         names = {_hash(key, speaker): speaker for speaker in {x.speaker for x in sources}}
         trained |= {names[digest] for digest in run.trained_speakers if digest in names}
         shared = {names[digest] for digest in run.shared_speakers if digest in names}
-    return trained - {""}, shared
+    return trained - {""}, shared  # "" stands for a row without a speaker
 
 
 def _digest_files(paths: Sequence[Path], prepared: Path | None) -> list[str]:
     """Returns each file's digest, cached in `prepared`, whose name changes when the files do."""
     if prepared is None:
         return [*map(_digest_file, paths)]
-    with contextlib.suppress(OSError, ValueError):
+    with contextlib.suppress(OSError, ValueError):  # no cache yet, or a damaged one
         return json.loads((prepared / _CACHE).read_bytes())
     digests = [*map(_digest_file, paths)]
     with contextlib.suppress(OSError):  # a folder that others prepared

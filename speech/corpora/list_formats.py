@@ -110,12 +110,14 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     lines = [(number, _clean(columns, rules)) for number, columns in lines]
     parsed = [columns for _, columns in lines if isinstance(columns, dict)]
     if not path.name.endswith(JSON):
+        # A spreadsheet may write times with a decimal comma.
         _set_points(parsed)
     if rules.follows_toolkits:
-        clips = path.parent / "clips"
+        clips = path.parent / "clips"  # where Common Voice keeps its recordings
         clips = clips if os.path.isdir(_note_lookup(clips)) else None
         for columns in parsed:
             _follow_toolkits(columns, clips)
+    # In a list of segments, a `duration` without a `start` counts from the recording's beginning.
     if rules.reads_lone_durations and any("start" in columns for columns in parsed):
         for columns in parsed:
             _start_at_zero(columns)
@@ -127,6 +129,7 @@ def is_list(path: pathlib.Path, lines: Sequence[str]) -> bool:
     if path.is_dir() or path.name.endswith(JSON) or (path.suffix == ".csv" and _is_ljspeech(path)):
         return True
     for line in lines[:_TITLE_LINES]:
+        # The delimiter is not known yet, so split at any of the usual ones.
         cells = (cell.strip(' "').lower().replace(" ", "_") for cell in re.split(r"[\t,;|]", line))
         columns = {ALIASES.get(cell, cell) for cell in cells}
         if "text" in columns and columns & {"audio", "name"}:
@@ -178,18 +181,20 @@ def _json_lines(path: pathlib.Path, rules: TableRules) -> list[tuple[int, Column
             continue
         try:
             record = _parse_object(line)
-            if lhotse_cuts.is_cut(record, rules):
+            if lhotse_cuts.is_cut(record, rules):  # a cut is lhotse's segment of a recording
                 columns = _rename(lhotse_cuts.convert(record, rules))
                 columns["audio"] = _locate(columns["audio"], path.parent)
                 cuts.append(columns)
             else:
                 columns = _rename(record)
+                # A start that is written as null, unlike a missing one, marks a segment.
                 has_null_start = None in (record.get("offset", 0), record.get("start", 0))
                 if has_null_start and rules.reads_lone_durations:
                     _start_at_zero(columns)
             lines.append((number, columns))
         except ValueError as error:
             lines.append((number, error))
+    # Speakers who share a cut get one name, in place, so that no split separates them.
     lhotse_cuts.name_speakers(cuts)
     return lines
 
@@ -229,6 +234,7 @@ def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
     audio = columns.get("audio")
     if clips is None or not isinstance(audio, str) or os.path.dirname(audio):
         return
+    # A bare file name lies in `clips`, unless the file is beside the manifest.
     if not os.path.exists(_note_lookup(os.path.join(clips.parent, audio))):
         columns["audio"] = f"{clips.name}/{audio}"
 
@@ -237,6 +243,7 @@ def _locate(audio: str, *folders: pathlib.Path) -> str:
     """Resolves a Kaldi or lhotse path: in the working directory as they do, then in `folders`."""
     candidates = (_note_lookup(os.path.join(folder, audio)) for folder in ("", *folders))
     resolved = next(filter(os.path.isfile, candidates), os.path.join(folders[0], audio))
+    # A path within the first folder stays as written; any other becomes absolute.
     return audio if resolved == os.path.join(folders[0], audio) else os.path.abspath(resolved)
 
 
@@ -309,6 +316,8 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
     """Whether a file has LJSpeech's three columns, ``name|text|normalized text``."""
     with path.open("rb") as file:
         first, further = file.readline(_PEEKED_BYTES), file.read(_PEEKED_BYTES)
+    # A workbook or Parquet file is a table, and so is a file with a header such as
+    # "audio|text|...".
     if table_source.is_binary(first) or first.lower().startswith(b"audio"):
         return False
     is_title = bool(further.strip()) and b"|" not in further  # as "Calls | March | final"
@@ -333,6 +342,7 @@ def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
     parsed = []
     for number, (name, *texts) in cells:
         file = files_by_stem.get(name, folder / name)
+        # Break hints are soft hyphens and non-breaking spaces.
         text = rules.drop_break_hints(texts[-1]) if texts else ""
         parsed.append((number, {"name": str(file), "audio": os.path.abspath(file), "text": text}))
     return parsed
@@ -348,8 +358,11 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
     _tell_left_out(path, untranscribed, "for no text")
     lines = []
     for number, (name, text) in enumerate(texts.items(), start=1):
+        # A line of `segments` is "recording start end [channel]". Without one, the utterance is the
+        # whole recording of the same name.
         recording, *part = (segments.get(name) or name).split()
         source = recordings.get(recording, "")
+        # Kaldi ends a shell command with "|"; such commands are not run.
         if not source or source.endswith("|"):
             reason = "is made by a command" if source else "is missing"
             lines.append((number, ValueError(f"{recording:.80} {reason} in wav.scp; name a file.")))
@@ -378,6 +391,7 @@ def _librispeech(
             audio = (transcripts.parent / f"{name}.flac").relative_to(path)
             speaker = re.split("[-_]", name)[0]
             text = rules.drop_break_hints(text)
+            # A speaker's number precedes the chapter's and the utterance's, as in "103-1240-0000".
             columns = {"name": name, "audio": str(audio), "text": text, "speaker": speaker}
             lines.append((len(lines) + 1, columns))
     return lines

@@ -101,6 +101,7 @@ def read(
             continue
         if row_language == "en" and _may_be_damaged(columns["text"], read_language(columns)):
             changed[number] = remove_marks(columns["text"])
+        # Names must be unique, but segments of one file have the same default name.
         if row.name in names and row.start is not None:
             row = row._replace(name=f"{row.name}@{row.start:g}")
         while row.name in names:
@@ -120,6 +121,7 @@ def read(
         skipped += [f"{path}, {fault}" for fault in faults]
         if not rows:
             raise ManifestError(f"{_join_faults(path, faults)} The list holds no usable line.")
+    # Lines without a text are among the faults, but are no error if they are the only ones.
     elif not rows or len(faults) > len(untranscribed):
         raise ManifestError(_join_faults(path, faults))
     else:
@@ -142,7 +144,7 @@ def find_language(path: str | os.PathLike[str], rules: TableRules = CURRENT_RULE
     An unreadable manifest has none. Its faults and notices are left to `read`.
     """
     try:
-        with contextlib.redirect_stderr(io.StringIO()):
+        with contextlib.redirect_stderr(io.StringIO()):  # discards the parser's notices
             lines = open_lines(pathlib.Path(path), rules)
             codes = {read_language(columns) for _, columns in lines if isinstance(columns, dict)}
     except (ValueError, OSError):
@@ -244,9 +246,10 @@ def make_row(
 
 def normalize_by_rules(text: str, language: str, rules: TableRules) -> str:
     """Normalizes a text by `rules`, so that a resumed run keeps the texts that it began with."""
+    # Under older rules, an invisible character such as a soft hyphen splits its word.
     if not rules.ignores_soft_hyphens:
         text = INVISIBLE.sub(" ", text)
-    if rules.reads_numerals:
+    if rules.reads_numerals:  # "25" is "twenty five"; under older rules, "two five"
         return _written.spell(text, language)
     return normalize(text, language=language)
 
@@ -259,7 +262,7 @@ def _parse_seconds(columns: Columns, column: str) -> float | None:
     try:
         seconds = float(value)
     except (TypeError, ValueError, OverflowError):
-        seconds = -1.0
+        seconds = -1.0  # fails the range check below
     if not 0 <= seconds < float("inf"):
         raise ValueError(
             f"`{column}` must be a number of seconds >= 0, or a time as 00:01:02.5, got "
@@ -293,11 +296,12 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
         return splits
     names = next(names for names in zip(*lines, strict=True) if len(set(names)) > 2)
     sizes = collections.Counter(names)
+    # Small groups come first. The hashes shuffle groups of equal size, and each group's lines.
     order = sorted(
         range(len(lines)),
         key=lambda i: (sizes[names[i]], _hash(seed, names[i]), _hash(seed, lines[i][-1])),
     )
-    num_held_out = max(2, len(lines) // 5)
+    num_held_out = max(2, len(lines) // 5)  # at least one line each for dev and test
     # Extend the held-out part to the end of its last group, but never into the largest group.
     while (
         names[order[num_held_out]] == names[order[num_held_out - 1]]

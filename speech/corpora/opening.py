@@ -65,7 +65,7 @@ def open_data(
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
     config = DataConfig(
-        corpus=private_paths.HIDDEN,
+        corpus=private_paths.HIDDEN,  # a placeholder, since data sources have no path
         language=language,
         on_error=on_error,
         sample_rate=sample_rate,
@@ -74,6 +74,7 @@ def open_data(
         whole_recordings=True,
     )
     if isinstance(source, Mapping):
+        # `text_language` is `language`, or "en" if none was given.
         config = dataclasses.replace(config, language=config.text_language)
         opened = data_sources.read(source, config, vocabulary, columns, source_rate)
         return dataclasses.replace(opened, data_config=config)
@@ -85,8 +86,10 @@ def open_data(
     opened = _read(dataclasses.replace(config, corpus=os.fspath(source)), vocabulary)
     config = dataclasses.replace(
         config,
+        # `save` stores this configuration in the model, so a digest replaces the path.
         corpus=private_paths.hide_corpus(os.fspath(source)),
         language=opened.language,
+        # Hashes of the training data, which only a large manifest has cached.
         learned=opened.learned or learned.describe(opened.corpus.find_sources()),
     )
     return dataclasses.replace(opened.corpus, data_config=config)
@@ -94,12 +97,14 @@ def open_data(
 
 def _read(config: DataConfig, vocabulary: Vocabulary | None) -> reopening.Opened:
     """Reads the bundled prompts or a manifest, by the rules in `config`."""
+    # `config.letters` is the output character set, if the run has fixed one.
     if vocabulary is None and config.letters is not None:
         vocabulary = Vocabulary(tuple(sorted(set(config.letters))))
     if config.corpus == "prompts":
         prompts = corpus.telephone_prompts(sample_rate=config.sample_rate)
         prompts = dataclasses.replace(prompts, vocabulary=vocabulary or prompts.vocabulary)
         return reopening.Opened(prompts, config.text_language)
+    # A model file holds a placeholder instead of the path of its corpus.
     if private_paths.is_hidden(config.corpus):
         raise ValueError(
             "outside its run folder, a model does not tell which recordings it was trained on; "
@@ -110,7 +115,7 @@ def _read(config: DataConfig, vocabulary: Vocabulary | None) -> reopening.Opened
         min_seconds=corpus.MIN_SECONDS,
         max_seconds=corpus.MAX_SECONDS,
         on_error=config.on_error,
-        whole=config.whole_recordings,
+        whole=config.whole_recordings,  # read concatenated and MP3 files to their end
     )
     request = reopening.Request(
         path=Path(config.corpus),
@@ -118,6 +123,7 @@ def _read(config: DataConfig, vocabulary: Vocabulary | None) -> reopening.Opened
         vocabulary=vocabulary,
         split_by=config.split_by or SPLIT_BY,
         rules=config.table_rules,
+        # Older rules also decode audio as their release did.
         reading=reading.by_rules(config.table_rules),
     )
     return reopening.open_manifest(request)

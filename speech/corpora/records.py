@@ -34,7 +34,8 @@ def store(
     Raises:
         AudioError: if all recordings are unusable, or any with ``reading.on_error="raise"``.
     """
-    name = folder_name(label, rows, reading)
+    name = folder_name(label, rows, reading)  # the label, and a digest of the inputs
+    # `generate` decodes the recordings; `store` calls it only if the folder is missing.
     with contextlib.closing(Preparation(rows, reading, data_dir)) as preparation:
         # Compression would save 15% of the bytes, and make reading four times as slow.
         return record_folder.store(name, preparation.generate, data_dir, compress=False)

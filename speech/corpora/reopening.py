@@ -70,6 +70,7 @@ class _Outcome:
 def open_manifest(request: Request) -> Opened:
     """Opens a manifest as `corpus.manifest` does; a large one is parsed only the first time."""
     key = _make_key(request)
+    # The name of the prepared folder is unknown without the rows, so search all of them.
     for file in default_data_dir().glob(f"*/{record_folder.VERSION}/opened-{key}.json"):
         if outcome := _read_valid(file, key):
             return _reopen(request, file.parent, key, outcome)
@@ -110,6 +111,7 @@ def open_manifest(request: Request) -> Opened:
 def _make_key(request: Request) -> str:
     """Digests everything that decides the rows, except the files that `_Outcome.paths` lists."""
     if request.path.is_dir():
+        # A Kaldi or LibriSpeech folder is identified by its files' sizes and times.
         content = dependencies.digest_states(folder_walk.list_files(request.path))
     else:
         content = caching.digest_file(request.path) if request.path.is_file() else None
@@ -131,7 +133,7 @@ def _record_notices() -> Iterator[io.StringIO]:
 
 def _keep(opened: Corpus, key: str, outcome: _Outcome) -> None:
     """Caches a parsed manifest's rows and outcome in the folder of its prepared recordings."""
-    assert opened.prepared is not None
+    assert opened.prepared is not None  # the folder, which `prepare_manifest` has set
     listed = {"rows": opened.rows, "speakers": opened.speakers}
     whole_file.write_text(
         opened.prepared / f"rows-{key}.json", json.dumps(listed, default=os.fspath)
@@ -166,6 +168,7 @@ def _reopen(request: Request, prepared: Path, key: str, outcome: _Outcome) -> Op
         has_splits=outcome.has_splits,
         rows=_LazyList(stored.load_rows),
         speakers=_LazyDict(stored.load_speakers),
+        # A side is one channel of one file, as of one party in a call.
         sides=_LazyDict(stored.load_sides),
     )
     return Opened(opened, outcome.language, outcome.learned)

@@ -17,6 +17,7 @@ def describe_excess(text: str, seconds: float) -> str | None:
     # Nearly all texts are so short that they need no closer look.
     if len(text) * (1 if text.isascii() else _LETTERS_PER_WIDE) <= max_letters:
         return None
+    # Unicode's letters, combining marks and numbers count; a wide ("W") character counts twice.
     letters = [x for x in text if unicodedata.category(x)[0] in "LMN"]
     weights = (_LETTERS_PER_WIDE if unicodedata.east_asian_width(x) == "W" else 1 for x in letters)
     if sum(weights) <= max_letters:

@@ -34,8 +34,10 @@ class TrainedLanguageModel(NamedTuple):
 def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
     """Packs a language model into one file, atomically, in half precision or as codes."""
     header = {
+        # `Pieces` are the subword labels of a pretrained recognizer; others are characters.
         "format": PIECES_FORMAT if isinstance(trained.vocabulary, Pieces) else FORMAT,
         "config": json.dumps(cattrs.unstructure(trained.config)),
+        # The policy's name ("custom" if it has none), and below the quantizer of each tensor.
         "quantize": json.dumps(policy_description.name_policy(trained.model)),
         "vocabulary": json.dumps(trained.vocabulary.characters, ensure_ascii=False),
         **policy_description.make_header(trained.model, trained.params),
@@ -54,7 +56,9 @@ def load(path: str | os.PathLike, policy: Policy | None = None) -> TrainedLangua
         shape_checks.check(
             packing.leaves_by_name(params), shape_checks.of_language_model(config, len(vocabulary))
         )
+        # A policy's name if the file matches a named one, else a `Policy`; None in float.
         quantize = policy_description.read_policy(header, name, params, LSTM_POLICIES, policy)
         return TrainedLanguageModel(config, vocabulary, params, quantize)
 
+    # `find` resolves a run folder to its file; `REMEDY` is the advice in an error message.
     return packing.read(find(path), FORMATS, "language model", REMEDY, build)

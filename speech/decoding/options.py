@@ -58,6 +58,7 @@ class SearchOptions:
         if self.language_model is not None:
             words.append(f"language model {self.language_weight:g}")
         if self.source_model is not None:
+            # The minus sign shows that this model's score is subtracted.
             words.append(f"source model -{self.source_weight:g}")
         if self.language_model is not None:
             words.append(f"{self.length_reward:g} a letter")
@@ -96,6 +97,7 @@ class GraphOptions:
         rescorer = None if self.rescore is None else read_words(self.rescore)
         search = word_search.open_run(folder, language_model=self.arpa, model=model)
         options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
+        # An option that is None keeps the search's own value.
         given = {name: value for name, value in options.items() if value is not None}
         return dataclasses.replace(search, **given)
 
@@ -154,6 +156,7 @@ class ParakeetOptions:
         """Raises `ValueError` for inconsistent options."""
         if self.domain is not None and self.language_model is not None:
             raise ValueError("give Parakeet a text by `--domain`, or `--language-model`; not both.")
+        # Reuse the transducers' checks; a domain text becomes a language model.
         SearchOptions(
             beam=self.beam,
             language_model=self.language_model or self.domain,

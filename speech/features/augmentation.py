@@ -66,12 +66,13 @@ def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np
         return waveform
     hop, radius = round(HOP_SECONDS * sample_rate), round(REACH_SECONDS * sample_rate)
     size, num_samples = 2 * hop, int(len(waveform) / tempo)
+    # A periodic Hann window, whose copies sum to 1 when they overlap by half.
     window = (0.5 - 0.5 * np.cos(2 * np.pi * np.arange(size) / size)).astype(np.float32)
     # Frames start a hop early, so that every sample of the result lies under two windows.
     recording = np.pad(waveform, (hop + radius, 2 * size + hop + radius))
     num_frames = -(-num_samples // hop) + 1
     result = np.zeros((num_frames + 1) * hop, np.float32)
-    start = radius
+    start = radius  # in `recording`, of the frame that was cut last
     for frame in range(num_frames):
         if frame:  # WSOLA: cut where the audio best matches the previous frame's continuation
             first = min(round(frame * hop * tempo), len(recording) - size - 2 * radius)
@@ -105,6 +106,7 @@ def speed_perturb(waveform: np.ndarray, sample_rate: int, *, speed: float) -> np
     with extras.needed("speech"):
         import soxr  # late, since the other augmentations need no extra
 
+    # Treating the samples as recorded at a higher rate plays them faster.
     return soxr.resample(waveform, sample_rate * speed, sample_rate)
 
 
@@ -152,8 +154,8 @@ def sequence_noise(
     shifts = jax.random.randint(partner_key, (batch,), 1, batch)  # never 0, the recording itself
     partners = (jnp.arange(batch) + shifts) % batch
     noisy = jnp.logaddexp(log_mel, jnp.log(weight) + log_mel[partners])
-    both = (paddings == 0) & (paddings[partners] == 0) & apply[:, None]
-    return jnp.where(both[:, :, None], noisy, log_mel)
+    is_noisy = (paddings == 0) & (paddings[partners] == 0) & apply[:, None]
+    return jnp.where(is_noisy[:, :, None], noisy, log_mel)
 
 
 @partial(jax.jit, static_argnames=("num_time_masks", "num_frequency_masks"))
@@ -195,11 +197,11 @@ def spec_augment(
     time_key, frequency_key = jax.random.split(key)
     lengths = jnp.sum(paddings == 0, axis=1)
     widths = jnp.minimum(max_time_width, jnp.floor(max_time_fraction * lengths).astype(jnp.int32))
-    frames = _draw_masks(time_key, num_time_masks, lengths, widths, num_frames)
+    time_mask = _draw_masks(time_key, num_time_masks, lengths, widths, num_frames)
     extents = jnp.full(batch, num_filters)
     widths = jnp.minimum(max_frequency_width, extents)
-    bands = _draw_masks(frequency_key, num_frequency_masks, extents, widths, num_filters)
-    masked = frames[:, :, None] | bands[:, None, :]
+    frequency_mask = _draw_masks(frequency_key, num_frequency_masks, extents, widths, num_filters)
+    masked = time_mask[:, :, None] | frequency_mask[:, None, :]
     return jnp.where(masked & (paddings == 0)[:, :, None], 0, features)
 
 

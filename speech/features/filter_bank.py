@@ -61,6 +61,7 @@ def build(
     analysis = _analysis_matrix(window, preemphasis)
     nyquist = sample_rate / 2
     high_frequency = nyquist if high_frequency is None else high_frequency
+    # `analysis` has two columns for each frequency bin: its real and imaginary part.
     filters = _mel_filters(
         len(analysis[0]) // 2, num_filters, low_frequency, high_frequency, nyquist
     )
@@ -93,8 +94,9 @@ def _analysis_matrix(window: int, preemphasis: float) -> np.ndarray:
     emphasize = np.eye(window) - preemphasis * np.eye(window, k=-1)
     emphasize[0, 0] -= preemphasis  # the frame's first sample is its own predecessor
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / (window - 1))
+    # Povey's window is the Hann window to the power 0.85.
     prepared = hann[:, None] ** 0.85 * (emphasize @ remove_mean)
-    transform_size = 1 << (window - 1).bit_length()
+    transform_size = 1 << (window - 1).bit_length()  # the next power of two
     # Kaldi's filters leave out the bin at half the sample rate.
     spectrum = np.fft.rfft(prepared, transform_size, axis=0)[:-1].T
     return np.concatenate([spectrum.real, spectrum.imag], axis=1)

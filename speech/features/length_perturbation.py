@@ -80,6 +80,7 @@ def drop_and_insert(
     batch, num_frames, _ = features.shape
 
     # Step 1: some frames each start a deletion.
+    # The keys are split as in `length_perturb`: the choice of recordings, deletions, insertions.
     choice_key, frame_key, _ = jax.random.split(drop_key, 3)
     is_chosen = jax.random.bernoulli(choice_key, drop_probability, (batch,))
     kept = _keep(frame_key, paddings == 0, is_chosen, drop_fraction, drop_run, min_frames)
@@ -179,6 +180,8 @@ def _keep(
     """Marks the `valid` frames ``[batch, frames]`` that survive deletions in the chosen rows."""
     if not run:  # XLA would not see that empty runs delete nothing, and would sort for them.
         return valid
+    # `fraction` of the frames each start a deletion of `run` frames, or of 1 to `run` with
+    # `drawn_runs`. A recording that would keep fewer than `min_frames` keeps all its frames.
     starts = _draw(key, valid, is_chosen, fraction, with_replacement)
     kept = valid & ~_mark_runs(starts, _run_lengths(key, run, valid.shape, drawn_runs))
     least = 1 if min_frames is None else jnp.maximum(min_frames, 1)
@@ -200,6 +203,7 @@ def _insert(
     num_runs = _draw(key, kept, is_chosen, fraction, with_replacement)  # after each frame
     num_zeros = num_runs * _run_lengths(key, run, kept.shape, drawn_runs)
     num_frames = kept.shape[1]
+    # The static output length: no frame is dropped, and every possible insertion has `run` frames.
     longest = num_frames + int(_counts(fraction, num_frames)[-1]) * run
     return _gather(features, jnp.where(kept, 1 + num_zeros, 0), longest)
 
@@ -208,6 +212,7 @@ def _run_lengths(key: jax.Array, run: int, shape: tuple[int, ...], is_drawn: boo
     """The length of the run that each frame would start, ``[batch, frames]``."""
     if not is_drawn or not run:
         return jnp.full(shape, run, jnp.int32)
+    # A derived key, since the caller also draws the runs' positions from `key`.
     uniforms = draw_uniform(jax.random.fold_in(key, 1), (shape[0], shape[1]))
     return 1 + jnp.floor(run * uniforms).astype(jnp.int32)
 
@@ -236,7 +241,7 @@ def _draw(
     is_used = jnp.arange(uniforms.shape[1])[None] < counts[:, None]
     # Count the draws of each rank, then look them up for each candidate.
     zeros = jnp.zeros(candidates.shape[1], jnp.int32)
-    times = per_example(
+    times = per_example(  # a `vmap` over the batch
         lambda rank, used: zeros.at[rank].add(used), ranks.astype(jnp.int32), is_used
     )
     rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
@@ -265,6 +270,7 @@ def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Arr
     """
     ends = jnp.cumsum(repeats, axis=1)
     slots = jnp.arange(size)
+    # Each slot belongs to the first input frame whose slots end after it.
     sources = jax.vmap(partial(jnp.searchsorted, v=slots, side="right"))(ends)
     sources = jnp.minimum(sources, features.shape[1] - 1)  # beyond the end: padding
     is_first_slot = jnp.take_along_axis(ends - repeats, sources, axis=1) == slots[None]

@@ -223,9 +223,11 @@ def normalize(
         >>> np.asarray(normalized).round(3).tolist()  # the padded frame does not count
         [[-1.0], [1.0], [0.0]]
     """
+    # Compute in float32 or better, and cast the result back to this type.
     dtype = jnp.result_type(features, float)
     features = trees.widen(features)
     if normalization == "running":
+        # The second result is the state for a stream's next chunk.
         return running_moments.normalize(features, paddings)[0].astype(dtype)
     valid = jnp.expand_dims(paddings == 0, -1)
     num_valid = jnp.maximum(jnp.sum(valid, axis=-2, keepdims=True), 1)
@@ -263,7 +265,7 @@ def deltas_inside(features: jax.Array) -> jax.Array:
     second_delta_filter = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
 
     def correlate(taps: np.ndarray) -> jax.Array:
-        first = REACH - len(taps) // 2
+        first = REACH - len(taps) // 2  # centers a filter that is shorter than the context
         parts = (
             float(tap) * features[..., first + offset : first + offset + num_frames, :]
             for offset, tap in enumerate(taps)

@@ -32,7 +32,7 @@ def draw_subset(key: jax.Array, candidates: jax.Array, counts: jax.Array) -> jax
     batch, size = candidates.shape
     numbers = draw_uniform(key, (batch, size))
     order = jnp.argsort(jnp.where(candidates, numbers, jnp.inf), axis=1)
-    ranks = jnp.argsort(order, axis=1)
+    ranks = jnp.argsort(order, axis=1)  # the inverse permutation: each position's rank
     return candidates & (ranks < counts[:, None])
 
 

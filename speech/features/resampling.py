@@ -43,13 +43,14 @@ def change_speed(waveform: np.ndarray, sample_rate: int, speed: float) -> np.nda
 
     A speed that is no multiple of 0.01 goes to the slower `speed_perturb`.
     """
-    period = round(speed * SPEEDS_PER_UNIT)
+    period = round(speed * SPEEDS_PER_UNIT)  # p, the input samples for 100 outputs
     if speed == 1 or speed != period / SPEEDS_PER_UNIT:
         return speed_perturb(waveform, sample_rate, speed=speed)
     weights, lead, hop = _design_filter(period)
     _, num_inputs, group_size = weights.shape
     length = round(len(waveform) / speed)
 
+    # Rows of 100 outputs, in chunks so small that BLAS multiplies each in the calling thread.
     num_rows = length // SPEEDS_PER_UNIT + 1
     num_chunks = math.ceil(num_rows * num_inputs * group_size / _SERIAL_MATMUL)
     chunk_rows = math.ceil(num_rows / num_chunks)
@@ -69,17 +70,18 @@ def change_speed(waveform: np.ndarray, sample_rate: int, speed: float) -> np.nda
 def _design_filter(period: int) -> _Filter:
     """Returns the filter that makes 100 outputs of `period` inputs."""
     speed = period / SPEEDS_PER_UNIT
-    filter_stretch = max(
-        1.0, speed
-    )  # Faster playback must remove what would pass the Nyquist frequency.
+    # Faster playback must remove what would pass the Nyquist frequency.
+    filter_stretch = max(1.0, speed)
     radius = _ZERO_CROSSINGS * filter_stretch  # in inputs
     hop = round(period / _GROUPS)
     # Each output's time, counted from its group's multiple of `hop`.
     times = speed * np.arange(SPEEDS_PER_UNIT).reshape(_GROUPS, 1, -1)
     times -= hop * np.arange(_GROUPS)[:, None, None]
+    # The input positions within `radius` of any output of a group, on the same time axis.
     inputs = np.arange(math.floor(times.min() - radius) + 1, math.ceil(times.max() + radius))
     distances = times - inputs[:, None]
 
+    # A Kaiser window is I_0(beta sqrt(1 - (distance / radius)^2)), and 0 beyond the radius.
     inside = np.maximum(0, 1 - (distances / radius) ** 2)
     window = np.where(inside > 0, np.i0(_KAISER_BETA * np.sqrt(inside)), 0)
     weights = window * np.sinc(_CUTOFF * distances / filter_stretch)

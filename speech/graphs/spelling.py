@@ -48,8 +48,9 @@ class Spelling:
 
     def __init__(self, model: NGram, vocabulary: Vocabulary):
         """Indexes the words by their prefixes, and accumulates the n-grams' probabilities."""
-        words = list(model.words[len(SPECIAL) :])
+        words = list(model.words[len(SPECIAL) :])  # without <s>, </s> and <unk>
         letters = set(vocabulary.characters)
+        # Word i has the n-gram node i + 1, and the bigrams begin at node `offsets[2]`.
         unigram_probs = np.exp(model.log_probs[1 + len(SPECIAL) : model.offsets[2]])
         spellable_mass = unigram_probs[[letters.issuperset(word) for word in words]].sum()
         if " " not in letters or not spellable_mass > unigram_probs.sum() / 2:
@@ -59,7 +60,7 @@ class Spelling:
                 "`gossamer train ngram`."
             )
         self.model, self.width = model, len(vocabulary)
-        self._space = 1 + vocabulary.characters.index(" ")
+        self._space = 1 + vocabulary.characters.index(" ")  # its label; 0 is the blank
         # The code of each label; that of the space is what follows the end of a word.
         self._codes = np.array([0, *(0 if c == " " else ord(c) for c in vocabulary.characters)])
         self._num_words, self._keys = len(words), _prefix_keys(words)
@@ -76,8 +77,10 @@ class Spelling:
         Returns:
             Log probabilities of the next label ``[rows, labels]``, and the next state, float32.
         """
+        # The n-gram context as two digits of base `_HALF`, then the word prefix; see `_read`.
         high, low, first, length = np.asarray(state).astype(np.int64).T
         contexts, first, length = self._read(np.asarray(tokens), high * _HALF + low, first, length)
+        # M(h, s c) for each character c. If no word has the prefix s, all are equally likely.
         masses = self._masses(contexts, self._words(first, length, self._codes[None, 1:]))
         total = masses.sum(axis=1, keepdims=True)
         uniform = 1 / masses.shape[1]
@@ -99,6 +102,8 @@ class Spelling:
         begin, end = self._words(first, length, self._codes[tokens, None])[:, :, 0]
         ends_word = (tokens == self._space) & (length != 0)
         if ends_word.any():
+            # The id of the finished word, or <unk> if the range is empty. `advance` returns the
+            # word's log probability and the next context.
             words = np.where(begin < end, len(SPECIAL) + begin, self.model.ids[UNKNOWN])
             contexts[ends_word] = self.model.advance(contexts[ends_word], words[ends_word])[1]
         contexts[tokens == BLANK_ID] = self.model.start
@@ -126,6 +131,8 @@ class Spelling:
         # Back off to ever shorter contexts, down to the empty one, node 0. `_sums` accumulates what
         # each n-gram has beyond its backed-off probability, so the orders simply add up.
         while backoff_weights.any():
+            # `model.keys` lists the n-grams in ascending order, as context * vocabulary size + word
+            # id.
             keys = contexts[:, None] * len(model.words) + len(SPECIAL) + words
             begin, end = self._sums[np.searchsorted(model.keys, keys)]
             masses += backoff_weights[:, None] * (end - begin)
@@ -159,6 +166,7 @@ def _prefix_keys(words: list[str]) -> np.ndarray:
     For each prefix length and word, one integer packs (length, index of the first word with that
     prefix, code point of the next letter).
     """
+    # Code points [letter position, word], with zeros after a word's end.
     codes = np.array(words, f"U{_LONGEST}").view(np.uint32).reshape(-1, _LONGEST).T
     differs = np.zeros(codes.shape, bool)  # from the word before, in the letters before this one
     differs[1:, 1:] = np.logical_or.accumulate(codes[:-1, 1:] != codes[:-1, :-1])
@@ -169,6 +177,8 @@ def _prefix_keys(words: list[str]) -> np.ndarray:
 def _excess(model: NGram) -> np.ndarray:
     """``[nodes]``: each n-gram's probability minus what backing off would give it."""
     excess = np.exp(model.log_probs)
+    # From bigrams on, for the n-gram "h w", backing off gives backoff(h) p(w | suffix of h).
+    # Unigrams have nothing to back off to.
     longer = slice(model.offsets[2], None)
     parents = model.parents[longer]
     lower, _ = model.advance(model.suffixes[parents], model.last_words[longer])

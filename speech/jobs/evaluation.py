@@ -56,6 +56,7 @@ def evaluate_engine(
     """
 
     def read(part: list[Utterance]) -> list[Transcript]:
+        # The feature mean and variance of each utterance's channel, if the model needs them.
         moments = utterances.moments_of(part) if isinstance(utterances, Utterances) else None
         lists = transcribe(engine, part, moments, vad=vad)
         # Any language but English keeps all letters, so this drops only case and punctuation.
@@ -68,6 +69,7 @@ def evaluate(
     model: Recognizer, utterances: Sequence[Utterance], *, timed: bool = True
 ) -> Evaluation:
     """Scores an unsaved transducer, as during training: with greedy search and without VAD."""
+    # With `cached`, a frozen encoder reads its frames from disk in repeated evaluations.
     transcriber = module_transducer.of_recognizer(model, cached=True)
     engine = transducer.make_engine(transcriber, Search())
     return evaluate_engine(engine, utterances, vad=False, timed=timed)
@@ -130,6 +132,7 @@ def score(
     """Scores transcripts against normalized texts, or against `written` where that has an entry."""
     hypotheses, references = [transcript.text for transcript in transcripts], list(texts)
     for index, text in (written or {}).items():
+        # A numeral has several correct readings; use the one nearest to the hypothesis.
         references[index] = numerals.spell_as_heard(text, hypotheses[index])
     errors = word_error.word_error_rate(references, hypotheses)
     return Evaluation(errors, transcripts, math.nan, references if written else ())
@@ -148,7 +151,9 @@ def _evaluate(
     transcripts: dict[int, Transcript] = {}
     compute_seconds = 0.0
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
+    # `Amount` is a progress bar, shown only for more than one part.
     with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
+        # A new part begins wherever the total passes a multiple of `PART_MINUTES`.
         for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
             loaded = [utterances[int(index)] for index in part]
             start = time.perf_counter()
@@ -170,11 +175,11 @@ def showcase(
     The sample depends on `seed`, not on the result.
     """
     order = np.random.default_rng(seed).permutation(len(utterances))
-    by_length = sorted(order, key=lambda index: not is_sentence(utterances[index].text))
+    sentences_first = sorted(order, key=lambda index: not is_sentence(utterances[index].text))
     shown = []
-    for index in by_length[:number]:
+    for index in sentences_first[:number]:
         utterance = utterances[index]
-        if evaluation.references:
+        if evaluation.references:  # with numerals spelled as they were scored
             utterance = utterance._replace(text=evaluation.references[index])
         shown.append(prompt_result(utterance, evaluation.transcripts[index]))
     return shown

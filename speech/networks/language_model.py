@@ -69,6 +69,7 @@ class LanguageModel(nn.Module):
             LSTM(
                 config.size,
                 policy=self.policy,
+                # Quantized hidden states pass only from one LSTM to the next.
                 returns_codes=layer < config.layers,
                 name=f"layer_{layer}",
             )
@@ -86,10 +87,11 @@ class LanguageModel(nn.Module):
         Returns:
             Logits ``[batch, U + 1, vocabulary]``: entry u has seen u labels.
         """
-        hidden = self.embedding(jnp.pad(labels, ((0, 0), (1, 0))))
+        hidden = self.embedding(jnp.pad(labels, ((0, 0), (1, 0))))  # the blank is the start
         next_layers = [*self.lstm_layers[1:], self.output]
         for lstm, next_layer in zip(self.lstm_layers, next_layers, strict=True):
             hidden, _ = lstm(hidden)
+            # A fixed clipping threshold holds only before dropout has scaled the values up.
             hidden = quantize_before_dropout(self.policy, next_layer, hidden)
             hidden = layers.dropout(self, hidden, self.config.dropout, deterministic=deterministic)
         return self.output(hidden)

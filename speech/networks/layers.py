@@ -30,9 +30,10 @@ class Dense(nn.Module):
     @nn.compact
     def __call__(self, x: Tensor) -> jax.Array:
         """``[..., in] -> [..., features]``."""
-        x = quantize_site(self, self.policy, "input", x)
+        x = quantize_site(self, self.policy, "input", x)  # unchanged if the policy has no rule
         shape = (x.shape[-1], self.features)
         kernel = self.param("kernel", nn.initializers.lecun_normal(), shape)
+        # Raises if the policy quantizes this weight, but it has arrived in float.
         check_weight(self, self.policy, "kernel", kernel)
         bias = self.param("bias", nn.initializers.zeros, (self.features,))
         product = matmul(x, kernel, name=site_name(self, "kernel"))
@@ -89,7 +90,7 @@ class LookAhead(nn.Module):
         initializer = nn.initializers.zeros
         weights = self.param("weights", initializer, (self.frames + 1, x.shape[-1]))
         x = jnp.concatenate([past, x], axis=1)
-        waiting = x[:, x.shape[1] - self.frames :]
+        waiting = x[:, x.shape[1] - self.frames :]  # frames whose future has not arrived
         if is_last:
             x = jnp.pad(x, ((0, 0), (0, self.frames), (0, 0)))
         ready = x.shape[1] - self.frames
@@ -139,5 +140,5 @@ def dropout(
     shape = (*x.shape[:-1], 1) if by_vector else x.shape
     keep = draw_mask(module.make_rng("dropout"), 1 - rate, shape)
     if isinstance(x, Quantized):
-        return x.masked(keep, 1 - rate)
+        return x.masked(keep, 1 - rate)  # zeroes dropped values, and divides the scale
     return jnp.where(keep, x / (1 - rate), 0)

@@ -89,11 +89,14 @@ class LSTM(nn.Module):
         if state is None:
             zeros = jnp.zeros((self.directions, batch, self.size), projected.dtype)
             state = (zeros, zeros)
+        # The hidden state's quantizer and clipping thresholds; (None, {}) if it stays in float.
         quantizer, clips = site_quantizer(self, self.policy, "hidden", state[0])
         name = site_name(self, "recurrent")
         lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
+        # Under `shard_map`, a scan's operands must be typed as varying over the same mesh axes.
         operands = varying.alike(projected, recurrent, lengths, state, clips)
         scan = functools.partial(_scan, quantizer=quantizer, name=name)
+        # The native kernel is for training on a CPU, and supports only some dtypes and quantizers.
         if deterministic or not native_recurrence.suits(recurrent, state, clips, quantizer):
             hidden, last = scan(*operands)
         else:
@@ -101,9 +104,11 @@ class LSTM(nn.Module):
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
         # Quantizers expect [time, directions, batch, size]; every frame counts as a batch of 1.
         frames = hidden.reshape(-1, self.directions, 1, self.size)
+        # Only in a calibration pass: records clipping thresholds for these hidden states.
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
         if quantizer is None or not self.returns_codes or not shares_codes(self.policy):
             return zero_padding(_merge(hidden), paddings), last
+        # The next layer gets the same quantized values as the recurrence has read.
         quantized = quantize_frames(quantizer, clips, frames)
         codes = zero_padding(_merge(quantized.codes.reshape(hidden.shape)), paddings)
         scale = quantized.scale
@@ -121,6 +126,7 @@ class LSTM(nn.Module):
         Returns:
             The output ``[batch, size]`` and the next state.
         """
+        # A sequence of one frame. `map_codes` reshapes a float array and a quantized one alike.
         outputs, state = self(map_codes(lambda x: x[:, None, :], inputs), state=state)
         return map_codes(lambda x: x[:, 0], outputs), state
 
@@ -129,9 +135,11 @@ class LSTM(nn.Module):
 
         def parameter(name: str, initializer: Callable, shape: tuple[int, ...]):
             value = self.param(name, initializer, (self.directions, *shape))
+            # Raises if the policy quantizes this weight, but it has arrived in float.
             check_weight(self, self.policy, name, value)
             return value
 
+        # `batch_axis` keeps the directions out of the fan-in. The 4 gates lie side by side.
         per_direction = nn.initializers.variance_scaling(
             1.0, "fan_in", "uniform", in_axis=-2, out_axis=-1, batch_axis=(0,)
         )

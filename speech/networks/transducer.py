@@ -130,6 +130,7 @@ class Transducer(nn.Module):
         """Runs every layer on a batch for calibration, the joiner on a subsampled lattice."""
         encoded, _ = self.encode(features, paddings)
         predicted = self.predict(labels)
+        # Every 8th frame and 4th prefix. Calibration records the inputs, so no result is needed.
         self.join(encoded[:, ::8, None, :], predicted[:, None, ::4, :])
         self.connect(encoded)
 
@@ -191,6 +192,7 @@ class Transducer(nn.Module):
 
         # The last frame of an odd length is joined with a padded one.
         hidden, last_states, waiting = layers.zero_padding(features, paddings), [], []
+        # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
         if 0 in self.config.reduce_after:
             hidden, paddings = reduce(hidden, paddings)
         next_layers = [*self.encoder_layers[1:], self.encoder_projection]
@@ -202,10 +204,12 @@ class Transducer(nn.Module):
                 frames = dequantize(hidden)
                 past = frames[:, :0] if state is None else state.waiting[layer]
                 hidden, buffered = self.lookaheads[layer](frames, past, is_last=is_last)
+                # The output begins with the buffered frames, which are never padding.
                 paddings = jnp.pad(paddings, ((0, 0), (past.shape[1], 0)))[:, : hidden.shape[1]]
                 waiting.append(buffered)
             if layer + 1 in self.config.reduce_after:
                 hidden, paddings = reduce(hidden, paddings)
+            # A fixed clipping threshold holds only before dropout has scaled the values up.
             hidden = quantize_before_dropout(self.policy, next_layers[layer], hidden)
             hidden = self._dropout(hidden, deterministic)
         state = EncoderState(tuple(last_states), tuple(waiting))
@@ -256,6 +260,7 @@ class Transducer(nn.Module):
             joint = encoded * predicted
         else:
             joint = encoded + predicted
+        # `unfused` changes no value; XLA fails on a GPU if it fuses this reshape into the matmul.
         rows = unfused(jnp.tanh(joint).reshape(-1, joint.shape[-1]))
         logits = self.output(rows)
         return logits.reshape(*joint.shape[:-1], logits.shape[-1])

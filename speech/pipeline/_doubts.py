@@ -57,6 +57,7 @@ def _fill_gaps(
 
     What remains of a gap is retried as long as it keeps shrinking.
     """
+    # `MARGIN` is the tolerance of all times; spans that are closer than it count as one.
     gaps = _gaps.find(join_spans(speech, MARGIN), words, MIN_PHRASE_SECONDS)
     while gaps:
         start, end = gaps.pop(0)
@@ -72,6 +73,7 @@ def _fill_gaps(
 
 def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
     """Finds long spans of loud audio without words, and speech segments without any word."""
+    # `heard.sound` is all loud audio, and `heard.speech` what VAD took for speech.
     long_gaps = _gaps.find(join_spans(heard.sound, MARGIN), words, _MIN_SKIPPED_SECONDS)
     phrases = [
         (start, end)

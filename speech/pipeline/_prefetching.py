@@ -35,6 +35,7 @@ class Prefetcher[Item]:
         self._read_ahead(self._number + 1)  # with the one that leaves now
         if self._ready:
             return self._ready.popleft()
+        # The source's error is raised once; later calls find the iterator exhausted.
         end, self._end = self._end, StopIteration()
         assert end is not None
         raise end
@@ -46,5 +47,5 @@ class Prefetcher[Item]:
     def _read(self) -> None:
         try:
             self._ready.append(next(self._items))
-        except Exception as end:
+        except Exception as end:  # `StopIteration` too
             self._end = end

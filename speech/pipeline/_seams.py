@@ -58,7 +58,7 @@ class Cutter:
         cuts = []
         while self._length > self._longest:
             rest = np.concatenate(self._held) if len(self._held) > 1 else self._held[0]
-            first = rest[: self._longest + 1]
+            first = rest[: self._longest + 1]  # too long for one piece, so it will be cut
             # The next piece begins at a pause, early enough that this one has room for the overlap.
             own = pauses.cut(first, self._rate, max_seconds=self._max_own_seconds)[1]
             cuts.append(Cut(self._offset, rest[: own + self._overlap], own))
@@ -86,6 +86,7 @@ class Joiner:
             next_start: s, where the piece after it begins, if the two overlap.
         """
         words, self._ahead = join(self._ahead, result.words), []
+        # `skipped` lists the spans of loud audio that gave no words.
         result = dataclasses.replace(result, skipped=self._take_skipped(result, words, next_start))
         if next_start is not None:
             # The words beyond the seam wait until the next piece has heard them too.
@@ -95,6 +96,7 @@ class Joiner:
             self._ahead = [word._replace(start=max(word.start, next_start)) for word in ahead]
         if words == result.words:
             return result
+        # The words have changed, so rebuild the best transcript, and drop the other hypotheses.
         transcripts = [of_words(words, result.transcripts[0].score)]
         return dataclasses.replace(result, transcripts=transcripts, words=words)
 
@@ -105,6 +107,7 @@ class Joiner:
         spans = _gaps.unite([*self._skipped_ahead, *result.skipped])
         gaps = _gaps.find(spans, words, _gaps.MIN_PHRASE_SECONDS)
         seam = math.inf if next_start is None else next_start
+        # Gaps beyond the seam wait, since the next piece may find words in them.
         self._skipped_ahead = [(max(start, seam), end) for start, end in gaps if end > seam]
         return [(start, min(end, seam)) for start, end in gaps if start < seam]
 
@@ -126,6 +129,7 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
     left, right = min(shared, key=switch_cost)
     # The earlier piece saw the left context, so it decides the capital; the later, the punctuation.
     text = earlier[left].text[0] + later[right].text[1:]
+    # If either word begins with a mark, such as a quote, their first characters do not correspond.
     is_plain = earlier[left].text[0].isalnum() and later[right].text[0].isalnum()
     word = later[right]._replace(text=text if is_plain else later[right].text)
     return _chain(earlier[:left], [word, *later[right + 1 :]])

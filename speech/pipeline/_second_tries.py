@@ -44,6 +44,7 @@ def improve(
         again = decode_in_quiet(waveform, sample_rate, decode)
         return again if _confidence_score(again.words) > _confidence_score(result.words) else result
 
+    # `pauses.cut` returns boundaries in samples, from 0 on; only the first cut is used.
     cut = pauses.cut(waveform, sample_rate, max_seconds=_MAX_FIRST_HALF * seconds)[1]
     halves = waveform[:cut], waveform[cut:]
     first, second = map(decode, halves)

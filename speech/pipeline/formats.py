@@ -96,7 +96,7 @@ def render(recording: Recording, options: Options, *, is_named: bool = False) ->
         options: the format and its sizes.
         is_named: whether lines of plain text begin with the recording's path.
     """
-    if options.is_listed:
+    if options.is_listed:  # label times or an n-best list were asked for
         return listed(recording, times=options.times, nbest=options.nbest, is_named=is_named)
     if options.format == "txt" and options.stream and not options.one_line:
         return _line_per_utterance(recording, is_named=is_named)
@@ -166,7 +166,7 @@ def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
     head = f"{texts.one_line(recording.path)}\t" if is_named else ""
     has_text = False  # on the current line
     for result in _by_channel(recording):
-        if result is None:
+        if result is None:  # the end of a channel
             yield "\n" if has_text else f"{head}\n"
             has_text = False
         elif text := result.transcripts[0].text:
@@ -192,6 +192,7 @@ def listed(
             nbest_lists.append(result.transcripts)
             channel = result.channel if len(recording.channels) > 1 else None
             continue
+        # None has ended the channel: combine its pieces' lists into one.
         for transcript in join_pieces(nbest_lists, nbest):
             options = {"times": times, "scored": nbest > 1, "named": is_named}
             line = terminal.format_line(recording.path, transcript, **options, channel=channel)
@@ -271,7 +272,7 @@ def jsonl(recording: Recording) -> Iterator[str]:
 def ctm(recording: Recording) -> Iterator[str]:
     """Writes words as sclite reads them: recording, channel, start, duration, text, confidence."""
     name = texts.one_word(recording.name)
-    for result in filter(None, _by_channel(recording)):
+    for result in filter(None, _by_channel(recording)):  # without the channels' end marks
         for word in result.words:
             confidence = "" if word.confidence is None else f" {word.confidence:.3f}"
             times = f"{word.start:.3f} {word.end - word.start:.3f}"
@@ -302,6 +303,7 @@ def _subtitles(
         for segment in _split(results, max_characters=math.inf if wrap else LONGEST):
             channel = segment.channel
             if not segment.words:
+                # An empty cue lets the merge by time go on while this channel is silent.
                 yield _Cue(channel, segment.start, segment.start, "")
                 continue
             heard.add(channel)
@@ -336,6 +338,7 @@ def _prolong(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
     try:
         for cue in cues:
             if short is not None:
+                # An empty cue only marks progress, so it does not limit the room.
                 if not cue.text and cue.start < wanted_end:
                     continue
                 yield short._replace(end=max(short.end, min(wanted_end, cue.start)))

@@ -112,6 +112,7 @@ class Pipeline:
             raise ValueError("this model does not translate; load whisper-small or its like.")
         if bias is not None and not engine.takes_words:
             raise ValueError("this model takes hotwords only as it is loaded; give them to `load`.")
+        # The codes of the languages to which detection is limited.
         codes = tuple(map(engine.find_language, languages)) if engine.find_language else ()
         engine.prepare()
         self._engine, self._vad, self._nbest = engine, vad, nbest
@@ -141,10 +142,11 @@ class Pipeline:
         """
 
         def start(source: Source) -> Recording:
-            self._latest.clear()
+            self._latest.clear()  # `read` adds this recording's channels, for `_open_early`
             try:
                 tracks = source.open_tracks()
                 if channel is None:
+                    # Both branches map a channel's number to its blocks of samples.
                     channels = track_choice.find_distinct(tracks, self.sample_rate)
                 else:
                     channels = channel_choice.split_tracks(tracks, source.path, channel)
@@ -164,7 +166,7 @@ class Pipeline:
         """
 
         def start(index: int, waveform: np.ndarray) -> Iterator[Result]:
-            self._latest.clear()
+            self._latest.clear()  # `read` adds this recording's channels, for `_open_early`
             return self.read([waveform], moments=None if moments is None else moments[index])
 
         channels = self._open_early(itertools.starmap(start, enumerate(waveforms)))
@@ -176,6 +178,7 @@ class Pipeline:
         def is_wanted() -> bool:
             return self._has_room() and all(channel.has_read_all for channel in self._latest)
 
+        # The recording that is being read supplies at least one piece of the batch.
         return Prefetcher(recordings, self._engine.batch_size - 1, is_wanted)
 
     def _has_room(self) -> bool:
@@ -192,8 +195,10 @@ class Pipeline:
         """
         # Each channel gets its own context, where the engine records e.g. the detected language.
         context, activity = dataclasses.replace(self._context), None
+        # Pairs of a first sample and blocks. Without VAD, the channel is a single utterance.
         utterances = [(0, blocks)]
         if self._vad:
+            # `activity` collects the spans of speech and loud audio, as the utterances are read.
             activity, rate = voice_activity.Activity(), self._engine.sample_rate
             utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
         cuts = ((first, cut) for first, samples in utterances for cut in self._cut(samples))
@@ -248,6 +253,7 @@ class Pipeline:
             activity = voice_activity.Activity(is_live=True)
             utterances = voice_activity.utterances(blocks, rate, _LIVE_PAUSE_SECONDS, activity)
         else:
+            # Without VAD, cut at quiet moments, in blocks of the fixed size of a stream's step.
             utterances = pauses.split_stream(_live.repack(blocks, terminal.PIECE), rate)
 
         preview = None
@@ -258,6 +264,7 @@ class Pipeline:
         for first_sample, samples in utterances:
             start = first_sample / rate
             if part_seconds is not None and engine.start_stream is not None:
+                # This shows the partial text, and returns the final one when the utterance ends.
                 best = terminal.follow(engine.start_stream(part_seconds), samples, rate, start)
                 result = Result([best], join_words(best.labels, engine.frame_seconds))
                 if activity is not None:
@@ -294,6 +301,9 @@ class Pipeline:
             for cut in cuts:
                 job = submit(cut)
                 yield self._finish(job, channel, joiner)
+                # The final result replaces the preview's words up to the next piece's start. The
+                # elapsed time delays the next preview, so that the audio that has queued up is read
+                # first.
                 end = job.start + cut.own_samples / self._engine.sample_rate
                 if result := preview.replace_until(end, time.monotonic() - began):
                     yield result
@@ -351,7 +361,7 @@ class Pipeline:
         if job.heard is not None:
             result = _doubts.settle(result, job.heard, functools.partial(self._decode_part, job))
         if has_speech:
-            self._engine.review(result.words)
+            self._engine.review(result.words)  # may warn of them
         result = joiner.take(result.after(job.start), job.next_start)
         return dataclasses.replace(result, channel=channel)
 

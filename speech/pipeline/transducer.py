@@ -21,6 +21,7 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
     frame_seconds = transcriber.manifest["frame_seconds"]
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        # `moments` are the feature mean and variance of a piece's channel, or None.
         waveforms, moments = [x.waveform for x in pieces], [x.moments for x in pieces]
         decoder = transcriber.start(dataclasses.replace(search, nbest=nbest), len(pieces))
         decoder.feed(*transcriber.encode_all(waveforms, moments), is_last=True)
@@ -41,7 +42,9 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
         transcriber.longest_seconds,
         transcribe,
         batch_size=BATCH_SIZE,
-        turn_size=1,  # a batch takes longer with each piece, and other requests wait for it
+        # A server batches only one piece of each request at a time, since a batch takes longer with
+        # each piece, and other requests wait for it.
+        turn_size=1,
         max_nbest=search.beam,
         start_stream=start_stream if transcriber.is_streaming else None,
         frame_seconds=frame_seconds,

@@ -109,8 +109,11 @@ def save(
         raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
     data = _describe_data(corpus, normalization, start_from)
     if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
+        # A user's own module. `hide_data` replaces the corpus's path with a digest.
         module_file.save(path, model, variables, private_paths.hide_data(data), corpus.vocabulary)
         return
+    # `quantize` sets this attribute when it applies a policy by tracing; these files cannot
+    # describe such a policy.
     if getattr(model, marks.MARK, None) is not None:
         raise ValueError(
             f"a {type(model).__name__} must be float, or quantized by a named policy such as "
@@ -130,20 +133,23 @@ def save(
         return
     if isinstance(model, AcousticModel):
         assert decoder is not None  # by `_check_outputs`
+        # Which HMM states share an output of the network, and the log prior of each output.
         states = decoder.alignment.tying, decoder.alignment.log_priors
         data = private_paths.hide_data(data)
         trained = hybrid.Hybrid(model.config, data, *states, variables, policy)
         hybrid_export.save(path, trained, decoder)
         return
+    # The configuration can hold only a named policy; the file's header describes an edited one.
     name: Any = name_policy(model)
     config = SpeechConfig(data=data, model=model.config, quantize=None if name == CUSTOM else name)
-    shared = private_paths.hide_transducer(config)
+    shared = private_paths.hide_transducer(config)  # without local paths
     recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables, policy))
 
 
 def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
     """Raises unless the vocabulary or the decoder's states match the model's output layer."""
     if isinstance(model, AcousticModel):
+        # `num_pdfs` counts the tied HMM states, one for each output of the network.
         if decoder is None or decoder.alignment.num_pdfs != model.num_pdfs:
             raise ValueError(
                 f"`decoder` must have the {model.num_pdfs} states of `model`; pass the "
@@ -160,8 +166,10 @@ def _describe_data(
     corpus: Corpus, normalization: Normalization, start_from: str | os.PathLike[str] | None
 ) -> DataConfig:
     """Returns the data configuration to store, with the record of all data the model has seen."""
+    # For a corpus that did not come from `open_data`, and so has no configuration.
     unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
     data = corpus.data_config or unknown
+    # A record holds hashes of training recordings and speakers; see `corpora.learned`.
     inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
     record = learned.join(inherited, data.learned)
     return dataclasses.replace(data, normalization=normalization, learned=record)
@@ -199,14 +207,17 @@ def load_trainable(
     if policy is not None and policy != module.policy:
         raise ValueError(f"{model} was saved with another policy than `policy`; leave it out.")
     if module.policy is not None:
+        # Dequantize the weights for training. Without inputs, `from_float` keeps the stored
+        # clipping thresholds, which `split_clips` moves into their own collection.
         variables = jax.jit(module.from_float)(split_clips(variables))
-    if data is None:
+    if data is None:  # a language model
         return TrainableModel(module, variables, vocabulary, None, None)
     return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
 
 
 def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
     """Returns a packed model of any kind, with its labels and data options if it has them."""
+    # Only the file of a user's own module has such a description.
     if (description := packed_module.read_description(model)) is not None:
         name = f"{description.class_name:.80}"
         raise ValueError(
@@ -224,6 +235,7 @@ def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, Da
     if packing.read_format(packed_language_model.find(model)) in packed_language_model.FORMATS:
         stored = language_model.load(model, policy)
         return stored, stored.vocabulary, None
+    # What remains is a transducer: its file, or else a run folder or a bundled name.
     is_file = packing.read_format(model) in packed_recognizer.FORMATS
     stored = recognizer.load(model, policy) if is_file else recognizer_folder.find_recognizer(model)
     return stored, stored.vocabulary, stored.config.data
@@ -236,7 +248,7 @@ def _check_shapes(model: _Model, variables: Any) -> None:
     elif isinstance(model, AcousticModel):
         expected = shape_checks.of_acoustic_model(model.config, model.num_pdfs)
     else:
-        name = model.config.trunk
+        name = model.config.trunk  # of a frozen encoder that computes the features, if any
         trunk_size = None if name is None else trunk.find(name).size
         expected = shape_checks.of_transducer(model.config, model.vocabulary_size, trunk_size)
     found = packing.leaves_by_name(variables)
@@ -253,7 +265,7 @@ def _check_shapes(model: _Model, variables: Any) -> None:
 def _check_fits_half_precision(variables: Any) -> None:
     """Raises if a weight is not finite in float16, so a diverged run replaces no good file."""
     for name, array in packing.leaves_by_name(variables).items():
-        if not (np.abs(array) <= np.finfo(np.float16).max).all():
+        if not (np.abs(array) <= np.finfo(np.float16).max).all():  # also true of NaN
             raise ValueError(
                 f"{name} is not finite in half precision, so training has probably diverged. Train "
                 "again with a lower learning rate."

@@ -19,13 +19,13 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
         "normalization": config.data.normalization,
         "frame_seconds": filter_bank.HOP_SECONDS * filter_bank.STACK * model.reduction,
         "longest_seconds": model.longest_seconds,
-        "reduction": model.reduction,
+        "reduction": model.reduction,  # feature frames per encoder frame
         "bidirectional": model.bidirectional,
         "encoder_layers": model.encoder_layers,
         "lookahead": model.lookahead,
         "joiner_size": model.joiner_size,
         "vocabulary": list(vocabulary.characters),
-        "weights": {},
+        "weights": {},  # of the language models, by name
         "length_reward": 0.0,
     }
 
@@ -33,21 +33,24 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
 def front_end(data: DataConfig) -> FrontEnd:
     """The constants from which `transcriber` computes a recognizer's log-mel features."""
     window, hop = filter_bank.frame_size(data.sample_rate)
-    analysis, filters = filter_bank.build(data.sample_rate, window)
+    # From a frame's samples to its spectrum, and from the power spectrum to mel energies.
+    spectrum_matrix, mel_filters = filter_bank.build(data.sample_rate, window)
     delta_filter = filter_bank.DELTA_FILTER
     # Filters over time for the features themselves, their deltas and their second deltas, centered
     # and padded to one length: [3, 2 REACH + 1].
-    filters_of_time = np.ones(1), delta_filter, np.convolve(delta_filter, delta_filter)
-    taps = np.stack([np.pad(x, filter_bank.REACH - len(x) // 2) for x in filters_of_time])
+    time_filters = np.ones(1), delta_filter, np.convolve(delta_filter, delta_filter)
+    time_taps = np.stack([np.pad(x, filter_bank.REACH - len(x) // 2) for x in time_filters])
     return FrontEnd(
-        analysis=analysis.astype(np.float32),
-        filters=filters.astype(np.float32),
-        differences=(taps * np.array(filter_bank.DELTA_SCALES)[:, None]).astype(np.float32),
+        analysis=spectrum_matrix.astype(np.float32),
+        filters=mel_filters.astype(np.float32),
+        # The scales give the deltas about the variance of the features themselves.
+        differences=(time_taps * np.array(filter_bank.DELTA_SCALES)[:, None]).astype(np.float32),
         hop=hop,
-        stack=filter_bank.STACK,
-        scale=filter_bank.FULL_SCALE,
+        stack=filter_bank.STACK,  # frames joined into one
+        scale=filter_bank.FULL_SCALE,  # from [-1, 1] to the range of 16-bit samples
         energy_floor=float(filter_bank.ENERGY_FLOOR),
         variance_floor=filter_bank.VARIANCE_FLOOR,
+        # A stream is normalized by the moments of its frames so far, starting from this prior.
         is_running=data.normalization == "running",
         prior_frames=filter_bank.PRIOR_FRAMES,
         prior_mean=filter_bank.PRIOR_MEAN,

@@ -53,11 +53,12 @@ def read_layers(
         ValueError: if an activation has a quantizer that runs only in JAX.
     """
     with packed_file.refuse_damage(path, kind):
-        if QUANTIZERS in header:
+        if QUANTIZERS in header:  # the entry that describes each quantizer, since release 0.12.0
             description = json.loads(header[QUANTIZERS])
         else:
             description = older_policies.describe(policy_name, variables)
         activations = description["activations"]
+        # A site is the path of a quantized activation; these sites have quantizers that need JAX.
         in_jax = [site for site, fields in activations.items() if not _is_static(site, fields)]
         layers = Layers(variables, activations, shares_codes=description["shares_codes"])
     if in_jax:
@@ -129,6 +130,7 @@ class Layers:
             return None
 
         def stored(clip: str) -> np.ndarray:
+            # The added axis broadcasts a scalar, or one value per direction, over a row.
             return np.asarray(self._variables[f"clips/{name}/{clip}"])[..., None]
 
         if fields["kind"] == "asymmetric":
@@ -139,9 +141,10 @@ class Layers:
             lowest_code = np.rint(low * (1 / scale))
             return Site(scale, lowest_code, lowest_code + num_steps)
         highest_code = 2 ** (fields["bits"] - 1) - 1
-        if fields["kind"] == "lsq":
+        if fields["kind"] == "lsq":  # learned step size quantization stores the scale itself
             scale = np.maximum(stored("step_size"), LEAST_SCALE)
             return Site(scale, -highest_code - 1, highest_code)
+        # The other kinds are symmetric, with a constant or a stored clipping threshold.
         is_fixed = fields["kind"] == "fixed"
         clip = np.full(1, fields["clip"], np.float32) if is_fixed else stored("clip")
         return Site(np.maximum(clip * (1 / highest_code), LEAST_SCALE), -highest_code, highest_code)
@@ -179,12 +182,14 @@ class Layers:
             ``[time, directions size]``, and the last state of the longest sequence.
         """
         bias = self.parameter(f"{name}/bias")
-        directions, size = len(bias), bias.shape[1] // 4
+        directions, size = len(bias), bias.shape[1] // 4  # [directions, 4 gates * size]
         if state is None:
             state = State(*np.zeros((2, directions, size), np.float32))
         x, hidden_site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
+        # The hidden state's quantizer of each direction; none in float.
         sites = [] if hidden_site is None else list(map(hidden_site.of_row, range(directions)))
         num_frames = len(x.whole if isinstance(x, Codes) else x)
+        # For each direction, the frames in the order in which the recurrence reads them.
         order = step_order.find(lengths or [num_frames])
         outputs, states = np.empty((num_frames, directions, size), np.float32), []
         for direction, frames in enumerate(order.directions[:directions]):
@@ -198,6 +203,7 @@ class Layers:
             states.append(final)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
         shape = num_frames, directions * size
+        # Quantized outputs need a quantizer, and a policy that shares them with the next layer.
         if not (rounds and sites and self._hands_on_codes):
             return outputs.reshape(shape), last
         assert hidden_site is not None
@@ -262,6 +268,8 @@ class Layers:
         """
         weights = self.parameter(f"{name}/weights")
         x = np.concatenate([past, x])
+        # `weights` has a row for the frame itself and for each future frame. The last frames wait
+        # for a future that has not arrived.
         waiting = x[len(x) - len(weights) + 1 :]
         x = np.pad(x, ((0, padding), (0, 0)))
         ready = len(x) - len(weights) + 1
@@ -290,6 +298,8 @@ def _recur(
     Returns:
         Hidden states ``[frames, size]`` in the same order, and the longest sequence's last state.
     """
+    # Every sequence starts from `first`. A stretch is a run of steps in which none ends; sequences
+    # are sorted longest first, so those that go on are the first rows of the state.
     state = State(*(np.repeat(part, stretches[0].num_sequences, axis=0) for part in first))
     outputs = []
     for frames, num_sequences in stretches:

@@ -68,9 +68,11 @@ class Weight:
 
     def __init__(self, stored: np.ndarray | Coded):
         self._stored = stored
+        # The number of groups of inputs that have their own scales; 0 for a float weight.
         self._groups = len(np.atleast_2d(stored.scale)) if isinstance(stored, Coded) else 0
         self._is_native = self._groups > 0 and native.load() is not None
         if isinstance(stored, Coded) and self._groups > 1:
+            # The kernels need groups of equal size, a multiple of four.
             self._is_native &= len(stored.codes) % (4 * self._groups) == 0
         self._packed: dict[int, list[native.Packed]] = {}  # by the number of parts
         # Prepared kernel calls, by the input's quantizer. A layer always passes the same one.
@@ -94,13 +96,15 @@ class Weight:
         scales, this is an exact integer matmul that is scaled afterwards. Otherwise `x` is float.
         """
         if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
-            numbers = x.numbers if isinstance(x, Codes) else x
+            numbers = x.numbers if isinstance(x, Codes) else x  # dequantized
             if not self._is_native:
                 return numbers @ self._numbers
+            # The kernel dequantizes the weight; `rounds=False` leaves the inputs in float.
             return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
         # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
         first, *others = self._prepare_projections(x.scale)
         if not others:
+            # `x.whole` holds the integers, and `CODE_INPUTS` tells the kernel so.
             return first(x.whole, native.CODE_INPUTS)
         width = x.whole.shape[1] // len(x.scale)
         total = first(x.whole[:, :width], native.CODE_INPUTS)
@@ -119,12 +123,15 @@ class Weight:
         Returns:
             Hidden states ``[frames, rows, size]``, and the last state.
         """
+        # The native kernel has two modes: all float, which beats BLAS only for a few rows, and all
+        # integer, for a weight with one group of scales.
         if site is None and native.load() is not None and z.shape[1] < _MIN_BLAS_ROWS:
             outputs, *last = self._prepare_recurrence(None)(z, *state)
             return outputs, State(*last)
         if site is not None and self._is_native and self._groups == 1:
             outputs, *last = self._prepare_recurrence(site)(z, *state)
             return outputs, State(*last)
+        # Otherwise, step in NumPy; `site(x)` quantizes and dequantizes.
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
         for frame, projected in enumerate(z):
             hidden = state.hidden if site is None else site(state.hidden)
@@ -139,18 +146,22 @@ class Weight:
         if key not in self._projections:
             parts = zip(self._pack(len(scales)), scales, strict=True)
             self._projections[key] = [
-                native.Projection(codes, scale * self._scale) for codes, scale in parts
+                # An integer sum is scaled by the input's scale times the weight's.
+                native.Projection(codes, scale * self._scale)
+                for codes, scale in parts
             ]
         return self._projections[key]
 
     def _prepare_recurrence(self, site: Site | None) -> native.Recurrence:
         """Returns the LSTM kernel call for a quantizer of the hidden state, or for none."""
-        key = tuple(map(float, site or ()))
+        key = tuple(map(float, site or ()))  # (scale, low, high), or empty
         if key in self._recurrences:
             return self._recurrences[key]
         if site is None:
             self._recurrences[key] = native.Recurrence(self._numbers)
         else:
+            # The kernel quantizes the hidden state by (1 / scale, low, high), and multiplies its
+            # integer sums by the hidden state's scale times the weight's.
             (packed,), scale = self._pack(1), site.scale * self._scale[0]
             quantizer = float(1 / site.scale), float(site.low), float(site.high)
             self._recurrences[key] = native.Recurrence(packed, quantizer, scale)

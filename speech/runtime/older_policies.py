@@ -19,11 +19,15 @@ def describe(policy: str | None, variables: Iterable[str]) -> dict[str, Any]:
     """Rebuilds the runtime's part of a `policy_description` from a file's variable names."""
     activations = {}
     for name in variables if policy is not None else ():
+        # Such as "params/encoder_1/kernel" or "clips/encoder_1/input/clip".
         collection, layer, part, *clip = name.split("/")
         if collection == "clips":
+            # A symmetric quantizer stores "clip", an asymmetric one "clip_low" and "clip_high".
             kind = "clipped" if clip == ["clip"] else "asymmetric"
             activations[f"{layer}/{part}"] = {"kind": kind}
         elif part in ("kernel", "recurrent"):
+            # A fixed threshold has no variable, so infer it from the weight that the activation
+            # multiplies.
             site = f"{layer}/input" if part == "kernel" else f"{layer}/hidden"
             if policy in _BOUNDED_SITES and re.fullmatch(_BOUNDED_SITES[policy], site):
                 activations[site] = {"kind": "fixed", "clip": 1.0}

@@ -47,6 +47,8 @@ def read(
     with packed_file.refuse_damage(path, "recognizer"):
         config, vocabulary = read_header(header)
         variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+    # The name of the frozen encoder (`trunk`), or None for log-mel features. The file holds no
+    # local paths, so they are restored from its run folder; the digest must match the header's.
     name = stored_paths.find_trunk(private_paths.restore_transducer(config, path), path).model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
@@ -80,6 +82,7 @@ def read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arra
     """
     if spelling.is_arpa(path):
         return speller(spelling.read(path, vocabulary))
+    # `path` may be a run folder; `kind` names the file in error messages.
     file, kind = packed_language_model.find(path), "language model"
     header, tensors = packed_file.read_tensors(
         file, packed_language_model.FORMATS, kind, packed_language_model.REMEDY
@@ -122,6 +125,7 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
         """Encodes sequences that start from one state; the next state is valid for only one."""
         next_states = {}
         hidden, lengths = np.concatenate(features), [len(frames) for frames in features]
+        # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
         if 0 in config.reduce_after:
             hidden, lengths = _reduce(hidden, lengths)
         for layer in layer_numbers:
@@ -159,6 +163,7 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
         encoded = []
         for group in np.unique(groups):
             members = [features[index] for index in np.flatnonzero(groups == group)]
+            # Whole recordings start without a state, and flush their look-ahead with zero frames.
             encoded += encode(members, config.lookahead, {})[0]
         return encoded
 
@@ -182,7 +187,7 @@ def _split(frames: np.ndarray, lengths: list[int]) -> list[np.ndarray]:
 
 def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
     """One step of the predictor with its projection."""
-    step = layers.reader("predictor")
+    step = layers.reader("predictor")  # embeds the tokens, and advances the LSTM
 
     def run(tokens: np.ndarray, hidden: np.ndarray, cell: np.ndarray):
         state = step(tokens, State(hidden, cell))
@@ -212,7 +217,7 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
     `log_probs` ``[rows, labels]`` of the next label, followed by the next states.
     """
     names = [f"layer_{layer}" for layer in range(1, config.layers + 1)]
-    step_first_layer = layers.reader(names[0])
+    step_first_layer = layers.reader(names[0])  # includes the embedding of the tokens
 
     def run(tokens: np.ndarray, **states: np.ndarray):
         next_states, x = [], np.zeros(0)

@@ -17,6 +17,7 @@ _FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
 
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
     """Raises `ValueError` if the variables' paths or shapes differ from the expected ones."""
+    # A quantized weight keeps its array in `codes`; "clips/" holds clipping thresholds.
     shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
     params = {
         name.removeprefix("params/"): shape
@@ -67,12 +68,14 @@ def of_language_model(config: LanguageModelConfig, labels: int) -> Shapes:
 def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int) -> Shapes:
     """The names and shapes of a hybrid's parameters, with an LSTM or a Whisper encoder."""
     if config.encoder != "lstm":
-        yield from _whisper(*SIZES[config.encoder], num_pdfs)
+        yield from _whisper(*SIZES[config.encoder], num_pdfs)  # (layers, hidden size)
         return
     for layer in range(1, config.layers + 1):
+        # A step reads `frames_per_step` frames side by side; each layer has two directions.
         inputs = config.frames_per_step * _FEATURES if layer == 1 else 2 * config.size
         yield from _lstm(f"encoder_{layer}", inputs, config.size, 2)
     yield from _dense("bottleneck", 2 * config.size, config.frames_per_step * config.bottleneck)
+    # The bottleneck's output is split into frames again, and each scores all tied HMM states.
     yield from _dense("states", config.bottleneck, num_pdfs)
 
 

@@ -38,6 +38,7 @@ def find(lengths: Sequence[int]) -> StepOrder:
     backward = ends[sequences] - 1 - steps
     # A new stretch begins at each step at which a sequence has ended.
     bounds = np.searchsorted(steps, np.unique([0, *lengths])).tolist()
+    # The last frame of a stretch belongs to the last of the sequences that are still running.
     stretches = [
         Stretch(slice(first, end), int(sequences[end - 1]) + 1)
         for first, end in itertools.pairwise(bounds)

@@ -71,6 +71,7 @@ class Trunk(NamedTuple):
             return np.load(path, allow_pickle=False)
         except (FileNotFoundError, EOFError, ValueError):  # not there, or damaged
             frames = self.encode(waveform)
+        # Create the folder, marked as a cache of ours. The file appears only when it is complete.
         cache_entries.claim(path.parent, cache_kinds.FRAMES)
         with whole_file.draft(path) as draft, draft.open("wb") as file:
             np.save(file, frames)
@@ -121,8 +122,10 @@ class TrunkStream:
             return self._trunk.encode(self._samples)[self._known :].astype(np.float32)
         past, step, future = map(num_frames, (PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS))
         frames = [np.zeros((0, self._trunk.size), np.float32)]
+        # Each window returns `step` new frames, after the `_known` ones that serve as its past.
         while len(self._samples) >= (end := (self._known + step + future) * self._hop):
             frames.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
+            # Keep at most `past` returned frames as the next window's context.
             num_dropped = max(0, self._known + step - past)
             self._samples = self._samples[num_dropped * self._hop :]
             self._known += step - num_dropped
@@ -149,7 +152,7 @@ def find(name: str) -> Trunk:
             "is none; a transducer needs its frozen encoder at the path used in training."
         )
     path = (folder / hybrid_folder.PACKED).resolve()
-    trunk = _read(path, path.stat().st_mtime_ns)
+    trunk = _read(path, path.stat().st_mtime_ns)  # cached until the file changes
     if trunk.hybrid.config.encoder == "lstm":
         raise ValueError(
             f"`model.trunk` must have an encoder of Whisper, as `english` has; {name} has an LSTM."

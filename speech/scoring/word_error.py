@@ -84,7 +84,7 @@ def word_error_rate(
 
     counts = np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
     substitutions, deletions, insertions, words, character_errors, characters = counts.sum(axis=0)
-    errors = counts[:, :3].sum(axis=1)
+    errors = counts[:, :3].sum(axis=1)  # of each utterance; column 3 has its words
     low, high = _bootstrap(errors, counts[:, 3], confidence, num_samples, seed)
     return WordErrorRate(
         rate=_ratio(errors.sum(), words),
@@ -122,6 +122,7 @@ def paired_difference(
         np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
         for hypotheses in (first, second)
     )
+    # Columns 0 to 2 are substitutions, deletions and insertions; 3 is the reference's words.
     extra_errors, words = (after - before)[:, :3].sum(axis=1), before[:, 3]
     return Difference(
         _ratio(extra_errors.sum(), words.sum()), *_bootstrap(extra_errors, words, 0.95, 10_000, 0)

@@ -65,9 +65,8 @@ _KEPT_EPOCHS = 2  # cached plans; near an epoch's end, readers need it and the n
 class _Rows(NamedTuple):
     """Many `Item`s as arrays; an epoch may have millions."""
 
-    indices: (
-        np.ndarray
-    )  # [rows, _MAX_JOINED], filled up with -1; [rows, 1] if nothing is ever joined
+    # [rows, _MAX_JOINED], filled up with -1; [rows, 1] if nothing is ever joined
+    indices: np.ndarray
     gaps: np.ndarray  # one column fewer, filled up with 0
     speed: np.ndarray  # [rows]
     tempo: np.ndarray  # [rows]
@@ -146,7 +145,8 @@ class BatchPlan(Sequence[PlannedBatch]):
     def __getstate__(self) -> dict[str, Any]:
         """For readers in other processes, which need not plan the earlier epochs again."""
         with self._lock:
-            known = {"_first_batches": [*self._first_batches]}
+            known = {"_first_batches": [*self._first_batches]}  # a copy, which no thread extends
+        # A lock cannot be pickled, and cached plans are large and can be drawn again.
         return vars(self) | known | {"_kept": {}, "_lock": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -161,6 +161,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         if not 0 <= index < len(self):
             raise IndexError(f"batch {index} of {len(self)}")
         with self._lock:
+            # Epochs differ in their number of batches, so all up to this batch's must be planned.
             while self._first_batches[-1] <= index:
                 self._extend()
             number = bisect.bisect_right(self._first_batches, index) - 1
@@ -174,6 +175,7 @@ class BatchPlan(Sequence[PlannedBatch]):
             return len(self)
         number = int(epochs)
         with self._lock:
+            # Plan until the first batches of this epoch and of the next are known.
             while len(self._first_batches) < number + 2:
                 self._extend()
             first, end = self._first_batches[number : number + 2]
@@ -196,9 +198,10 @@ class BatchPlan(Sequence[PlannedBatch]):
         """Draws the rows of an epoch, cuts them into batches, and orders those."""
         random = np.random.default_rng((self._seed, epoch))
         rows = _concatenate([self._draw_rows(random, *ranges) for ranges in self._list_passes()])
-        if np.any(rows.bucket == len(self._buckets)):
+        if np.any(rows.bucket == len(self._buckets)):  # the mark of a row that fits no bucket
             raise ValueError("`lengths` must fit the last bucket; add a longer one.")
         count = len(rows.speed)
+        # Each pass is shuffled already; only several passes (`replicas`) need to be mixed.
         order = random.permutation(count) if self._replicas and self._shuffle else np.arange(count)
         batches = self._cut_batches(rows, order)
         if self._shuffle and not self._shortest_first:
@@ -230,7 +233,7 @@ class BatchPlan(Sequence[PlannedBatch]):
                 chosen = np.concatenate([chosen, filler])
             bucket_batches = chosen.reshape(-1, bucket.rows)
             if self._shortest_first:
-                bucket_batches = bucket_batches[::-1, ::-1]
+                bucket_batches = bucket_batches[::-1, ::-1]  # the queue was longest first
             batches = [(number, batch) for batch in bucket_batches] + batches
         return batches
 
@@ -264,6 +267,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         tempos = np.ones(count)
         if tempo_range != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
             tempos = random.uniform(*tempo_range, count)
+        # Speed and tempo together must not slow an utterance beyond the longest bucket.
         tempos = np.maximum(tempos, least_speeds / speeds)
         if not self._join_probability:
             return self._make_rows(order[:, None], np.zeros((count, 0)), speeds, tempos)
@@ -278,6 +282,7 @@ class BatchPlan(Sequence[PlannedBatch]):
             rows = self._make_rows(indices, silences, speeds, tempos)
             is_too_long = (rows.bucket == len(self._buckets)) & (sizes > 1)
             if not is_too_long.any():
+                # Of these overlapping rows, keep those that follow each other without overlap.
                 return rows.take(_row_starts(sizes.tolist()))
             sizes -= is_too_long
 
@@ -287,6 +292,8 @@ class BatchPlan(Sequence[PlannedBatch]):
         """Builds `_Rows`, computing each row's duration and the first bucket that it fits."""
         seconds = self._seconds[indices].sum(axis=1) / (speed * tempo) + gaps.sum(axis=1)
         labels = self._labels[indices].sum(axis=1) - 1  # no space after the last utterance
+        # Shorter buckets overwrite longer ones. The tolerance admits a row that was slowed to
+        # exactly a bucket's length, despite rounding.
         first = np.full(len(indices), len(self._buckets), np.int16)
         for number, bucket in reversed(list(enumerate(self._buckets))):
             first[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = number
@@ -302,6 +309,7 @@ def draw_speeds(
     """
     drawn = random.uniform(*speed_range, least_speeds.shape)
     speeds = np.clip(np.round(drawn * SPEEDS_PER_UNIT) / SPEEDS_PER_UNIT, *speed_range)
+    # 1e-9 keeps a rounding error from raising an exact hundredth to the next.
     least_rounded_up = np.ceil(least_speeds * SPEEDS_PER_UNIT - 1e-9) / SPEEDS_PER_UNIT
     return np.where(speeds < least_speeds, least_rounded_up, speeds)
 
@@ -311,9 +319,10 @@ def count_batches(counts: np.ndarray, buckets: Sequence[Bucket], *, every_shape:
 
     A bucket completes its last batch with rows of shorter ones. See `BatchPlan` for `every_shape`.
     """
-    num_fitting = np.cumsum(counts).tolist()
+    num_fitting = np.cumsum(counts).tolist()  # rows that each bucket could hold
     num_batches, num_left = [0] * len(buckets), num_fitting[-1]
     for number, bucket in reversed(list(enumerate(buckets))):
+        # From the longest bucket down, each takes the remaining rows that no shorter one can hold.
         num_shorter = num_fitting[number - 1] if number else 0
         are_too_few = num_shorter < min(buckets[number - 1].rows, num_fitting[-1])
         if are_too_few and not every_shape:

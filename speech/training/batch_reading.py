@@ -74,15 +74,14 @@ def read_batch(
     samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
     to_encode, lengths, texts, nbest_lists, moments = [], [], [], [], []
-    width = samples if encode is None else 0
+    width = samples if encode is None else 0  # a frozen encoder's frames replace the samples
     waveforms, paddings = (buffers or BufferPool()).empty((2, num_rows, width))
     positions = [usable[index] for item in planned.items for index in item.indices]
     loaded = iter((read_rows or map)(utterances.read, positions))
     for row, item in enumerate(planned.items):
         row_utterances = [next(loaded) for _ in item.indices]
-        audio = _join(item, row_utterances, sample_rate)[
-            :samples
-        ]  # resampling may round up by a sample
+        # Resampling may round the length up by a sample.
+        audio = _join(item, row_utterances, sample_rate)[:samples]
         lengths.append(length := len(audio))
         if encode is None:
             waveforms[row, :length], waveforms[row, length:] = audio, 0
@@ -94,8 +93,10 @@ def read_batch(
                 (utterance.text, alternatives.get(utterance.name, ()))
                 for utterance in row_utterances
             ]
+            # The alternative transcripts of the whole row, from those of its utterances.
             nbest_lists.append(join(candidates, separator))
         texts.append(separator.join(utterance.text for utterance in row_utterances))
+        # The feature mean and variance of the first utterance's channel, if the corpus has them.
         moments += utterances.moments_of(row_utterances[:1]) or []
     batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
@@ -119,6 +120,7 @@ def read_batch(
     if with_index:
         batch["index"] = np.array([usable[item.indices[0]] for item in planned.items], np.int32)
     if targets is not None:
+        # Frame targets follow the speed perturbation: each frame takes its original's target.
         states = [
             frame_targets.stretch(
                 targets[usable[item.indices[0]]],

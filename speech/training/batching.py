@@ -154,6 +154,7 @@ def batches(
         corpus.vocabulary,
         sample_rate=corpus.sample_rate,
         buckets=loader.FittedBuckets(shapes),
+        # The loader skips the recordings over `max_seconds`, which fit no bucket, with a warning.
         on_error="raise" if is_kept.all() else "skip",
         seed=seed,
         shuffle=shuffle,
@@ -164,6 +165,7 @@ def batches(
         targets=None if alignment is None else alignment.targets,
         encode=encode,
     )
+    # What the batches depend on; `set_state` rejects a state that was saved with other values.
     arguments = {
         "corpus": np.concatenate([utterances.seconds, text_lengths]),
         "split": split,
@@ -180,12 +182,14 @@ def batches(
     return _Batches(
         loader.ShareReader(plan, load, num_devices, RowReader(concurrent=num_readers > 0)),
         num_readers,
-        older_epoch=is_kept.sum() / batch_size,
+        older_epoch=is_kept.sum() / batch_size,  # batches per epoch in release 0.11.0
         num_devices=num_devices,
         sharding=sharding,
         arguments=arguments,
         length=len(plan),
-        copies=encode is None,  # A frozen encoder has threads and a store of frames of its own.
+        # Reader processes may get a copy of `load`, but not with a frozen encoder, which has
+        # threads and a store of frames of its own.
+        copies=encode is None,
     )
 
 
@@ -207,7 +211,7 @@ class _Batches(Loader):
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Seeks to a saved position; a 0.11.0 state maps to the same fraction of its epoch."""
-        if "arguments" not in state:
+        if "arguments" not in state:  # only states of 0.11.0 lack them
             state = {"next_index": self._plan.locate(int(state["next_index"]) / self._older_epoch)}
         super().set_state(state)
 

@@ -53,6 +53,7 @@ def fit_buckets(
     in a corpus of a few batches, the result is the fewest that come near the least padding.
     """
     bins = _sort_into_bins(lengths, speed)
+    # Buckets up to this duration have the full batch size.
     usual_seconds = _USUAL_DURATIONS * _quantile_of_audio(lengths.seconds, lengths, 0.5)
 
     def make_bucket(last_bin: int, is_first: bool) -> Bucket:
@@ -68,7 +69,7 @@ def fit_buckets(
     tried = []
     for last_bins in _cut_bins(bins, num_buckets):
         buckets = tuple(make_bucket(last, last == last_bins[0]) for last in last_bins)
-        if len(set(buckets)) < len(buckets):
+        if len(set(buckets)) < len(buckets):  # two cuts gave the same shape
             continue
         padding = _measure_padding(bins, last_bins, buckets)
         if padding <= max_padding - _MARGIN:
@@ -86,6 +87,7 @@ def _quantile_of_audio(values: np.ndarray, lengths: Lengths, share: float) -> fl
 def _sort_into_bins(lengths: Lengths, speed: tuple[float, float]) -> _Bins:
     """Simulates epochs with speed perturbation, and builds a histogram of their row sizes."""
     label_rates = lengths.labels / lengths.seconds
+    # A fast speaker's labels per second, which convert a text's length into a size in seconds.
     fast_rate = min(
         _quantile_of_audio(label_rates, lengths, _FITTING_TEXTS),
         _FASTEST_TEXT * _quantile_of_audio(label_rates, lengths, 0.5),
@@ -136,12 +138,13 @@ def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
     rows_up_to = np.cumsum(bins.counts.sum(axis=0))
     # costs[i, j] is the padded size of a bucket that begins after bin i, and ends with bin j.
     costs = (rows_up_to[None, :] - rows_up_to[:, None]) * bins.sizes
-    costs[np.tril_indices(num_bins)] = np.inf
+    costs[np.tril_indices(num_bins)] = np.inf  # a bucket needs at least one bin
 
     # For each bin, the best buckets that end with it, and their cost.
     best, least = [[last] for last in range(num_bins)], rows_up_to * bins.sizes
     for _ in range(min(num_buckets, num_bins)):
         yield best[-1]
+        # Add one bucket: for each last bin, choose the best end of the buckets before it.
         totals = least[:, None] + costs
         best = [[*best[before], last] for last, before in enumerate(totals.argmin(axis=0))]
         least = totals.min(axis=0)
@@ -161,8 +164,9 @@ def _measure_padding(bins: _Bins, last_bins: list[int], buckets: tuple[Bucket, .
     It is measured both in seconds of audio and in row sizes; the larger of the two counts.
     """
     first_bins = [0, *(last + 1 for last in last_bins[:-1])]
-    epochs = np.add.reduceat(bins.counts, first_bins, axis=1)
+    epochs = np.add.reduceat(bins.counts, first_bins, axis=1)  # rows in [epoch, bucket]
     num_batches = [count_batches(counts, buckets, every_shape=True) for counts in epochs]
+    # The rows of each bucket over all epochs, filler included; each is padded to its bucket's size.
     rows = np.sum(num_batches, axis=0) * [bucket.rows for bucket in buckets]
     audio_ratio = rows @ bins.seconds[last_bins] / bins.speech
     size_ratio = rows @ bins.sizes[last_bins] / bins.total_size

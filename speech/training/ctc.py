@@ -75,6 +75,7 @@ def _masked_loss(
     """The CTC loss ``[batch]`` from boolean masks; 0 for sequences with too few frames."""
     dtype = jnp.promote_types(logits.dtype, jnp.float32)
     logits = jnp.where(is_frame[..., None], logits, 0).astype(dtype)  # padding may hold NaN
+    # Under `shard_map`, this types all arguments as varying over the same mesh axes.
     losses = _loss(blank_id, *varying.alike(logits, is_frame, labels, is_label))
     return jnp.where(count_frames_needed(labels, is_label) <= is_frame.sum(axis=1), losses, 0)
 
@@ -85,6 +86,7 @@ def _loss(
 ) -> jax.Array:
     """The CTC loss by the forward recursion alone; `_differentiate_loss` is its JVP."""
     emitted = _emit(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
+    # Every sequence starts in the blank before label 0.
     ends, _ = _sum_paths(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
     return _read_loss(ends, is_label)
 
@@ -135,6 +137,7 @@ def _emit(
 
     The blank states share one value, ``[frames, batch, 1]``; labels are ``[frames, batch, U]``.
     """
+    # [batch, frames, U]; "clip" makes the index of a padded label harmless, whatever its value.
     label_log_probs = jax.vmap(lambda row, index: row.take(index, axis=1, mode="clip"))(
         log_probs, labels
     )
@@ -161,6 +164,7 @@ def _sum_paths(
 
     def advance(entering: _States, emitted: _States) -> tuple[_States, _States]:
         blank, label = entering.blank + emitted.blank, entering.label + emitted.label
+        # A blank follows itself or the label before it; the first blank has no such label.
         before = jnp.pad(label, [(0, 0)] * (label.ndim - 1) + [(1, 0)], constant_values=_LOG_ZERO)
         next_blank = add_logs(blank, before)
         # A label follows its blank, or also the label before it if the two differ.
@@ -169,6 +173,8 @@ def _sum_paths(
 
     is_first = jax.nn.one_hot(first_blank, labels.shape[-1] + 1, dtype=bool)
     blank = jnp.where(is_first, 0, _LOG_ZERO).astype(emitted.blank.dtype)
+    # The first frame enters the first blank or the first label. Under `shard_map`, the carry must
+    # be typed as varying over the same mesh axes as the inputs.
     start = varying.over(_States(blank, blank[..., :-1]), varying.axes_of(emitted))
     scan = functools.partial(jax.lax.scan, advance)
     end, entering = jax.lax.platform_dependent(

@@ -34,6 +34,7 @@ def prepare_joiner(joiner: Joiner, frames: jax.Array, prefixes: jax.Array) -> tu
                 "of its methods as `joiner`, not a function that closes over it. For other state, "
                 "such as batch statistics, compute all logits and use `transducer_loss`."
             ) from error
+        # A layer that the first call did not create would have other parameters in the loop.
         if new_layers := layers - first_layers:
             raise ValueError(
                 f"`joiner` creates a new linen layer in each call, here {min(new_layers)}. Create "
@@ -52,6 +53,7 @@ def _record_linen_layers(joiner: Joiner, *inputs: jax.Array) -> tuple[jax.Array,
 
     def record(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
         result, layer = method(*args, **kwargs), context.module
+        # A module without a scope is unbound, and has no variables to ask for.
         if layer.scope is not None and layer.is_initializing() and layer.variables.get("params"):
             paths.add("/".join(layer.path))
         return result
@@ -69,11 +71,12 @@ def _freeze_nnx_state(joiner: Joiner) -> Joiner:
     def copier(value: Any) -> Callable[[], Any]:
         """Returns a function that rebuilds `value` with a random state of its own."""
         if isinstance(value, nnx.Module | nnx.Rngs):
+            # Unflattening builds new variables around the same keys and counters for each call.
             graph, random_state, other_state = nnx.split(value, nnx.RngState, ...)
             arrays, structure = jax.tree.flatten(random_state)
             # Other variables are shared, so that NNX reports a change to them, which would be lost.
             return lambda: nnx.merge(graph, jax.tree.unflatten(structure, arrays), other_state)
-        if inspect.ismethod(value):
+        if inspect.ismethod(value):  # its module is `__self__`, which must be copied too
             return copier(functools.partial(value.__func__, value.__self__))
         if isinstance(value, functools.partial):
             parts = [copier(part) for part in (value.func, *value.args)]

@@ -42,6 +42,7 @@ def read_tiles(
             raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
         return tiled(frames_per_tile)
     batch, num_frames, _ = encoded.shape
+    # As many frames as keep a tile within both limits; a frame has batch * (U + 1) nodes.
     frames = min(_TILE_NODES, _TILE_LOGITS // num_logits) / (batch * predicted.shape[1])
     return jax.lax.platform_dependent(
         cpu=lambda: tiled(max(1, int(frames))),
@@ -67,13 +68,14 @@ def _scan_tiles(
     # Only the normalizers of the first pass are kept; the second recomputes the logits from them.
     @functools.partial(
         jax.checkpoint,
-        prevent_cse=False,
+        prevent_cse=False,  # unnecessary inside a loop
         policy=jax.checkpoint_policies.save_only_these_names(NORMALIZER),
     )
     def read_tile(index_and_tile: tuple[jax.Array, jax.Array]) -> Any:
         return read(join_tile(*index_and_tile))
 
     results = jax.lax.map(read_tile, (jnp.arange(num_tiles), tiles))
+    # [tiles, batch, frames, ...] -> [batch, T, ...], without the padding of the last tile.
     return jax.tree.map(
         lambda x: x.swapaxes(0, 1).reshape(batch, -1, *x.shape[3:])[:, :num_frames], results
     )
@@ -110,6 +112,7 @@ def _trace_for_tiles(
         def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
             return hoisted[id(equation)] if id(equation) in hoisted else run(equation, operands)
 
+        # `rule` evaluates each equation, and `narrow` supplies each constant.
         (logits,) = jaxprs.interpret(jaxpr, [tile], rule, narrow)
         return logits
 
@@ -130,6 +133,8 @@ def _run_constant_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
         if needs_tile or equation.effects or _random_shapes(equation):
             return [None] * len(equation.outvars)
         results = jaxprs.bind(equation, operands)
+        # A half-precision result stays in the loop; as a constant of the scan, its gradient would
+        # be summed in half precision.
         is_call = equation.primitive.name in jaxprs.PLAIN_CALLS
         if is_call and not any(map(_is_traced_half_precision, results)):
             hoisted[id(equation)] = results
@@ -154,10 +159,12 @@ def _fold_in_rule(index: jax.Array, longer_jaxpr: Any) -> Callable[..., Sequence
 
     def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         shapes = _random_shapes(equation)
+        # Both jaxprs draw in the same order, so the next draw there is this one's counterpart.
         longer = next(longer_draws) if shapes else equation
         if not shapes or shapes == _random_shapes(longer):
             return jaxprs.bind(equation, operands)
         if equation.primitive.name in jaxprs.PLAIN_CALLS | jaxprs.CHECKPOINTS:
+            # Descend into the call, which may hold both per-frame and shared draws.
             inner_rule = _fold_in_rule(index, jaxprs.called_jaxpr(longer))
             return jaxprs.interpret(jaxprs.called_jaxpr(equation), operands, inner_rule)
         if not any(map(_is_key, operands)):

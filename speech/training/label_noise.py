@@ -82,6 +82,8 @@ def bernoulli_switchout(
     check_switchout(vocabulary_size, temperature)
     number_key, position_key, label_key = jax.random.split(key, 3)
     valid = label_paddings == 0
+    # n of each sequence. `exact=False` does not weigh n by the number of sequences at that
+    # distance.
     numbers = draw_num_replacements(
         number_key, valid, vocabulary_size - 1, temperature, exact=False
     )
@@ -132,10 +134,12 @@ def top_k_sampling(
         ...     language_model_step=count_on, initial_state=(), rate=1.0, top_k=1).tolist()
         [[1, 2, 3]]
     """
+    # With explicit sharding, a scan's carry must keep its type, so shard it like the batch.
     labels, initial_state = shard_like((jnp.asarray(labels), initial_state), labels, label_paddings)
     batch, length = labels.shape
     start = shard_like(jnp.zeros(batch, labels.dtype), labels)
     if blank_id < 0:
+        # The vocabulary's size, from which a negative index counts, shows only in the logits.
         logits, _ = jax.eval_shape(lambda: language_model_step(start, initial_state))
         blank_id = resolve_blank_id(blank_id, logits.shape[1])
     choice_key, rank_key = jax.random.split(key)
@@ -155,11 +159,12 @@ def top_k_sampling(
         blank = resolve_blank_id(blank_id, logits.shape[1])
         logits = _sharding.unshard_last_axis(shard_like(logits, labels))
         _, best = _sharding.top_k(jnp.delete(logits, blank, axis=1), top_k)
+        # Each row's `rank`-th best candidate, as an index into the vocabulary with its blank.
         drawn = _skip_blank(take(best, rank), blank).astype(labels.dtype)
         perturbed = jnp.where(is_drawn, drawn, true_labels)
         return (perturbed, shard_like(state, labels)), perturbed
 
-    carry = start + blank_id, initial_state
+    carry = start + blank_id, initial_state  # the blank is the start symbol
     _, perturbed = varying.scan(next_label, carry, (labels.T, chosen, ranks))
     return perturbed.T
 
@@ -210,8 +215,9 @@ def nbest_smooth(
             f"{list(labels.shape)}."
         )
     choice_key, number_key = jax.random.split(key)
-    present = alternative_paddings[:, :, 0] == 0
+    present = alternative_paddings[:, :, 0] == 0  # [batch, number]: the nonempty hypotheses
     chosen = jax.random.bernoulli(choice_key, probability, (len(labels),)) & present.any(axis=1)
+    # The index of one present hypothesis for each recording, drawn uniformly.
     numbers = draw_categories(number_key, jnp.where(present, 0.0, -jnp.inf))
     drawn, drawn_paddings = (
         jnp.take_along_axis(x, numbers[:, None, None], axis=1)[:, 0]
@@ -260,8 +266,10 @@ def draw_other_labels(
     """Draws for each label another one, uniformly from the vocabulary without the blank."""
     blank_id = resolve_blank_id(blank_id, vocabulary_size)
     num_labels = vocabulary_size - 1
+    # Indices into the vocabulary without its blank.
     ranks = labels - (labels > blank_id).astype(labels.dtype)
     # A step of 1 to V - 1 around the circle of V labels never comes back to its start.
+    # Drawn transposed, so that more padding changes no draw.
     steps = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
     return _skip_blank((ranks + steps) % num_labels, blank_id)
 

@@ -67,6 +67,7 @@ def lattice_loss(
     Returns:
         ``[batch]``, never negative; 0 with zero gradient for a sequence without frames.
     """
+    # Under `shard_map`, this types all arguments as varying over the same mesh axes.
     return _lattice_loss(*varying.alike(_widen(log_probs), logit_paddings, label_paddings))
 
 
@@ -127,11 +128,12 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     # posteriors sum to 1. Normalizing them also cancels the shifts of alpha and beta.
     shares = jax.nn.softmax(through_arc, axis=1)
     blank, label = jnp.split(shares, [alpha.shape[1]], axis=1)
-    label = jnp.pad(label, ((0, 0), (0, 1), (0, 0)))
+    label = jnp.pad(label, ((0, 0), (0, 1), (0, 0)))  # no label arc leaves row U
     inside = _inside(log_probs, logit_paddings, label_paddings)
     posteriors = jax.tree.map(
         lambda x, mask: jnp.where(mask, _unskew(x, num_frames), 0), Arcs(blank, label), inside
     )
+    # Index 0 is the forward direction; rounding may leave its loss slightly below zero.
     return jnp.maximum(-log_likelihood[0], 0), posteriors
 
 
@@ -145,6 +147,7 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     Returns the forward log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to
     a maximum near 0, and the log-probability of all alignments, ``[*lanes]``.
     """
+    # All paths begin at the node (0, 0); `DEAD` stands for log 0.
     start = jnp.full_like(arcs.blank, DEAD, shape=arcs.blank.shape[1:]).at[0].set(0)
     return jax.lax.platform_dependent(
         start, arcs, cpu=functools.partial(_scan_with_shifts, _cross), default=_scan_blocks
@@ -178,7 +181,7 @@ def _scan_with_shifts(
         return alpha, (outputs, shift[0])
 
     end, (alphas, shifts) = jax.lax.scan(step, start, arcs)
-    return alphas, end[-1] + jnp.sum(shifts, axis=0)
+    return alphas, end[-1] + jnp.sum(shifts, axis=0)  # the last row is the end node (T, U)
 
 
 def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
@@ -218,6 +221,7 @@ def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
 
     def complete(x, inside, free):
         x = jnp.where(inside, jnp.maximum(x, FLOOR), DEAD)
+        # The label arcs get the extra frame T; the blanks need none.
         below = ((0, 0), (0, free.shape[1] - num_frames), (0, 0))
         return jnp.where(free, 0, jnp.pad(x, below, constant_values=DEAD))
 
@@ -264,6 +268,7 @@ def _unskew(x: jax.Array, num_frames: int) -> jax.Array:
     """``[t + u, u, batch] -> [batch, t, u]``, the inverse of `_skew`."""
     num_crossings, num_nodes, batch = x.shape
     x = x.swapaxes(0, 1).reshape(num_nodes * num_crossings, batch)
+    # Reading the flat array in rows that are one entry longer shifts row u left by u.
     x = jnp.pad(x, ((0, num_nodes), (0, 0)))
     x = x.reshape(num_nodes, num_crossings + 1, batch)[:, :num_frames]
     return jnp.transpose(x, (2, 1, 0))

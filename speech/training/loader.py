@@ -154,7 +154,9 @@ def batches(
         num_threads,
         num_devices=num_learners,
         length=len(plan),
-        copies=encode is None,  # A frozen encoder has threads and a store of frames of its own.
+        # Reader processes may get a copy of `load`, but not with a frozen encoder, which has
+        # threads and a store of frames of its own.
+        copies=encode is None,
     )
 
 
@@ -173,6 +175,7 @@ class ShareReader:
         # The plan is the same for any devices. If they cannot share a small batch of long
         # recordings, its rows are repeated.
         num_items, num_shards = len(planned.items), self.num_devices or share.num_shards
+        # Round the batch up to a multiple of the shards; the added rows wrap around to the first.
         rows = share.select_rows(math.ceil(num_items / num_shards) * num_shards)
         items = tuple(planned.items[row] for row in (rows % num_items).tolist())
         part = planned._replace(items=items)
@@ -283,6 +286,7 @@ def prepare(
         join_probability=join_probability,
         replicas=replicas,
         shortest_first=shortest_first,
+        # Each fitted shape comes in every epoch, so none is first compiled late in a run.
         every_shape=isinstance(buckets, FittedBuckets),
     )
     load = functools.partial(
@@ -346,10 +350,10 @@ def evaluation_batches(
     for planned in plan:
         indices = np.full(len(planned.items), -1, np.int32)
         for row, item in enumerate(planned.items):
-            if item.indices[0] not in seen:
+            if item.indices[0] not in seen:  # no row is joined, so each has one utterance
                 indices[row] = item.indices[0]
                 seen.add(item.indices[0])
-        yield indices, load(0, planned, num_learners=None)
+        yield indices, load(0, planned, num_learners=None)  # the step, 0, is not used
 
 
 def _aligned(

@@ -152,6 +152,8 @@ def joint_transducer_loss(
     encoded = jnp.where((encoded_paddings == 0)[:, :, None], encoded, 0)
     predicted = jnp.where(is_prefix[:, :, None], predicted, 0)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
+    # One call on the first frame, outside the loop over tiles, lets Flax modules create their
+    # parameters, and shows the number of logits.
     joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
     log_probs = read_tiles(
         read, joiner, encoded, predicted, num_logits=num_logits, frames_per_tile=frames_per_tile
@@ -190,6 +192,8 @@ def joint_arc_log_probs(
         ValueError: if `blank_id` or `frames_per_tile` is out of range.
     """
     read = functools.partial(arc_log_probs, labels=labels, blank_id=blank_id)
+    # One call on the first frame, outside the loop over tiles, lets Flax modules create their
+    # parameters, and shows the number of logits.
     joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
     return read_tiles(
         read, joiner, encoded, predicted, num_logits=num_logits, frames_per_tile=frames_per_tile
@@ -205,10 +209,11 @@ def check_labels(
 ) -> jax.Array:
     """Returns `losses`; a label outside the vocabulary raises, or gives NaN if it is traced."""
     labels = jnp.asarray(labels, jnp.int32)  # a narrower type may not hold the vocabulary's size
+    # A sequence without frames has loss 0, whatever its labels.
     is_used = (label_paddings == 0) & jnp.any(frame_paddings == 0, axis=1, keepdims=True)
     is_outside = is_used & ((labels < 0) | (labels >= vocabulary_size))
     is_invalid = jnp.any(is_outside, axis=1)
-    if isinstance(is_invalid, Tracer):
+    if isinstance(is_invalid, Tracer):  # under `jax.jit`, values cannot raise an error
         # A factor, unlike a replaced value, makes the gradient NaN too.
         return losses * jnp.where(is_invalid, jnp.nan, 1.0)
     if jnp.any(is_invalid):
@@ -226,12 +231,13 @@ def _fastemit(
     log_probs: tuple[Arcs, jax.Array | None], weight: float | jax.Array
 ) -> tuple[Arcs, jax.Array | None]:
     """Scales the gradient of the label arcs by ``1 + weight``, and keeps their values."""
-    if not isinstance(weight, jax.Array):
+    if not isinstance(weight, jax.Array):  # an array may be traced, and cannot be tested
         if not weight >= 0:
             raise ValueError(f"`fastemit_lambda` must be at least 0, got {weight}.")
         if weight == 0:
             return log_probs
     arcs, duration_log_probs = log_probs
+    # The difference is zero, but has the gradient of `arcs.label`.
     label = arcs.label + weight * (arcs.label - jax.lax.stop_gradient(arcs.label))
     return arcs._replace(label=label), duration_log_probs
 
@@ -245,6 +251,7 @@ def _node_log_probs(
         return arc_log_probs(logits, labels, blank_id), None
     if len(set(durations)) < len(durations) or min(durations, default=-1) < 0 or not any(durations):
         raise ValueError(f"`durations` must differ, be at least 0 and not all 0, got {durations}.")
+    # The last logits are the durations', which have a softmax of their own.
     token_logits, duration_logits = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
     return arc_log_probs(token_logits, labels, blank_id), jax.nn.log_softmax(
         trees.widen(duration_logits)
@@ -278,6 +285,8 @@ def arc_log_probs(logits: jax.Array, labels: jax.Array, blank_id: int = 0) -> Ar
         ValueError: if `blank_id` is outside the vocabulary.
     """
     blank_id = resolve_blank_id(blank_id, logits.shape[-1])
+    # No label follows the last node, so the blank fills its place. Under `shard_map`, `alike` types
+    # both arrays as varying over the same mesh axes.
     labels = jnp.pad(labels, ((0, 0), (0, 1)), constant_values=blank_id)
     return _arc_log_probs(*varying.alike(logits, labels), blank_id)
 
@@ -309,7 +318,7 @@ def _arcs_forward(logits, next_labels, blank_id):
 def _arcs_backward(blank_id, residuals, gradients):
     """The gradient with respect to the logits, by the formula in the module's docstring."""
     logits, next_labels, normalizer = residuals
-    total = gradients.blank + gradients.label
+    total = gradients.blank + gradients.label  # -(B + L), times the gradient of the loss
     # A node without posterior has no gradient whatever its logits: padding may hold NaN.
     # Replacing that NaN takes half the time of masking the node, which a CPU may not vectorize.
     log_probs = trees.widen(logits) - normalizer[..., None]

@@ -26,8 +26,10 @@ FAMILIES = (
 
 def find(model: str | Path) -> Family:
     """Finds the family of a model; for a hub name, this downloads its configuration."""
-    if packed_module.read_description(model) is not None:  # its format is that of pretrained models
+    # A user's own transducer is checked first, since its format is that of pretrained models.
+    if packed_module.read_description(model) is not None:
         return _transducer.FAMILY
+    # If Parakeet cannot be loaded, the error suggests the bundled English model.
     with default_model.naming_alternative(model):
         return next(family for family in FAMILIES if family.has(model))
 
@@ -42,12 +44,14 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engi
     """Opens a model of any family; `api.load` describes the arguments."""
     if runtime not in ("auto", "jax", "onnx"):
         raise ValueError(f"`runtime` must be auto, jax or onnx, got {runtime!r}.")
+    # These options belong to one transcription, not to the model; report the first.
     for name in sorted(options.keys() & {"nbest", "channel", "audio_stream"}):
         raise ValueError(f"`load` has no option `{name}`; give it to `transcribe`.")
     family = find(model)
     if runtime == "onnx" and not family.runs_in_onnx:
         raise ValueError(f"{model} is {family.name}, not an ONNX export; leave out `--runtime`.")
     for name in options:
+        # In Python, an option's name is also how the user has written it.
         if refusal := family.explain_refusal(name, name, model):
             raise ValueError(refusal)
     return family.open(model, runtime, options)

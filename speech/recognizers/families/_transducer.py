@@ -28,11 +28,14 @@ _KEPT_BIASES = 16  # cached engines, for interleaved recordings that have their 
 
 def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     """Loads a bundled, packed or exported transducer, and builds its engine from `options`."""
+    # Hotwords, and the user's module for a file that holds only weights.
     bias, module = pop_bias(options), options.pop("module", None)
     cache_frames = options.pop("cache_frames", False)
+    # A run folder, which has a config.json, takes precedence over a bundled model of its name.
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
         if options.get("beam") != 1:  # greedy search takes none of the bundled language models
+            # The user's options override its defaults.
             options = bundled.shipped_search(str(model)) | options
     elif not (path := Path(model)).exists():
         if isinstance(model, Path):
@@ -66,7 +69,7 @@ def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
     """Returns a transducer whose frozen encoder, if it has one, caches its frames on disk."""
     from ...runtime import trunk
 
-    if not isinstance(transcriber.front_end, trunk.Trunk):
+    if not isinstance(transcriber.front_end, trunk.Trunk):  # a `Trunk` is a frozen encoder
         return transcriber
     cached = trunk.CachedTrunk(transcriber.front_end)
     return Transcriber.of(transcriber.manifest, cached, transcriber.networks)
@@ -80,6 +83,7 @@ def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) ->
         module: the user's module that it was saved from. It runs in JAX.
         in_jax: whether one of our own transducers runs in JAX too, instead of NumPy.
     """
+    # Only the file of a user's own module has such a description.
     if (description := packed_module.read_description(path)) is not None:
         if module is None:
             name = f"{description.class_name:.80}"
@@ -108,6 +112,7 @@ def add_language_models(
     transcriber: Transcriber, options: SearchOptions, *, in_jax: bool = False
 ) -> Transcriber:
     """Returns a transducer with the language models that the options name; see `make_search`."""
+    # By the names "external" and "source". Their weights go into the search instead.
     networks: dict[str, Any] = {
         name: _read_language_model(path, transcriber.vocabulary, in_jax)
         for name, (path, _) in options.weighted_paths.items()
@@ -144,6 +149,7 @@ def _fuse(
     without_ngrams = dataclasses.replace(options, language_model=None)
     transcriber = add_language_models(transcriber, without_ngrams, in_jax=in_jax)
     mixed = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
+    # `Spelling` turns word n-grams into a character model, and `speller` wraps it as a network.
     external = packed_transducer.speller(spelling.Spelling(mixed, transcriber.vocabulary))
     return _host_engine(transcriber.replace(external=external), search)
 
@@ -187,7 +193,7 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
             return transducer.make_engine(transcriber, search)
         from ...decoding import biasing
 
-        joined = biasing.join(bias, recording_bias)
+        joined = biasing.join(bias, recording_bias)  # the model's hotwords and the recording's
         assert joined is not None
         beam = BiasOptions.BEAM if search.beam == 1 else search.beam  # greedy search prunes them
         biased = transcriber.replace(bias=TextBias(joined.advance, texts))

@@ -63,6 +63,7 @@ class Family:
         `flag` is the option as the user has written it.
         """
         reasons = {"language": self.on_language, "translate": "does not translate"}
+        # `self.options` are those that this family accepts.
         if option in self.options or option not in reasons:
             return None
         return (
@@ -85,6 +86,7 @@ def pop_bias(options: dict[str, Any]) -> "Bias | None":
         return None
     from ...decoding import biasing
 
+    # `words` lists hotwords, `domain` is in-domain text, and `boost` is the strength of both.
     return biasing.Bias(biasing.read_words(words), biasing.read_domain(domain), boost)
 
 

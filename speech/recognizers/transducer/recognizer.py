@@ -47,17 +47,22 @@ class Recognizer(NamedTuple):
 
 
 def is_ours(model: Any) -> bool:
-    """Whether a model is a plain `Transducer`, in float or with a policy that its layers apply.
+    """Whether a model is a plain `Transducer`, in float or quantized by its own layers.
 
-    Only then does its configuration determine what it computes. A subclass has its own code, and a
-    policy that is applied by tracing has other weights.
+    Only then does its configuration determine what it computes. A subclass has its own code. The
+    layers themselves apply a named policy such as "int4_bac", or an edited one. A policy such as
+    `low_bits(4, 4)` is instead applied by tracing the model's matmuls, which gives other variables
+    than those that the layers expect.
     """
+    # `quantize` makes a subclass, whose original `float_class` returns. It sets the attribute
+    # `MARK` only when it applies a policy by tracing.
     return methods.float_class(model) is Transducer and getattr(model, marks.MARK, None) is None
 
 
 def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
     """Packs a recognizer into one file, atomically; the folder must exist."""
     config = cattrs.unstructure(recognizer.config)
+    # The policy's name, or "custom"; `make_header` describes the quantizer of each tensor.
     config["quantize"] = policy_description.name_policy(recognizer.model)
     header = {
         "format": FORMAT,
@@ -65,6 +70,7 @@ def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
         "vocabulary": json.dumps(recognizer.vocabulary.characters, ensure_ascii=False),
         **policy_description.make_header(recognizer.model, recognizer.params),
     }
+    # A frozen encoder (`trunk`) is not stored; its digest lets `load` verify it.
     if (name := recognizer.config.model.trunk) is not None:
         header |= {"format": TRUNK_FORMAT, "trunk": trunk.find(name).digest}
     packing.write(path, recognizer.params, header)
@@ -82,10 +88,13 @@ def load(path: str | os.PathLike, policy: Policy | None = None) -> Recognizer:
         found = policy_description.read_policy(
             header, config.quantize, params, LSTM_POLICIES, policy
         )
+        # `found` is a name if the file matches a named policy, which `config` then holds already.
         edited = found if isinstance(found, Policy) else None
         return Recognizer(config, vocabulary, params, edited), header
 
     recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
+    # The file holds no local paths. Restore them from its run folder, if it lies in one, and locate
+    # the frozen encoder (`trunk`), which must have the digest in the header.
     config = private_paths.restore_transducer(recognizer.config, path)
     recognizer = recognizer._replace(config=stored_paths.find_trunk(config, path))
     name = recognizer.config.model.trunk

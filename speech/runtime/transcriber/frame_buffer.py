@@ -18,10 +18,11 @@ class FrameBuffer:
         parts, num_rows = [], 0
         for index, (frames, first) in enumerate(zip(encoded, first_needed, strict=True)):
             offset, length = self.offsets[index], self.lengths[index]
-            first = min(first, length)
+            first = min(first, length)  # a search may have skipped past the frames so far
             if first < length:
                 parts.append(self.vectors[offset + first : offset + length])
             parts.append(frames)
+            # Frame `first` moves to row `num_rows` of the new array.
             self.offsets[index], self.lengths[index] = num_rows - first, length + len(frames)
             num_rows += self.lengths[index] - first
         self.vectors = np.concatenate(parts)

@@ -115,7 +115,7 @@ class Beam:
         """Whether the search can take another step with the frames that have arrived so far."""
         if not (self.texts and self.num_frames):
             return False
-        if self.is_whole:
+        if self.is_whole:  # all frames have arrived
             return True
         for text in self.texts:
             frame = self.step - text.prefix.length
@@ -133,6 +133,7 @@ class Beam:
         self.frames = [self.step - text.prefix.length for text in self.texts]
         if self.waiting is None or self.waiting.is_any_due():
             return True
+        # A hypothesis at the last frame needs the full step, in which `stay` completes it.
         if self.is_whole and max(self.frames) + 1 == self.num_frames:
             return True
         self.waiting.pass_frame()
@@ -144,6 +145,7 @@ class Beam:
 
         Sets `due` to their places, and `rows` to their joiner rows, which start at `first_row`.
         """
+        # With durations, only the paths that have finished skipping frames count.
         scores = self._scores if self.waiting is None else self.waiting.due_parts()
         lowest = max(self._scores[0] - self._rules.prune, _LOWEST)
         self.due = [place for place, score in enumerate(scores) if score >= lowest]
@@ -161,7 +163,7 @@ class Beam:
         for row, place in zip(self.rows, self.due, strict=True):
             text, frame = self.texts[place], self.frames[place]
             if is_reached(text.prefix.length, text.count_at(frame), frame, self.num_frames):
-                scores[row] = -math.inf
+                scores[row] = -math.inf  # no further label; the blank is scored apart
             elif bias is not None:
                 scores[row] += bias.gains(text.bias_state, log_probs[row])
 
@@ -205,7 +207,7 @@ class Beam:
         """
         staying, self._arrivals = self._staying.copy(), {}
         for child, row in self._parents.items():
-            column = self.texts[child].prefix.label - 1
+            column = self.texts[child].prefix.label - 1  # the blank has no column
             arrival = self._arrivals[child] = scores.item(row, column)
             staying[child] = add_log_probs(staying[child], arrival)
             scores[row, column] = -math.inf
@@ -217,6 +219,7 @@ class Beam:
         A candidate must be within `prune` of the best score, and among the `width` best known.
         """
         known_scores = best_of_rows[self.rows.start : self.rows.stop]
+        # So far `candidates` holds the hypotheses that stay, with negated scores.
         known_scores += [-cost for cost, _, _ in self.candidates]
         known_scores.sort(reverse=True)
         best = max(known_scores[0], self._complete[0].score) if self._complete else known_scores[0]
@@ -237,6 +240,7 @@ class Beam:
             if label:
                 extended.append(self.rows[self.due.index(place)])
             elif place in self._parents:
+                # A hypothesis that stays includes the path by a label from its parent; see `merge`.
                 extended.append(self._parents[place])
         return extended
 
@@ -248,6 +252,7 @@ class Beam:
             place = self.due[row - first_row]
             text, frame = old[place], self.frames[place]
             log_prob = log_probs.item(row, label)
+            # See `_Trail`: this emission, the number of labels at its frame, and the earlier ones.
             trail = frame, durations[row], log_prob, text.count_at(frame) + 1, text.trail
             state = text.bias_state
             if (bias := self._rules.bias) is not None:
@@ -279,7 +284,7 @@ class Beam:
 
     def _finish(self, text: Text, score: float) -> None:
         """Keeps a complete hypothesis, if it is among the best."""
-        if self._rules.bias is not None:
+        if self._rules.bias is not None:  # the end of the text may complete a hotword
             score += self._rules.bias.final_gain(text.bias_state)
         if score > -math.inf:
             ranked = sorted([*self._complete, Scored(score, text)], key=lambda each: -each.score)
@@ -290,8 +295,10 @@ class Beam:
         parts = []
         for cost, place, label in self.candidates:
             if label:
+                # A new label; the cost is its negated score.
                 parts.append(waiting.after_label(self.rows[self.due.index(place)], -cost))
             elif place in self._parents:
+                # It stays, and its parent reaches the same labels by emitting the last one.
                 parts.append(waiting.merged(place, self._parents[place], self._arrivals[place]))
             else:
                 parts.append(waiting.staying[place])
@@ -302,6 +309,7 @@ class Beam:
         alive = [text.prefix for text in self.texts]
         for text, (cost, source, label) in zip(self.texts, self.candidates, strict=True):
             if label and text.prefix in alive:
+                # Only hypotheses with a new label compete, at equal frames and hotword states.
                 place = self.frames[source], text.bias_state
                 alive = recombination.enter(text.prefix, place, -cost, alive)
         if len(alive) < len(self.texts):

@@ -46,6 +46,7 @@ class LabelLimits:
     def is_spent(self, num_labels: Any, frame: Any, num_frames: Any) -> Any:
         """Whether `num_labels` exhaust the label budget at `frame`; later frames have a reserve."""
         available = self.total(num_frames)
+        # Only the default budget has a reserve; an explicit limit applies as it is.
         if not (self.max_symbols_per_frame or self.max_labels or self.limit_to_frames):
             available = available - _RESERVED_PER_FRAME * (num_frames - 1 - frame)
         return num_labels >= available

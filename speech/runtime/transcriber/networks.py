@@ -55,7 +55,7 @@ class Network:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
-        outside.switch_off_reports()
+        outside.switch_off_reports()  # telemetry, before the import reads its switches
         with extras.needed("export"):
             import onnxruntime  # only ONNX exports need it
 

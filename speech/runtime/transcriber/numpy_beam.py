@@ -94,6 +94,7 @@ class BeamSearch:
         self._has_durations, self._durations = durations is not None, timing.check(durations)
         self._waits = timing.find_waits(self._durations)
 
+        # Language models and hotwords can raise a score again, so stopping early needs a margin.
         recovery = label_limits.MAX_RECOVERY_NATS if models or ratio or bias else 0.0
         rules = Rules(beam, nbest, prune, recovery, context if nbest == 1 else None, bias)
         limits, longest = LabelLimits(max_symbols_per_frame), max(self._durations)
@@ -103,6 +104,7 @@ class BeamSearch:
         ]
         self._encoded = FrameBuffer(batch)
 
+        # Each network has a `Table` of cached outputs, in which a prefix has the same row.
         num_rows = _ROWS_PER_HYPOTHESIS * beam * (batch + 1)
         self._rows = Rows(num_rows)
         self._predictor = Table(predictor, num_rows)
@@ -116,7 +118,8 @@ class BeamSearch:
         for table, model in zip(self._models, models, strict=True):
             (self._needed if model.weight < 0 else self._bounded).append(table)
         if ratio is not None:
-            self._needed.append(Table(ratio.external, num_rows))
+            self._needed.append(Table(ratio.external, num_rows))  # last, where `_join` expects it
+        # Each beam starts from its empty prefix.
         roots = self._rows.assign([each.texts[0].prefix for each in self._beams], [])
         for table in self._needed + self._bounded:
             table.start(*_rows(roots))
@@ -125,6 +128,7 @@ class BeamSearch:
         """Consumes encoder vectors ``[frames, E]`` of each recording; `is_last` marks the end."""
         self._encoded.extend(encoded, [beam.first_needed_frame() for beam in self._beams])
         for index, beam in enumerate(self._beams):
+            # Dropping old frames has moved the others within the buffer.
             beam.offset, beam.num_frames = (
                 self._encoded.offsets[index],
                 self._encoded.lengths[index],
@@ -133,6 +137,8 @@ class BeamSearch:
 
         beams = self._beams
         while beams := [beam for beam in beams if beam.can_advance()]:
+            # `begin_step` is false for a beam whose paths all skip this frame; it has then
+            # advanced.
             if moving := [beam for beam in beams if beam.begin_step()]:
                 self._advance(moving)
 
@@ -151,8 +157,8 @@ class BeamSearch:
         """Extends every hypothesis by one step: a label, a blank or a wait. Keeps the best."""
         joined = self._join(beams)
         for beam in beams:
-            beam.restrict(joined.scores, joined.log_probs)
-            beam.stay(joined.after_blank)
+            beam.restrict(joined.scores, joined.log_probs)  # label limits and hotword bonuses
+            beam.stay(joined.after_blank)  # scores the hypotheses that emit no label
         # Select with upper bounds for missing language model scores; repeat until all are exact.
         undecided = beams
         while undecided:
@@ -170,12 +176,12 @@ class BeamSearch:
             for place in beam.due:
                 due.append(beam.texts[place].prefix)
                 frames.append(beam.offset + beam.frames[place])
-        if not due:
+        if not due:  # all paths are skipping frames, or were pruned
             nothing = np.zeros((0, 1))
             return _Joined([], nothing, [], nothing, [])
         rows = _rows(due)
         for table in self._needed:
-            table.catch_up(rows)
+            table.catch_up(rows)  # runs the network for prefixes that it has not seen
 
         encoded = self._encoded.vectors.take(frames, axis=0)
         predicted = self._predictor.vectors.take(rows, axis=0)
@@ -186,6 +192,8 @@ class BeamSearch:
         all_log_probs, *extra_outputs = self._joiner(encoded=encoded, predicted=predicted)
         log_probs = all_log_probs[: len(rows)]
         for beam in beams if self._limit_untrained else ():
+            # An untrained model, whose first output is almost uniform, would emit labels without
+            # end.
             if beam.step == 0 and label_limits.is_untrained(log_probs[beam.rows[0]]):
                 beam.limits = label_limits.UNTRAINED
 
@@ -193,7 +201,7 @@ class BeamSearch:
         after_blank = (prefix_scores + log_probs[:, 0]).tolist()
         scores = (prefix_scores + self._length_reward)[:, None] + log_probs[:, 1:]
         if self._ratio is not None:
-            external = self._needed[-1].vectors[rows]
+            external = self._needed[-1].vectors[rows]  # the ratio's language model
             scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
         durations = [0] * len(rows)
         if self._has_durations:
@@ -204,6 +212,7 @@ class BeamSearch:
         """Passes each row's distribution of waits to the beams; returns its likeliest duration."""
         if not self._all_durations:
             log_probs = timing.keep_likeliest(log_probs)
+        # `log_probs` is [rows, durations]. A wait is the number of frames that a path then skips.
         after_blank = timing.sum_by_wait(log_probs, self._waits.after_blank)
         after_label = timing.sum_by_wait(log_probs, self._waits.after_label)
         for beam in beams:
@@ -220,7 +229,7 @@ class BeamSearch:
         for table in self._models if len(scores) else ():
             scores += table.vectors.take(joined.table_rows, axis=0)[:, 1:]
         for beam in beams:
-            beam.merge(scores)
+            beam.merge(scores)  # starts `candidates` with the hypotheses that emit no label
 
         # Only the few labels that reach their beam's threshold are compared one by one.
         best_of_rows = scores.max(axis=1).tolist()
@@ -240,7 +249,7 @@ class BeamSearch:
 
     def _run_language_models(self, beams: list[Beam], table_rows: list[int]) -> list[Beam]:
         """Computes the missing LM scores that the candidates depend on; returns those beams."""
-        undecided: dict[Beam, None] = {}
+        undecided: dict[Beam, None] = {}  # an ordered set of the beams that must select again
         for table in self._bounded:
             affected = [beam for beam in beams if _has_unscored_label(beam, table, table_rows)]
             # Memory-bound: one row costs as much as all of a beam, and the others will be needed.
@@ -251,7 +260,7 @@ class BeamSearch:
     def _assign_table_rows(self) -> None:
         """Allocates cache rows for the new prefixes of all beams; their networks run lazily."""
         prefixes = [text.prefix for beam in self._beams for text in beam.texts]
-        if None not in _rows(prefixes):
+        if None not in _rows(prefixes):  # all have a row already
             return
         # A new row starts from its parent's state, so parents must keep theirs.
         keep = [prefix.parent for prefix in prefixes if prefix.parent is not None]

@@ -109,7 +109,7 @@ class FeatureStream:
         frames = self._normalize(self.log_mel(samples))
         context = front_end.differences.shape[1] // 2
         # Deltas need `context` frames on each side; the first and last frame are repeated.
-        if len(frames) and not len(self._known):
+        if len(frames) and not len(self._known):  # the start of the recording
             frames = np.concatenate([np.repeat(frames[:1], context, axis=0), frames])
         self._known = np.concatenate([self._known, frames])
         buffered = self._known
@@ -117,6 +117,8 @@ class FeatureStream:
             buffered = np.concatenate([buffered, np.repeat(buffered[-1:], context, axis=0)])
         num_ready = max(0, len(buffered) - 2 * context)
         self._known = self._known[num_ready:]
+        # [frames, filters, taps], filtered over time into [frames, 3, filters]: the features, their
+        # deltas and their second deltas.
         windows = np.stack([buffered[k : k + num_ready] for k in range(2 * context + 1)], axis=2)
         differences = np.moveaxis(windows @ front_end.differences.T, 2, 1)
         size = self._waiting.shape[1]
@@ -140,6 +142,7 @@ class FeatureStream:
         if not num_frames:
             return np.zeros((0, front_end.filters.shape[1]), np.float32)
         windows = np.lib.stride_tricks.sliding_window_view(self._samples, window)
+        # One window every `hop` samples, scaled to the range of 16-bit integers, as in Kaldi.
         windows = (
             np.float32(front_end.scale) * windows[: num_frames * front_end.hop : front_end.hop]
         )

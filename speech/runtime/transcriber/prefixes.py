@@ -29,6 +29,7 @@ class Prefix:
     def extend(self, label: int) -> "Prefix":
         """Returns the sequence with one more label."""
         known = self._children.get(label)
+        # Children are weak references, which return None once no hypothesis holds them.
         child = None if known is None else known()
         if child is None:
             child = Prefix(self, label)
@@ -80,6 +81,7 @@ class Recombination:
             labels.append(ancestor.label)
             ancestor = ancestor.parent
         key = place, *labels
+        # Without an earlier entry, the prefix is its own rival, and is registered below.
         rival_score, rival = self._best.get(key, (score, prefix))
         # A prefix does not compete with its own ancestor, or with one that has left the beam.
         if prefix.starts_with(rival) or not any(other.starts_with(rival) for other in beam):
@@ -88,7 +90,7 @@ class Recombination:
         if score > rival_score:
             self._best[key] = score, prefix
         loser = rival if score > rival_score else prefix
-        return [other for other in beam if not other.starts_with(loser)] or beam
+        return [other for other in beam if not other.starts_with(loser)] or beam  # never empty
 
 
 class Table:
@@ -116,6 +118,7 @@ class Table:
         """Initializes rows to the empty sequence."""
         for state in self._states:
             state[first] = 0
+        # Run the network once, on the start symbol 0 from a zero state, and copy the result.
         self.append([first], [first], [0])
         self.catch_up([first])
         for array in (self.vectors, *self._states):
@@ -135,6 +138,7 @@ class Table:
         work = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
         if not work:
             return
+        # The copy makes each of the three columns contiguous.
         children, parents, labels = np.array(work, np.int64).T.copy()
         states = [state.take(parents, axis=0) for state in self._states]
         vectors, states = self._network(labels, states)

@@ -64,12 +64,13 @@ class TextBias(NamedTuple):
 
     def gains(self, state: Hashable, log_probs: np.ndarray) -> np.ndarray:
         """Returns the labels' gains after a state, ``[labels - 1]``; -inf where not looked up."""
-        labels = np.arange(1, len(log_probs))
+        labels = np.arange(1, len(log_probs))  # without the blank
         # Each lookup is a call in Python, which thousands of labels could not afford.
         if len(labels) > _BIASED_LABELS:
             labels = labels[log_probs[1:] > log_probs.max() - _BIASED_MARGIN]
             labels = labels[np.argsort(-log_probs[labels])[:_BIASED_LABELS]]
         gains = np.full(len(log_probs), -np.inf, np.float32)
+        # `advance` returns the next state and the bonus.
         gains[labels] = [self.advance(state, self.texts[label])[1] for label in labels.tolist()]
         return gains[1:]
 

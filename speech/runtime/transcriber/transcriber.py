@@ -99,7 +99,7 @@ class Transcriber:
             front_end: the feature extractor.
             networks: `encoder`, `predictor`, `joiner`, and language models with a weight.
         """
-        transcriber = cls.__new__(cls)
+        transcriber = cls.__new__(cls)  # skips `__init__`, which reads a folder
         transcriber._set_parts(manifest, front_end, networks)
         return transcriber
 
@@ -178,6 +178,7 @@ class Transcriber:
         """
         max_seconds = self.longest_seconds if max_seconds is None else max_seconds
         cuts = pauses.cut(waveform, self.sample_rate, max_seconds=max_seconds)
+        # The feature mean and variance of the whole recording, if the model normalizes by them.
         moments = self.measure_side(waveform[start:end] for start, end in itertools.pairwise(cuts))
         parts = []
         for start, end in itertools.pairwise(cuts):
@@ -197,6 +198,7 @@ class Transcriber:
     ) -> list[np.ndarray]:
         """Returns what `encode` does for each of several utterances, with the `moments` of each."""
         features = list(map(self._extract, waveforms, moments))
+        # Audio shorter than one window has no frames, and skips the encoder.
         nonempty = [frames for frames in features if len(frames)]
         if isinstance(self._encoder, BatchEncoder):
             encoded = iter(self._encoder.run_all(nonempty))
@@ -235,7 +237,7 @@ class Transcriber:
             length_reward=_or_default(search.length_reward, self.manifest["length_reward"]),
             prune=search.prune,
             bias=self._bias,
-            limit_untrained=True,
+            limit_untrained=True,  # an untrained model would emit labels without end
             batch=batch,
         )
 
@@ -275,9 +277,12 @@ class Transcriber:
         parts, times = [], []
         for first, piece in pieces:
             parts.append(self.encode(piece, moments))
+            # The time of each encoder frame; `first` is the chunk's first sample.
             times += [first / self.sample_rate + seconds * n for n in range(len(parts[-1]))]
+        # `predicted` has the predictor's vector before each label, and one after the last.
         encoded, predicted = np.concatenate(parts), forced.predict(self._predictor, labels)
         fits = len(labels) <= _MAX_CHARACTERS_PER_SECOND * seconds * len(encoded)
+        # The frame at which the likeliest alignment emits each label.
         frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
         if frames is None:
             return None
@@ -299,6 +304,7 @@ class Transcriber:
         weights = self.manifest["weights"]
         chosen = {
             "external": _or_default(search.external_weight, weights.get("external", 0.0)),
+            # A density ratio subtracts the score of the source language model.
             "source": -_or_default(search.source_weight, weights.get("source", 0.0)),
         }
         fused = [Fused(network, chosen[name]) for name, network in self._language_models.items()]
@@ -332,6 +338,7 @@ class EncoderState:
         """Encodes the next frames."""
         inputs = {"frames": frames, **self._states}
         if self._lookahead:
+            # The number of zero frames that flush the look-ahead buffers at the end.
             inputs["padding"] = np.array([self._lookahead if is_last else 0])
         results = dict(zip(self._encoder.outputs, self._encoder(**inputs), strict=True))
         self._states = {name: results[f"next_{name}"] for name in self._states}
@@ -350,6 +357,7 @@ class Stream:
                 f"`part_seconds` must be at least {manifest['frame_seconds']:g}, got "
                 f"{part_seconds}."
             )
+        # `_group` and `_part` count feature frames, before the encoder's time reduction.
         self._transcriber, self._group, self._part = transcriber, group, frames_per_part * group
         self._features = transcriber.front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
@@ -365,7 +373,7 @@ class Stream:
         # Hold one group back, so that `finish` has frames to flag as the last.
         while len(self._frames) >= (needed := self._part + self._waiting) + self._group:
             part, self._frames = np.split(self._frames, [needed])
-            self._waiting = 0
+            self._waiting = 0  # the look-ahead buffers are full from here on
             self._read(part, is_last=False)
         return self.transcript()
 
