@@ -27,7 +27,7 @@ def read(path: pathlib.Path) -> np.ndarray:
     """An array in the IDX format: two zeros, type, number of axes, sizes, then bytes."""
     content = gzip.decompress(path.read_bytes())
     shape = np.frombuffer(content, ">i4", count=content[3], offset=4)
-    return np.frombuffer(content, np.uint8, offset=4 + 4 * content[3]).reshape(shape)
+    return np.frombuffer(content, np.uint8, offset=4 + 4 * content[3]).reshape(shape.tolist())
 
 
 def first_of_each(labels: np.ndarray, number: int) -> np.ndarray:

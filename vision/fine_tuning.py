@@ -115,7 +115,7 @@ def _encode_all(
     with tempfile.TemporaryFile() as file:
         for first in starts:
             # The last image fills up the batch.
-            indices = np.minimum(np.arange(first, first + _IMAGES), total - 1)
+            indices = np.minimum(np.arange(first, first + _IMAGES), total - 1).tolist()
             pixels = np.stack([framing.frame(data.train.read(i), config) for i in indices])
             # [images, views, size, size, 3]; the second view is the mirror image.
             pixels = np.stack([pixels, pixels[:, :, ::-1]][:num_views], axis=1)

@@ -237,7 +237,7 @@ def evaluation_batches(
         valid = indices < total
         indices = np.minimum(indices, total - 1)
         images = np.stack(
-            [augmentation.place(source.read(i), size, whole=whole_images) for i in indices]
+            [augmentation.place(source.read(i), size, whole=whole_images) for i in indices.tolist()]
         )
         yield _finish(data, images, source.labels[indices]), valid
 

@@ -216,6 +216,8 @@ class Amount:
             self._console.out(texts.visible(line + self._describe_time_left()), highlight=False)
 
     def _is_line_due(self) -> bool:
+        if not self._total:  # There is no work, and so no share of it.
+            return False
         has_next_share = self._done * self._log_lines >= (self._lines + 1) * self._total
         return has_next_share or time.monotonic() - self._last_line_time >= self._patience
 

@@ -195,7 +195,7 @@ def _initialize(model: speech.Transducer, key: jax.Array, *inputs: jax.Array) ->
 
 
 @functools.cache
-def _compile_step(model: speech.Transducer) -> Callable[..., Any]:
+def _compile_step(model: Any) -> Callable[..., Any]:
     def loss(variables: Variables, batch: Batch, key: jax.Array) -> tuple[jax.Array, Any]:
         mask_key, dropout_key = jax.random.split(key)
         log_mel = speech.spec_augment(mask_key, batch["log_mel"], batch["paddings"], **_MASKS)

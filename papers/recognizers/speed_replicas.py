@@ -63,7 +63,7 @@ class SpeedReplicas:
         """Yields shuffled batches of some recordings without end, one replica after another."""
         order = np.random.default_rng(seed)
         while True:
-            for replica in order.permutation(self.num_replicas):
+            for replica in order.permutation(self.num_replicas).tolist():
                 yield from self.batches(indices, replica, order)
 
     def map(

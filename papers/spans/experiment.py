@@ -148,7 +148,7 @@ class Experiment:
             model = self._training.model(state.params)
             scores = language.score_spans(model, [model.params], train, queries, cosines=False)
             terms.append(summed_rate * scores.whole_texts)
-        return _by_text(np.sum(terms, axis=0))
+        return _by_text(np.stack(terms).sum(axis=0))
 
     def _score_by_influence(
         self, model: bert.PretrainedClassifier, texts: list[str], answers: np.ndarray

@@ -186,7 +186,7 @@ def solve_exciton(
         raise ValueError("`states` must name at least one state, got none.")
     field = jnp.asarray(field, jnp.result_type(float))
     shape = field.shape
-    if not is_traced(field) and not np.isfinite(field).all():
+    if not is_traced(field) and not np.isfinite(np.asarray(field)).all():
         raise ValueError(f"`field` must be finite, got {field}.")
     sign = jnp.where(field.reshape(-1) < 0, -1.0, 1.0).astype(field.dtype)
     # Inside `jax.jit`, `sign` is traced even if the field is a constant.

@@ -90,7 +90,7 @@ class TokenNGrams:
         """Returns the context after one more label."""
         if not label:
             return self.model.start
-        word = self._words[label]
+        word = int(self._words[label])
         going_on, node = self._look_up(context, word)
         ending, _ = self._look_up(context, self.model.ids[END])
         # The likelier of the two ways decides what the history is afterwards.

@@ -174,7 +174,7 @@ def showcase(
 
     The sample depends on `seed`, not on the result.
     """
-    order = np.random.default_rng(seed).permutation(len(utterances))
+    order = np.random.default_rng(seed).permutation(len(utterances)).tolist()
     sentences_first = sorted(order, key=lambda index: not is_sentence(utterances[index].text))
     shown = []
     for index in sentences_first[:number]:

@@ -106,7 +106,7 @@ def solve_magnetoexciton(
     channels = max(2, *(m + 1 for m, _ in quantum_numbers.values()))
     basis = basis._replace(rotation=0.0, angular=channels).check()
     field = jnp.asarray(magnetic_field, float)
-    if not isinstance(field, Tracer) and not np.isfinite(field).all():
+    if not isinstance(field, Tracer) and not np.isfinite(np.asarray(field)).all():
         raise ValueError(f"`magnetic_field` must be finite, in T, got {magnetic_field}.")
     terms = _orbital_moment(material, electron_mass), g_factor, p_splitting
     solved = _solve(material, field.reshape(-1), *terms, tuple(quantum_numbers.values()), basis)

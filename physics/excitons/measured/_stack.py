@@ -103,7 +103,8 @@ def refractive_index(medium: str, energy: np.ndarray) -> np.ndarray:
         known = np.array([*_SILICON.values()])
         n, k = PchipInterpolator([*_SILICON], [np.real(known), np.imag(known)], axis=1)(wavelength)
         return n + 1j * k
-    return np.sqrt(1 + sum(b / (1 - (c / wavelength) ** 2) for b, c in _SELLMEIER[medium]))
+    terms = [b / (1 - (c / wavelength) ** 2) for b, c in _SELLMEIER[medium]]
+    return np.sqrt(1 + np.stack(terms).sum(axis=0))
 
 
 def build_mirror(

@@ -117,7 +117,7 @@ def _fit_laws(fit: SeriesFit) -> tuple[dict[str, list[Estimate]], list[str]]:
         widths = np.array([shape.width.value for shape in shapes.values()])
         is_blended = np.abs(np.log(widths / np.median(widths))) > np.log(_BLENDED)
         is_left_out = is_blended & law.is_of_area  # a law of energies keeps all spectra
-        used = np.array([*shapes])[~is_left_out]
+        used = np.array([*shapes])[~is_left_out].tolist()
         if parameters := law.fit(np.take(series.values, used), [shapes[i] for i in used]):
             laws[name] = parameters
             if is_left_out.any():

@@ -120,7 +120,7 @@ def layer_magnetizations(lattice: Lattice, values: jax.Array) -> jax.Array:
     """Means of ``[colors, depth, rows, cells]`` over each layer, ``[layers]``."""
     sums = jnp.sum(values, (2, 3)).ravel()
     member = lattice.layer_index.ravel()[None] == np.arange(lattice.layers)[:, None]
-    return member.astype(np.float32) @ sums * (lattice.layers / lattice.num_sites)
+    return jnp.asarray(member, jnp.float32) @ sums * (lattice.layers / lattice.num_sites)
 
 
 def average(

@@ -49,7 +49,7 @@ def start(
     def begin(key: jax.Array, temperatures: jax.Array) -> Any:
         keys = jax.random.split(key, (len(temperatures), replicas))
         init_all = jax.vmap(jax.vmap(in_turn, (0, 0, None)), (0, None, 0))
-        return init_all(keys, np.arange(replicas) % 2 == 0, temperatures)
+        return init_all(keys, jnp.arange(replicas) % 2 == 0, temperatures)
 
     lowest = temperatures.min()
     jax.eval_shape(lambda: init_one(starts[0], key, lowest))  # complains where an argument is wrong

@@ -105,9 +105,9 @@ def align_states(
     # The states of all utterances lie side by side, the longest utterance first, so that those
     # which still have frames are always a leading slice.
     order = np.argsort(-lengths, kind="stable")
-    order = order[lengths[order] > 0]
+    order = order[lengths[order] > 0].tolist()
     alignments: list[Alignment | None] = [None] * len(graphs)
-    if not len(order):
+    if not order:
         return alignments
     row = _join([graphs[index] for index in order])
     lengths = lengths[order]

@@ -71,7 +71,7 @@ def sites_of(quantizer: Quantizer, clips: Params, shape: tuple[int, ...]) -> lis
     codes = np.asarray(quantized.codes).reshape(-1, 2, size)[:, :, 0].astype(int)
     scales = np.broadcast_to(np.asarray(quantized.scale, np.float32).reshape(-1), (len(codes),))
     return [
-        Site(scale, int(low), int(high), quantized.max_abs_code)
+        Site(np.asarray(scale), int(low), int(high), quantized.max_abs_code)
         for scale, (low, high) in zip(scales, codes, strict=True)
     ]
 

@@ -105,6 +105,13 @@ def test_amounts_in_a_log_are_a_line_each_twentieth():
     assert len(lines) == 20
 
 
+def test_an_amount_of_nothing_needs_no_line():
+    console = rich.console.Console(file=io.StringIO())
+    with progress.Amount(0, "minutes", console=console) as amount:
+        amount.report(0.004)
+    assert not console.file.getvalue()
+
+
 def test_whole_numbers_have_no_decimals():
     console = rich.console.Console(file=io.StringIO())
     with progress.Amount(3, "parts", console=console) as amount:
