@@ -5,7 +5,6 @@ import os
 import re
 import subprocess
 import sys
-import textwrap
 import time
 from pathlib import Path
 
@@ -47,7 +46,7 @@ def loss(variables, batch, key):
 first = next(speech.batches(corpus, batch_size=2, num_readers=0))
 variables = jax.jit(model.init)(jax.random.key(0), *jax.jit(extract)(first), first["labels"])
 """
-END = "print(len(reads))"
+END = "train_on_hosts(loss, variables)\nprint(len(reads))"
 TIMEOUT = 600  # s
 RESUMED_STEPS = 100
 
@@ -69,7 +68,7 @@ def manifest(tmp_path):
 def launch(folder, manifest, steps, address, num_processes):
     """Starts processes with two devices in all, and kills them when the block ends."""
     section = GUIDE.read_text("utf-8").partition("### Several hosts")[2].partition("\n#")[0]
-    script = BEGINNING + textwrap.dedent("".join(re.findall(r"^    .*\n", section, re.M))) + END
+    script = BEGINNING + re.search(r"(?s)```python\n(.*?)```", section)[1] + END
     command = [sys.executable, "-c", script, manifest, str(steps)]
     folder.mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
