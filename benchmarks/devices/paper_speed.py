@@ -135,7 +135,7 @@ def compare_ctc() -> Figures:
         generator.integers(1, vocabulary, (batch, length), np.int32),
         np.zeros((batch, length), np.float32),
     )
-    gpu = jax.sharding.SingleDeviceSharding(find_gpus(8)[0])
+    gpu = jax.sharding.make_single_device_sharding(find_gpus(8)[0])
     on_gpu = [jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=gpu) for x in inputs]
     launches, runs = {}, {}
     for name, loss in {"ours": gossamer.speech.ctc_loss, "optax": optax.ctc_loss}.items():

@@ -22,8 +22,12 @@ UPGRADE_STEPS: dict[str, dict[str, str]] = {}
 """For each page, the text that the changelog tells users to replace, and its replacement."""
 
 IN_CI = "docs/gossip.md", "docs/training.md"
-# The second filter is the test suite's own: two processes may use one entry at the same time.
-WARNING_FILTERS = ("-W", "error", "-W", "ignore:Error reading persistent compilation cache entry")
+WARNING_FILTERS = (
+    *("-W", "error"),
+    # The test suite's own filters; pyproject.toml has their reasons.
+    *("-W", "ignore:Error reading persistent compilation cache entry"),
+    *("-W", "ignore:jax.sharding.SingleDeviceSharding is deprecated"),
+)
 # These would send the scripts to a cluster, or change their length.
 SETTINGS_OF_SCRIPTS = ("CLUSTER", "MAX_WORKERS", "NUM_STEPS", "SAVE_SECONDS")
 

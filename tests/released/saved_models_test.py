@@ -13,6 +13,8 @@ import gossamer
 from . import saved_models
 
 QUANTIZED = [name for name in saved_models.MODELS if not name.endswith("float")]
+# All its logits are zero, so that the order of ties alone chose the release's transcripts.
+UNIFORM = "transducer-int4_paper"
 ROUNDING = 1e-5  # of logits below 1, on another processor
 
 
@@ -33,12 +35,22 @@ def read_trained(name):
 
 @pytest.mark.sampled(1)
 @pytest.mark.filterwarnings("ignore::UserWarning")  # untrained models reach the limit on labels
-@pytest.mark.parametrize("name", saved_models.MODELS)
+@pytest.mark.parametrize("name", [name for name in saved_models.MODELS if name != UNIFORM])
 def test_a_saved_model_transcribes_the_same(name, expected):
     texts, scores = zip(*saved_models.transcribe(name), strict=True)
     expected_texts, expected_scores = zip(*expected[name], strict=True)
     assert texts == expected_texts
     assert scores == pytest.approx(expected_scores, rel=1e-4)  # sums over some dozen frames
+
+
+@pytest.mark.slow
+def test_a_saved_model_without_preferences_scores_each_symbol_the_same(expected):
+    assert not read_trained(UNIFORM)[-1].any()
+    text, score = expected[UNIFORM][0]  # one label and one blank for each frame
+    recognizer = gossamer.speech.load(f"saved/{UNIFORM}", beam=1, vad=False)
+    (blanks,) = recognizer.transcribe("recordings/8.flac", nbest=1).alternatives
+    assert text
+    assert (blanks.text, blanks.score) == ("", pytest.approx(score / 2, rel=1e-4))
 
 
 @pytest.mark.sampled(1, 3)

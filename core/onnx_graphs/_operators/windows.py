@@ -185,7 +185,7 @@ def _average_pool(
     windows = _round_up(given, x) if ceil_mode else given
     sums = _reduce(x, windows, 0, jax.lax.add)
     # The number of elements in each window is the outer product of those on each axis.
-    counts = np.ones(())
+    counts: Any = np.ones(())  # pyright needs minutes to infer its type through the loop
     for window, stated, n, number in zip(windows, given, x.shape[2:], sums.shape[2:], strict=True):
         # Padding may count, but never what rounding up has added.
         first, end = (-stated.front, n + stated.back) if count_include_pad else (0, n)
