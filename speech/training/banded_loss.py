@@ -185,7 +185,7 @@ def ctc_centers(
         [[0, 1, 1, 2]]
     """
     blank_id = resolve_blank_id(blank_id, logits.shape[-1])
-    log_odds = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))
+    log_odds = jax.lax.stop_gradient(jnp.maximum(logits.astype(jnp.float32), FLOOR))
     log_odds -= log_odds[:, :, blank_id, None]
     # [batch, T, U]: what a path's score gains by emitting label u at frame t instead of a blank.
     gains = jnp.take_along_axis(log_odds, labels[:, None], axis=2)

@@ -185,14 +185,20 @@ def _average_pool(
     windows = _round_up(given, x) if ceil_mode else given
     sums = _reduce(x, windows, 0, jax.lax.add)
     # The number of elements in each window is the outer product of those on each axis.
-    counts: Any = np.ones(())  # pyright needs minutes to infer its type through the loop
+    on_axes = []
     for window, stated, n, number in zip(windows, given, x.shape[2:], sums.shape[2:], strict=True):
         # Padding may count, but never what rounding up has added.
         first, end = (-stated.front, n + stated.back) if count_include_pad else (0, n)
-        starts = window.stride * np.arange(number) - window.front
-        taps = starts[:, None] + window.dilation * np.arange(window.size)  # [windows, size]
-        counts = np.multiply.outer(counts, np.sum((taps >= first) & (taps < end), axis=1))
-    return sums / counts.astype(x.dtype)
+        on_axes.append(_count_taps(window, number, first, end))
+    counts = math.prod(np.ix_(*on_axes))
+    return sums / np.asarray(counts, x.dtype)
+
+
+def _count_taps(window: _Window, number: int, first: int, end: int) -> list[int]:
+    """Counts, for each of `number` windows on an axis, its elements in ``[first, end)``."""
+    starts = [window.stride * index - window.front for index in range(number)]
+    offsets = [window.dilation * tap for tap in range(window.size)]
+    return [sum(first <= start + offset < end for offset in offsets) for start in starts]
 
 
 OPERATORS: dict[str, Operator] = {
