@@ -105,7 +105,7 @@ def describe_tokenizer(writer: gguf.GGUFWriter, tokenizer: Path, pre_tokenizer: 
 def pack_q4_0(weight: ScaledWeight) -> np.ndarray:
     """Returns the bytes ``[layers, out, in / 32 * 18]`` of Q4_0: a scale, then 32 values."""
     *rows, _ = weight.values.shape
-    nibbles = np.uint8(weight.values + 8).reshape(*rows, -1, 2, 16)
+    nibbles = np.asarray(weight.values + 8, np.uint8).reshape(*rows, -1, 2, 16)
     scales = np.ascontiguousarray(weight.scales)[..., None].view(np.uint8)
     # The first 16 values of a group go into the low halves of its bytes.
     blocks = np.concatenate([scales, nibbles[..., 0, :] | nibbles[..., 1, :] << 4], axis=-1)

@@ -53,7 +53,7 @@ def influence(
     with tempfile.TemporaryDirectory() as folder:
         model = library.prepare_model(model, task)
         analyzer = library.Analyzer("run", model, task, True, disable_tqdm=True, output_dir=folder)
-        fitting = {"dataset": [train[i] for i in order if i in sample], **loading}
+        fitting = {"dataset": [train[i] for i in order.tolist() if i in sample], **loading}
         fitting["per_device_batch_size"] = BATCH
         for stage, fit in {
             "covariances": functools.partial(analyzer.fit_covariance_matrices, **fitting),
@@ -73,7 +73,7 @@ def influence(
                 f"scores{len(scores_by_damping)}",
                 "factors",
                 queries,
-                [train[i] for i in order],
+                [train[i] for i in order.tolist()],
                 per_device_query_batch_size=5,
                 per_device_train_batch_size=BATCH,
                 score_args=arguments.ScoreArguments(**options),

@@ -151,7 +151,7 @@ def draw_weights(task: Task, rows: Batch, seed: int) -> dict[str, np.ndarray]:
     if task.is_fine_tuning:
         return {"head": normal(0, 0.02, (MINILM_SIZE, rows["targets"].shape[-1])).astype("f4")}
     embedding, hidden = 24, 256
-    weights = {"table": normal(0, 1, (LETTERS, embedding))}
+    weights: dict[str, np.ndarray] = {"table": normal(0, 1, (LETTERS, embedding))}
     sizes = CONTEXT * embedding, hidden, hidden, LETTERS
     for layer in range(3):
         weights[f"kernel_{layer}"] = normal(0, sizes[layer] ** -0.5, sizes[layer : layer + 2])

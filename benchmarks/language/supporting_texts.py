@@ -58,7 +58,8 @@ def main() -> None:
         random.permutation(read(options.folder / f"{split}.csv")).tolist()
         for split in ("train", "test")
     )
-    classes = random.permutation(sorted({name for _, name in rows}))[: options.classes].tolist()
+    shuffled = random.permutation(sorted({name for _, name in rows}))
+    classes = [str(name) for name in shuffled[: options.classes]]
     train = [
         Text("", text, label)
         for label, name in enumerate(classes)

@@ -95,4 +95,4 @@ def time_in_turns(*steps: Timed) -> list[float]:
     turns, end = [], time.perf_counter() + _TIMING_SECONDS
     while not turns or time.perf_counter() < end:
         turns.append([time_calls(step, _CALLS_IN_A_TURN) for step in steps])
-    return np.median(turns, axis=0).tolist()
+    return [float(np.median(times)) for times in zip(*turns, strict=True)]

@@ -104,7 +104,7 @@ class Blocks:
                 rows = order[np.minimum(np.arange(start, start + size), total - 1)]
                 block = jax.tree.map(lambda leaf, rows=rows: leaf[rows], examples)
                 if cut is not None:
-                    block = cut(block, rows[-1])  # the longest one
+                    block = cut(block, int(rows[-1]))  # the longest one
                 result = function(jax.tree.map(place, block), *shared)
                 if is_traced(result):  # though no argument is, as when a loss closes over a tracer
                     return self._map_traced(function, examples, shared)

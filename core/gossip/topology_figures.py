@@ -73,8 +73,8 @@ def _draw_graph(panel: Any, matrix: np.ndarray, largest: float) -> None:
         width = 0.2 + min(2.8, 40.0 / n) * float(matrix[receiver, sender]) / largest
         panel.add_patch(
             FancyArrowPatch(
-                tuple(start + inset),
-                tuple(end - inset),
+                tuple((start + inset).tolist()),
+                tuple((end - inset).tolist()),
                 arrowstyle="-" if mirrored[receiver, sender] else "-|>",
                 mutation_scale=5.0 + 2.0 * width,
                 linewidth=width,

@@ -163,7 +163,7 @@ def _round_layer(
 
 def _check_finite(**arrays: jax.Array) -> None:
     for name, array in arrays.items():
-        if not isinstance(array, Tracer) and not np.isfinite(array).all():
+        if not isinstance(array, Tracer) and not np.isfinite(np.asarray(array)).all():
             raise ValueError(
                 f"`{name}` must be finite, but contains NaN or infinite values. Remove the "
                 "affected rows."

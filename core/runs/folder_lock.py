@@ -51,7 +51,7 @@ def hold(folder: str | os.PathLike[str], *, may_nest: bool = True) -> Iterator[N
         yield
 
 
-def holding(argument: str) -> Callable[[locks.Function], locks.Function]:
+def holding[Function: Callable[..., Any]](argument: str) -> Callable[[Function], Function]:
     """Returns the decorator `locks.holding`, for a function that all processes of a training call.
 
     Such a function also writes logs, so its folder must be on a disk.

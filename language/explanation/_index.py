@@ -176,7 +176,7 @@ def _fit_basis(
     model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Labels, recipe: Recipe
 ) -> dict[str, np.ndarray]:
     """Fits both stages of whitening to a sample; returns the tensors of basis.safetensors."""
-    shuffled = np.random.default_rng(0).permutation(len(texts))
+    shuffled = np.random.default_rng(0).permutation(len(texts)).tolist()
     sample_size = np.searchsorted(np.cumsum([len(texts[row]) for row in shuffled]), recipe.sample)
     # The sketches of n texts span at most n directions, so long texts need more tokens.
     rows = shuffled[: np.clip(sample_size, recipe.directions, _MAX_SAMPLE_TEXTS)]

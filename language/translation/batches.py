@@ -93,7 +93,7 @@ class TokenBatches(NumberedBatches):
                 f"{self.bounds[-1]}; raise it, or lower `max_length`."
             )
         # The rows of each bucket's batches: as many as `tokens` allows, rounded down to a multiple.
-        self._rows = tokens // self.bounds // multiple * multiple
+        self._rows = (tokens // self.bounds // multiple * multiple).astype(int).tolist()
         self._members = [
             np.flatnonzero(np.searchsorted(self.bounds, lengths) == bucket)
             for bucket in range(len(self.bounds))

@@ -42,7 +42,7 @@ def tune_and_repeat(
     costs = [cost(results) for results in study.each(doing, run, cases)]
     costs = np.reshape(costs, (len(methods), len(learning_rates)))
     # A run that diverged has the cost NaN, which `argmin` would take for the lowest.
-    best = np.nan_to_num(costs, nan=np.inf).argmin(axis=1)
+    best = np.nan_to_num(costs, nan=np.inf).argmin(axis=1).tolist()
     chosen = {name: learning_rates[i] for name, i in zip(methods, best, strict=True)}
 
     # The runs of the first seed are among those above, and are only looked up.

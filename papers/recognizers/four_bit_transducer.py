@@ -104,7 +104,8 @@ def _calibrate(study: Study, policy: str, number: int) -> tuple[Any, Variables]:
     return model, _from_float(model, study.baseline(number), *study.sample_inputs(number))
 
 
-_quantized = functools.cache(quantize)  # One model for all splits is compiled once.
+# One model for all splits is compiled once.
+_quantized: Any = functools.cache(quantize)
 
 
 @jax.jit(static_argnums=0)

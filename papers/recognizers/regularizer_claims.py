@@ -49,7 +49,7 @@ def power(pilot_results: Results, effect: float, splits: int, quantity: str = "e
 def values(results: Results, name: str, quantity: str = "errors") -> np.ndarray:
     """Returns a run's quantity ``[splits, speakers]``; for the baseline, the mean of both seeds."""
     names = BASELINES if name == "baseline" else [name]
-    return np.mean([results["runs"][x][quantity] for x in names], axis=0)
+    return np.array([results["runs"][x][quantity] for x in names]).mean(axis=0)
 
 
 def reduction(

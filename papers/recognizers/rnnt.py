@@ -117,6 +117,7 @@ class Study:
         batches = self.replicas.stream(self.split(number).train_indices, seed)
         dropout_key, noise_key = jax.random.split(jax.random.key(seed))
         state = init_state(jax.device_put(variables), _OPTIMIZER, dropout_key)
+        take_step = _compile_step(model)
         for step, rate in enumerate(rates.astype(np.float32)):
             batch = next(batches)
             if noise is not None:
@@ -124,7 +125,7 @@ class Study:
             inputs = {name: batch[name] for name in ("log_mel", "paddings", "labels")}
             inputs["prefixes"] = batch.get("prefixes", batch["labels"])
             state.opt_state[1].hyperparams["learning_rate"] = rate  # AdamW is second in the chain
-            state, _ = jax.block_until_ready(_compile_step(model)(state, inputs))
+            state, _ = jax.block_until_ready(take_step(state, inputs))
         return state.params
 
     def sample_inputs(self, number: int) -> tuple[Any, ...]:
@@ -194,8 +195,7 @@ def _initialize(model: speech.Transducer, key: jax.Array, *inputs: jax.Array) ->
     return variables
 
 
-@functools.cache
-def _compile_step(model: Any) -> Callable[..., Any]:
+def _make_step(model: speech.Transducer) -> Callable[..., Any]:
     def loss(variables: Variables, batch: Batch, key: jax.Array) -> tuple[jax.Array, Any]:
         mask_key, dropout_key = jax.random.split(key)
         log_mel = speech.spec_augment(mask_key, batch["log_mel"], batch["paddings"], **_MASKS)
@@ -211,6 +211,9 @@ def _compile_step(model: Any) -> Callable[..., Any]:
         return losses.sum() / (1 - label_paddings).sum(), {}
 
     return jax.jit(train_step(loss, _OPTIMIZER))
+
+
+_compile_step: Any = functools.cache(_make_step)  # Equal models share a program.
 
 
 @jax.jit(static_argnums=0)

@@ -189,7 +189,7 @@ def is_finite(array: Any) -> bool:
         return bool(_all_finite(array))
     rows = max(1, _CHECKED_ELEMENTS * len(array) // array.size)
     pieces = (array[start : start + rows] for start in range(0, len(array), rows))
-    return all(np.isfinite(to_device(piece)).all() for piece in pieces)
+    return all(np.isfinite(np.asarray(to_device(piece))).all() for piece in pieces)
 
 
 def check_gram(part: Part, gram: jax.Array) -> None:

@@ -30,7 +30,7 @@ class Samples(NamedTuple):
 
 def choose[Item](items: Sequence[Item], number: int) -> list[Item]:
     """Draws at most `number` items, in a fixed random order."""
-    return [items[i] for i in np.random.default_rng(0).permutation(len(items))[:number]]
+    return [items[i] for i in np.random.default_rng(0).permutation(len(items))[:number].tolist()]
 
 
 def has_open_lengths(inputs: Sequence[Input]) -> bool:
@@ -85,7 +85,7 @@ def cut_without_padding(
     cuts = np.unique(np.quantile(lengths, _LENGTH_QUANTILES, method="lower"))
     groups = np.searchsorted(cuts, lengths, side="right") - 1
     batches = []
-    for group, length in enumerate(cuts):
+    for group, length in enumerate(cuts.astype(int).tolist()):
         members = np.flatnonzero(groups == group)
         most_rows = BATCH_TOKENS * unit // max(length, 1)
         rows = fixed_rows or max(min(most_rows, len(members) // _LEAST_BATCHES), 1)

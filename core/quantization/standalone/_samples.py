@@ -93,7 +93,7 @@ def _read_sounds(path: Path, reader: SoundReader, fixed_rows: int | None) -> Sam
         if frames > 2 * _batching.TOKENS:  # Cutting them to few lengths loses up to half.
             break
     lengths = np.array([len(waveform) for waveform in waveforms])
-    padded = reader.stack(waveforms, lengths.max())
+    padded = reader.stack(waveforms, int(lengths.max()))
     arrays = {name: padded[name] for name in reader.names}
     batches = _batching.cut_without_padding(arrays, lengths, fixed_rows)
     return Samples(batches, _batching.count_rows(batches), len(files))

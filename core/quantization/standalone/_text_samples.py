@@ -126,7 +126,7 @@ def _tokenize(
         reader = reader.cut_at(length)
     encodings = reader.encode(texts)
     lengths = np.array([len(encoding) for encoding in encodings])
-    return reader.stack(encodings, len(encodings), lengths.max()), lengths
+    return reader.stack(encodings, len(encodings), int(lengths.max())), lengths
 
 
 def _join(
