@@ -6,7 +6,6 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
-import numpy as np
 
 from ....core.jax_tools.trees import run_once
 from ..model.model import SpinModel
