@@ -17,7 +17,7 @@ from typing import Any
 
 # One that can install elsewhere, since version 22.3.
 HAS_PIP = "import pip; assert [int(x) for x in pip.__version__.split('.')[:2]] >= [22, 3]"
-PIP = "pip>=22.3"  # With a bound, since CI lets uv choose the lowest versions.
+PIP = "pip>=26"  # With a bound, since CI lets uv choose the lowest versions.
 QUIET = ("--disable-pip-version-check", "--no-input")
 UV = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
 SECTIONS = ("global", "install", ":env:")  # of pip's configuration; a later one wins
