@@ -73,8 +73,8 @@ def four_bit_fusion(number):
 
 def length_perturbation(number):
     claims = catalog.find(number).load().judge(read_paper(number))
-    assert {claim.verdict for claim in claims} == {"the test is too small"}
-    return ["inconclusive"]
+    assert {claim.verdict for claim in claims} == {"not shown"}
+    return [with_interval(estimate(number, "Length perturbation lowers"), "%")]
 
 
 def exposure_bias(number):
