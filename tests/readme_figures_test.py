@@ -101,10 +101,8 @@ def scalecom(number):
             for member in archive
             if re.fullmatch(r"cifar-study/.*-b1-.*/result.json", member.name)
         }
-    dense, sparse, all_sparse = (
-        np.mean(select(percents, f"-{method}-")) for method in ("ssgd", "clt_k_65", "clt_k_65_all")
-    )
-    return [f"{mlp:.1f} points", f"loses {dense - sparse:.1f}", f"or {dense - all_sparse:.1f}"]
+    dense, sparse = (np.mean(select(percents, f"-{method}-")) for method in ("ssgd", "clt_k_65"))
+    return [f"{mlp:.1f} points", f"loses {dense - sparse:.1f}"]
 
 
 def span_attribution(number):
