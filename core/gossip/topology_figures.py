@@ -70,11 +70,12 @@ def _draw_graph(panel: Any, matrix: np.ndarray, largest: float) -> None:
             continue
         start, end = places[sender], places[receiver]
         inset = radius * (end - start) / np.linalg.norm(end - start)
+        (tail_x, tail_y), (head_x, head_y) = start + inset, end - inset
         width = 0.2 + min(2.8, 40.0 / n) * float(matrix[receiver, sender]) / largest
         panel.add_patch(
             FancyArrowPatch(
-                tuple((start + inset).tolist()),
-                tuple((end - inset).tolist()),
+                (tail_x, tail_y),
+                (head_x, head_y),
                 arrowstyle="-" if mirrored[receiver, sender] else "-|>",
                 mutation_scale=5.0 + 2.0 * width,
                 linewidth=width,
