@@ -63,12 +63,8 @@ def four_bit_lstms(number):
 
 
 def four_bit_fusion(number):
-    paper = catalog.find(number).load()
-    (table,) = paper.tabulate(read_paper(number)).values()
-    (without_fusion,) = [row[1].split()[0] for row in table if row[0] == "4-bit, tailored"]
-    gain = with_interval(estimate(number, "keeps most of the gain"), " points")
-    cost = with_interval(estimate(number, "nearly as accurate"), " points")
-    return [f"from {without_fusion} by {gain}", f"adds {cost}"]
+    gain = estimate(number, "keeps most of the gain").value
+    return [f"{gain:.1f} points", with_interval(estimate(number, "nearly as accurate"), " points")]
 
 
 def length_perturbation(number):
