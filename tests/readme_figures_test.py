@@ -74,9 +74,10 @@ def length_perturbation(number):
 
 
 def exposure_bias(number):
-    switchout = estimate(number, "SwitchOut reduces").value
-    sampling = estimate(number, "So does scheduled sampling").value
-    return [f"{switchout:.1f}% and {sampling:.1f}%"]
+    assert estimate(number, "SwitchOut reduces").value > 60
+    assert estimate(number, "So does scheduled sampling").value > 60
+    assert estimate(number, "SwitchOut lowers").high < 0
+    return ["over 60%", f"rises by {-estimate(number, 'Scheduled sampling lowers').value:.1f}%"]
 
 
 def decentralized_sgd(number):
