@@ -149,6 +149,14 @@ def joint_loss(weights, x):
     return speech.joint_transducer_loss(joiner, x["frames"], x["predicted"], *targets(x))
 
 
+def banded_loss(weights, x):
+    def joiner(frames, predicted):
+        return jnp.tanh(frames.astype(np.float32) + predicted) @ weights
+
+    band = {"centers": speech.ctc_centers(x["frames"], *targets(x)), "width": 3}
+    return speech.banded_transducer_loss(joiner, x["frames"], x["predicted"], *targets(x), **band)
+
+
 def predictor_step(tokens, state):
     return 4 * jax.nn.one_hot(0 * tokens, VOCABULARY) - 3 * jax.nn.one_hot(
         tokens, VOCABULARY
@@ -214,6 +222,7 @@ CASES = {
     "ctc_centers": ctc_centers,
     "transducer_loss": with_gradient(full_loss),
     "joint_transducer_loss": with_gradient(joint_loss),
+    "banded_transducer_loss": with_gradient(banded_loss),
     "greedy_decode": search(speech.greedy_decode),
     "beam_search": search(speech.beam_search, beam=2),
     "Transducer": transducer(reduce_after=(0, 1)),
