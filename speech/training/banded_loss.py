@@ -20,7 +20,7 @@ from ...core.jax_tools import varying
 from .._sharding import on_automatic_axes
 from ..text import resolve_blank_id
 from .lattice import DEAD, FLOOR, Arcs
-from .transducer_loss import Joiner, arc_log_probs, check_labels
+from .transducer_loss import Joiner, arc_log_probs, check_labels, zero_padding
 
 
 def banded_transducer_loss(
@@ -65,6 +65,7 @@ def banded_transducer_loss(
     """
     width = min(width, predicted.shape[1])
     starts = band_starts(centers, encoded_paddings, label_paddings, width)
+    encoded, predicted = zero_padding(encoded, predicted, encoded_paddings, label_paddings)
     # A prefix lies in the bands of many frames, whose gradients must not sum in half precision.
     wide = predicted.astype(jnp.promote_types(predicted.dtype, jnp.float32))
     logits = joiner(encoded[:, :, None], _windows(wide, starts, width).astype(predicted.dtype))

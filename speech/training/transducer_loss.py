@@ -147,10 +147,7 @@ def joint_transducer_loss(
     """
     nodes = (*encoded.shape[:2], predicted.shape[1])
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)
-    # Padded nodes have a gradient of zero, but zero times NaN would reach the joiner's weights.
-    is_prefix = jnp.pad(label_paddings == 0, ((0, 0), (1, 0)), constant_values=True)
-    encoded = jnp.where((encoded_paddings == 0)[:, :, None], encoded, 0)
-    predicted = jnp.where(is_prefix[:, :, None], predicted, 0)
+    encoded, predicted = zero_padding(encoded, predicted, encoded_paddings, label_paddings)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
     # One call on the first frame, outside the loop over tiles, lets Flax modules create their
     # parameters, and shows the number of logits.
@@ -266,6 +263,17 @@ def sum_alignments(
     if durations is None or duration_log_probs is None:
         return lattice_loss(arcs, *paddings)
     return duration_loss(arcs, duration_log_probs, durations, *paddings)
+
+
+def zero_padding(
+    encoded: jax.Array, predicted: jax.Array, encoded_paddings: jax.Array, label_paddings: jax.Array
+) -> tuple[jax.Array, jax.Array]:
+    """Sets the joiner's inputs to zero at padded frames and prefixes."""
+    # Padded nodes have a gradient of zero, but zero times NaN would reach the joiner's weights.
+    is_prefix = jnp.pad(label_paddings == 0, ((0, 0), (1, 0)), constant_values=True)
+    encoded = jnp.where((encoded_paddings == 0)[:, :, None], encoded, 0)
+    predicted = jnp.where(is_prefix[:, :, None], predicted, 0)
+    return encoded, predicted
 
 
 @on_automatic_axes
