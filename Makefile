@@ -5,6 +5,7 @@ PREFERRED := python$(shell cat .python-version)
 PYTHON ?= $(shell $(PREFERRED) -c '' 2>/dev/null && echo $(PREFERRED) || echo python3)
 RUN ?= runs/quickstart
 ARGS ?=
+COMMIT ?= $(shell git rev-parse HEAD)
 BIN := .venv/bin
 # What compilers keep for all checkouts; tests/program_cache.py names it too.
 COMPILER_CACHES := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
@@ -14,12 +15,13 @@ PYTEST := $(BIN)/python -m pytest -n 2 --dist worksteal
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
 export UV_PYTHON_DOWNLOADS := never
 
-.PHONY: help demo test test-slow test-release test-transforms check accelerators docs sdist wheel data clean
+.PHONY: help demo test test-slow test-share test-release test-transforms check accelerators docs sdist wheel data clean
 
 help:
 	@echo "make demo    train with sparse gradients, gossip and 4-bit QAT, and write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
 	@echo "make test-slow      run the second tier, as CI does"
+	@echo "make test-share     run this commit's share of the third tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
 	@echo "make test-transforms   run all tiers of gossip, compression and straight_through"
 	@echo "make check   run ruff, pyright and import-linter"
@@ -38,6 +40,9 @@ test: .venv/.test
 
 test-slow: .venv/.develop
 	@$(PYTEST) -m "slow and not release" $(ARGS)
+
+test-share: .venv/.develop $(if $(filter Linux,$(shell uname)),.venv/.cuda)
+	@$(PYTEST) --share $(COMMIT) $(ARGS)
 
 test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
 	@$(PYTEST) -m release --hypothesis-profile=random $(ARGS)

@@ -43,7 +43,7 @@ from .physics.fixtures import spin_parts as spin_parts
 from .speech.fixtures import fake_espeak as fake_espeak
 from .speech.fixtures import ldc as ldc
 from .speech.fixtures import make_recognizer as make_recognizer
-from .tiers import sampling
+from .tiers import rotation, sampling
 
 # No test may download Parakeet, or get the developer's choice; tests of the default unset this.
 os.environ["GOSSAMER_MODEL"] = "english"
@@ -51,6 +51,10 @@ os.environ["XDG_CONFIG_HOME"] = str(Path(__file__).parent / "no-settings")
 os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(program_cache.find_folder()))
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
 os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "1"
+# httpcore2 2.19 overflows on a timeout of over 24 days, which a mirror's settings may ask for.
+MOST_HUB_SECONDS = 24 * 3600
+if int(os.environ.get("HF_HUB_ETAG_TIMEOUT") or 0) > MOST_HUB_SECONDS:
+    os.environ["HF_HUB_ETAG_TIMEOUT"] = str(MOST_HUB_SECONDS)
 os.environ.update(outside.SWITCHES)  # tests import ONNX Runtime and others as oracles
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # which SciPy reads when it is loaded
 # Splitting a program for several threads costs a third more, and the other core is busy.
@@ -213,6 +217,7 @@ def optimized_code():
 
 def pytest_addoption(pluginmanager):
     pluginmanager.register(time_limits)
+    pluginmanager.register(rotation)
 
 
 def pytest_configure():

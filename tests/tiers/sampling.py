@@ -2,7 +2,7 @@
 
     first     neither mark                  make test
     second    slow and not release          .ci/run
-    third     release                       make test-release
+    third     release                       make test-release, and a share of it in .ci/run
 
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
