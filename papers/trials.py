@@ -90,7 +90,7 @@ class Trials:
         """Makes a trial, and writes its file."""
         made_by = origin.of_this_process()
         started = time.process_time()
-        result = measure(*case)
+        result = jax.block_until_ready(measure(*case))  # or the clock would stop before the work
         cpu_seconds = round(time.process_time() - started, 2)
         record = {"result": result, "origin": made_by, "cpu_seconds": cpu_seconds}
         whole_file.write_text(path, json.dumps(record, default=lambda x: np.asarray(x).tolist()))

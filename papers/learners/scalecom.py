@@ -54,6 +54,8 @@ CHANGED_RULES = (
     "The controls for traffic and accuracy were added after seeing results.",
     "The similarity curve and the claim about early training were added after short runs had "
     "shown higher similarity.",
+    "Text and speech moved to larger, real data sets after three of their claims had stayed "
+    "undecided. The thresholds stayed.",
 )
 
 ROWS = 32  # of a learner's batch

@@ -1,6 +1,7 @@
 """A trial is measured once: also after an interruption, but not for other plans or data."""
 
 import runpy
+import time
 
 import numpy as np
 import pytest
@@ -85,3 +86,17 @@ def test_arrays_come_back_as_they_were_made(tmp_path):
     made = Trials(tmp_path).arrays("weights", lambda: tree)
     found = Trials(tmp_path).arrays("weights", lambda: pytest.fail("it is made again"))
     np.testing.assert_equal((made, found), (tree, tree))
+
+
+def test_a_trials_clock_runs_until_its_arrays_are_computed(tmp_path, monkeypatch):
+    clock = [0.0]
+
+    class Pending(float):
+        def block_until_ready(self):
+            clock[0] += 7
+            return self
+
+    monkeypatch.setattr(time, "process_time", lambda: clock[0])
+    trials = Trials(tmp_path)
+    assert trials.each("sums", lambda: {"sum": Pending(3)}, [()]) == [{"sum": 3}]
+    assert trials.origins()[0]["cpu_seconds"] == 7
