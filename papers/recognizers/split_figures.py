@@ -26,4 +26,5 @@ def mark_published(panel: Any, values: Mapping[int, float]) -> None:
     """Adds the paper's figures to `plot_splits`, by the positions of their names."""
     places = np.add(list(values), 0.15)
     panel.plot(places, list(values.values()), "D", color=figures.WARM, label="the paper")
-    panel.legend(loc="lower right")  # framed, or its marker would look like a result
+    # Above the panel, where it hides no result; framed, or its marker would look like one.
+    panel.legend(loc="lower right", bbox_to_anchor=(1, 1), borderaxespad=0.1)
