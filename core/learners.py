@@ -16,6 +16,10 @@ have further axes: each learner's arrays are then sharded, by the compiler or th
 The engines agree on gradients too.  Under ``jax.shard_map`` with its default type checks, the
 gradient with respect to parameters that all devices share is silently their *sum*; here each
 learner differentiates its own loss, under every engine, whatever the function closes over.
+
+`processes.put` is ``jax.device_put`` for devices that may belong to several processes.
+`annotations.as_axes` turns an axis name into a tuple of names, and `annotations.restrict` keeps
+only the given mesh axes in a partition spec.
 """
 
 import functools
@@ -97,10 +101,10 @@ def parallelize(
     placement = None
     vmap = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
     if engine == "vmap":
-        over_all = vmap
+        map_replicas = vmap
     elif engine == "shard_map":
         placement = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
-        over_all = functools.partial(
+        map_replicas = functools.partial(
             jax.shard_map,
             mesh=placement.mesh,
             in_specs=placement.spec,
@@ -109,7 +113,7 @@ def parallelize(
             check_vma=False,  # The checks sum the gradients of shared values, see above.
         )
     else:
-        over_all = functools.partial(
+        map_replicas = functools.partial(
             jax.pmap,
             axis_name=axis_name,
             axis_size=num_learners,
@@ -119,13 +123,14 @@ def parallelize(
 
     @functools.wraps(function)
     def run(*arguments):
+        """Maps `function` over the leading axis of the non-static arguments, with the engine."""
         arrays = [x for i, x in enumerate(arguments) if i not in static]
         _check_leading_axis(arrays, num_learners)
 
         def per_learner(*arrays):
             rest = iter(arrays)
             local_arguments = [x if i in static else next(rest) for i, x in enumerate(arguments)]
-            return _call_and_keep_changes(function, local_arguments)
+            return _call_and_check_mutations(function, local_arguments)
 
         def simulate() -> Any:
             return _on_any_mesh(vmap(per_learner), arrays)
@@ -135,14 +140,14 @@ def parallelize(
         # "auto" has chosen several replicas per device.
         if num_devices < num_learners:
             assert isinstance(axis_name, str)  # A tuple comes with a mesh of one device for each.
-            of_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
-            return _share_or_simulate(lambda: over_all(of_device)(*arrays), simulate)
+            per_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
+            return _share_or_simulate(lambda: map_replicas(per_device)(*arrays), simulate)
         # `shard_map` leaves each device a leading axis of size 1, whereas `pmap` removes it.
         if placement is not None:
-            return over_all(_without_leading_axis(per_learner))(
+            return map_replicas(_without_leading_axis(per_learner))(
                 *_shard_leading_axis(arrays, placement)
             )
-        return over_all(per_learner)(*arrays)
+        return map_replicas(per_learner)(*arrays)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
     if placement is None:
@@ -150,7 +155,7 @@ def parallelize(
     # On a CPU cluster, this caches the executables on disk; elsewhere it changes nothing.
     jitted = keep_programs(jitted, placement.mesh, static)
     mapped: Any = _MovingArguments(jitted, placement, static) if is_auto else jitted
-    mapped.learner_sharding = placement  # by which `training.fit` reads only this host's rows
+    mapped.learner_sharding = placement  # by which `training.fit` reads only this host's data
     return mapped
 
 
@@ -180,11 +185,12 @@ def place(
     if engine != "shard_map":
         return tree
     sharding = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
-    others = _list_other_axes(sharding.mesh, axis_name)
+    other_axes = _list_other_axes(sharding.mesh, axis_name)
 
     def put(leaf: Any) -> jax.Array:
+        """Shards the leading axis over the replicas, and keeps the sharding of the other axes."""
         # How the array is sharded within one replica.
-        inside = annotations.restrict(_spec_of(leaf)[1:], others)
+        inside = annotations.restrict(_spec_of(leaf)[1:], other_axes)
         spec = jax.sharding.PartitionSpec(axis_name, *inside) if any(inside) else sharding.spec
         return processes.put(leaf, sharding.update(spec=spec))
 
@@ -227,7 +233,7 @@ def learner_sharding(
             annotations.as_axes(axis_name),
             axis_types=(jax.sharding.AxisType.Auto,),
         )
-    elif _count_along(mesh, axis_name) != num_learners:
+    elif _axes_size(mesh, axis_name) != num_learners:
         raise ValueError(
             f"`mesh` must have an axis {axis_name!r} of size {num_learners} (`num_learners`), got "
             f"{dict(mesh.shape)}. Set `axis_name` to an axis, or a tuple of axes, of that size."
@@ -261,7 +267,7 @@ def _find_mesh_of_axes(
     return mesh
 
 
-def _count_along(mesh: Any, axis_name: AxisName) -> int:
+def _axes_size(mesh: Any, axis_name: AxisName) -> int:
     """Returns the product of the sizes of some mesh axes; 0 if the mesh lacks one of them."""
     return math.prod(mesh.shape.get(axis, 0) for axis in annotations.as_axes(axis_name))
 
@@ -298,13 +304,14 @@ def replicate(
         return _replicate_on_mesh(tree, num_learners, axis_name)
 
     def copy(x):
+        """Returns one leaf with a leading replica axis; a PRNG key is split instead of copied."""
         if _is_key(x):
             keys = jax.vmap(lambda key: jax.random.split(key, num_learners))(x.reshape(-1))
             return keys.T.reshape(num_learners, *x.shape)
         _check_is_array(x)
         # Only a sharded array whose mesh has the replica axis is copied to the replicas' devices.
         mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
-        if mesh is None or _count_along(mesh, axis_name) != num_learners:
+        if mesh is None or _axes_size(mesh, axis_name) != num_learners:
             return jnp.stack([x] * num_learners)
         return copy_to_learners(x, mesh, axis_name, _spec_of(x))
 
@@ -315,7 +322,7 @@ def _replicate_on_mesh(tree: Any, mesh: jax.sharding.Mesh, axis_name: AxisName) 
     """Implements `replicate` for a mesh; no device ever holds another replica's weights."""
     if axis_name == "learner" and axis_name not in mesh.axis_names:
         axis_name = tuple(mesh.axis_names)
-    num_learners = _count_along(mesh, axis_name)
+    num_learners = _axes_size(mesh, axis_name)
     if not num_learners:
         raise ValueError(
             f"`axis_name` must name axes of the mesh {dict(mesh.shape)}, got {axis_name!r}. Omit "
@@ -323,6 +330,7 @@ def _replicate_on_mesh(tree: Any, mesh: jax.sharding.Mesh, axis_name: AxisName) 
         )
 
     def copy(leaf: Any) -> jax.Array:
+        """Returns one leaf with a leading replica axis that is sharded over the mesh."""
         _check_is_array(leaf)
         if _is_key(leaf):
             keys = replicate(leaf, num_learners)
@@ -383,7 +391,7 @@ def average(params: Any) -> Any:
         return jnp.mean(x, axis=0, dtype=wide).astype(x.dtype)
 
     means = functools.partial(jax.tree.map, mean)
-    multi_device = [x for x in jax.tree.leaves(params) if _is_on_devices(x)]
+    multi_device = [x for x in jax.tree.leaves(params) if _is_multi_device(x)]
     if not multi_device:
         return means(params)
     if multi_device[0].is_fully_addressable:
@@ -408,7 +416,7 @@ def copy_to_learners(
         spec: the partition spec of the array within one replica.
     """
     inside = annotations.restrict(spec, _list_other_axes(mesh, axis_name))
-    if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_on_devices(array):
+    if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_multi_device(array):
         # Outside `jax.set_mesh` only an argument can bring the copying onto the mesh.
         array = processes.put(array, jax.NamedSharding(mesh, inside))
     return _broadcast(array, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
@@ -417,7 +425,7 @@ def copy_to_learners(
 @functools.partial(jax.jit, static_argnames="sharding")
 def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
     """Adds a leading replica axis, sized by the mesh axes in the first entry of `sharding`."""
-    copies = jnp.broadcast_to(array, (_count_along(sharding.mesh, sharding.spec[0]), *array.shape))
+    copies = jnp.broadcast_to(array, (_axes_size(sharding.mesh, sharding.spec[0]), *array.shape))
     if sharding.mesh.explicit_axes:
         return jax.reshard(copies, sharding)
     return jax.lax.with_sharding_constraint(copies, sharding)
@@ -440,7 +448,7 @@ def _check_has_learners(arrays: list[Any]) -> None:
             f"got the first dimensions {sorted(map(list, leading))}. {remedy}."
         )
     # Square matrices pass that check. Simulated replicas may be on any mesh, so this only warns.
-    placed = next((x for x in arrays if _is_on_devices(x) and hasattr(x.sharding, "mesh")), None)
+    placed = next((x for x in arrays if _is_multi_device(x) and hasattr(x.sharding, "mesh")), None)
     # An axis that is sharded over "learner" is the replica axis, even with several per device.
     are_learners = _spec_of(placed)[:1] == ("learner",)
     if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
@@ -457,14 +465,17 @@ def _spec_of(leaf: Any) -> tuple[Any, ...]:
     return tuple(sharding.spec) if isinstance(sharding, jax.NamedSharding) else ()
 
 
-def _is_on_devices(leaf: Any) -> bool:
+def _is_multi_device(leaf: Any) -> bool:
     """Whether an array lies on more than one device."""
     is_array = isinstance(leaf, jax.Array) and not isinstance(leaf, Tracer)
     return is_array and len(leaf.sharding.device_set) > 1
 
 
 def _share_or_simulate(share: Callable[[], Any], simulate: Callable[[], Any]) -> Any:
-    """Traces with several replicas per device; if that fails, logs it and uses ``jax.vmap``."""
+    """Traces with several replicas per device; if that fails, logs it and uses ``jax.vmap``.
+
+    `share` and `simulate` run the mapped function in these two ways, and return its results.
+    """
     try:
         return share()
     except (NotImplementedError, KeyError, TypeError, ValueError) as error:
@@ -535,7 +546,7 @@ def _without_leading_axis(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
+def _call_and_check_mutations(function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
     """Calls a function, and raises if it changes a module of ``flax.nnx`` without returning it."""
     nnx = sys.modules.get("flax.nnx")
     if nnx is None:
@@ -548,9 +559,9 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
     before = weights()
     result = function(*arguments)
     # An in-place update replaces a weight's array, so identity shows what changed and is returned.
-    kept = {id(leaf) for leaf in jax.tree.leaves(result)}
+    returned_ids = {id(leaf) for leaf in jax.tree.leaves(result)}
     changed = (new for new, old in zip(weights(), before, strict=True) if new is not old)
-    if any(id(leaf) not in kept for leaf in changed):
+    if any(id(leaf) not in returned_ids for leaf in changed):
         raise ValueError(
             "`function` modified an NNX module in place without returning it, so nothing would be "
             "trained; return the module and its optimizer, and pass them to the next call."
@@ -564,11 +575,11 @@ def _shard_leading_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any
     if not set(annotations.as_axes(axis)) <= set(placement.mesh.explicit_axes):
         return tree
 
-    def lay(x):
+    def reshard(x):
         spec = jax.sharding.PartitionSpec(axis, *jax.typeof(x).sharding.spec[1:])
         return jax.reshard(x, jax.sharding.NamedSharding(placement.mesh, spec))
 
-    return jax.tree.map(lay, tree)
+    return jax.tree.map(reshard, tree)
 
 
 def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
@@ -578,8 +589,8 @@ def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
     if not shardings or not shardings[0].mesh.explicit_axes:
         return mapped(*arguments)
     # The results' replica axis is sharded like that of the first sharded argument.
-    rows = jax.sharding.PartitionSpec(shardings[0].spec[0])
-    placement = jax.sharding.NamedSharding(shardings[0].mesh, rows)
+    replica_spec = jax.sharding.PartitionSpec(shardings[0].spec[0])
+    placement = jax.sharding.NamedSharding(shardings[0].mesh, replica_spec)
     return jax.sharding.auto_axes(mapped, out_sharding=placement)(*arguments)
 
 
@@ -633,7 +644,7 @@ def choose_engine(
 
 
 def _check_leading_axis(arguments: Any, num_learners: int) -> None:
-    """Refuses arguments with a leaf whose shape is not [num_learners, ...]."""
+    """Raises if the arguments have a leaf whose shape is not [num_learners, ...]."""
     for path, leaf in jax.tree_util.tree_leaves_with_path(arguments):
         shape = jnp.shape(leaf)
         if shape[:1] != (num_learners,):

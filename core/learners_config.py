@@ -1,6 +1,10 @@
 """Configuration of learners and gradient compression, for the command line.
 
 `training.distribute` builds the optimizer from them.  JAX is not imported, so `--help` is fast.
+
+A learner is a data-parallel replica, and an engine is the backend that runs the replicas. A scheme
+is a compression method, and `rate` its compression ratio. To gossip is to average weights with the
+neighbors in a topology.
 """
 
 from dataclasses import dataclass
@@ -103,7 +107,7 @@ class LearnersConfig:
         return self.engine in ("threads", "ray")
 
     def check(self) -> None:
-        """Refuses options that make no sense together."""
+        """Raises a ValueError if an option is out of range, or if options conflict."""
         if self.number < 1:
             raise ValueError(f"`learners.number` must be at least 1, got {self.number}.")
         for name in ("local_steps", "outer_learning_rate", "patience"):
@@ -193,7 +197,7 @@ class CompressionConfig:
         return self.scheme in ("sparse", "low_rank", "low_rank_adamw", "muloco", "diloco")
 
     def check(self, learners: LearnersConfig) -> None:
-        """Refuses learners that do not send what is to be compressed."""
+        """Raises a ValueError unless the replicas' algorithm sends what is to be compressed."""
         if self.scheme != "none" and not self.rate >= 1:
             raise ValueError(f"`compression.rate` must be at least 1, got {self.rate}.")
         # Whether replicas exchange weights with their neighbors in every step.
@@ -217,7 +221,7 @@ class CompressionConfig:
             self._check_unused(learners)
 
     def _check_unused(self, learners: LearnersConfig) -> None:
-        """Refuses options that a scheme with its own optimizer would ignore."""
+        """Raises if an option is set that a scheme with its own optimizer would ignore."""
         is_given = {
             "compression.beta": self.beta != CompressionConfig.beta,
             "compression.dense_steps": self.dense_steps not in (0, CompressionConfig.dense_steps),
@@ -236,8 +240,8 @@ class CompressionConfig:
                     )
         if given := [name for name in is_given if is_given[name]]:
             # The closest scheme that only compresses, and so accepts these options.
-            plain = "power_sgd" if self.scheme.startswith("low_rank") else "scalecom"
+            alternative = "power_sgd" if self.scheme.startswith("low_rank") else "scalecom"
             raise ValueError(
                 f"`{given[0]}` does not go with `compression.scheme` {self.scheme}; leave it out, "
-                f"or choose the scheme {plain}."
+                f"or choose the scheme {alternative}."
             )

@@ -27,7 +27,7 @@ _FORMATS = "array_record", "tfrecord"
 _HELD_OUT_OF_0_7 = "test", "validation", "val", "valid", "dev"
 _HELD_OUT = "test", "testing", "validation", "val", "valid", "dev", "eval", "evaluation"
 _SAMPLED_IMAGES = 100  # of a split with unusual pixels; as many as a run's data digest reads
-_MAX_OF_12_BITS = 15  # the largest upper byte of 12-bit sensor data stored in 16 bits
+_MAX_UPPER_BYTE_OF_12_BITS = 15  # the largest upper byte of 12-bit sensor data stored in 16 bits
 _CONVERT = "convert the set to uint8 images with 1 or 3 channels"
 
 
@@ -87,18 +87,25 @@ class Examples(Sequence[dict[str, Any]]):
         return image
 
     def check_pixels(self, rules: ImageRules) -> None:
-        """Raises `ValueError` if the images do not fit into 8-bit gray or RGB."""
+        """Raises `ValueError` if the images do not fit into 8-bit gray or RGB.
+
+        Two kinds do not: images with transparency, for which `decode` raises, and uint16 images
+        that use at most 12 bits. `rules` is the release whose image decoding a run or model keeps;
+        before 0.8, there is no check.
+        """
         has_16_bits = self._features.dtype == np.uint16
-        is_usual = not has_16_bits and self._features.stored_channels in (1, 3)
-        if is_usual or rules < ImageRules.V0_8 or not len(self):
+        is_8_bit_gray_or_rgb = not has_16_bits and self._features.stored_channels in (1, 3)
+        if is_8_bit_gray_or_rgb or rules < ImageRules.V0_8 or not len(self):
             return
         sample = range(0, len(self), max(1, len(self) // _SAMPLED_IMAGES))
+        # Decoding the sample is itself the check for transparency. It keeps the upper byte of a
+        # 16-bit pixel, which is at most 15 for 12-bit data.
         brightest = max(np.asarray(self.decode(index, rules)).max() for index in sample)
-        if not has_16_bits or brightest > _MAX_OF_12_BITS:
+        if not has_16_bits or brightest > _MAX_UPPER_BYTE_OF_12_BITS:
             return
         # A dark sample proves nothing where bright images are rare, as in astronomy.
         maxima = (np.asarray(self.decode(index, rules)).max() for index in range(len(self)))
-        if all(maximum <= _MAX_OF_12_BITS for maximum in maxima):
+        if all(maximum <= _MAX_UPPER_BYTE_OF_12_BITS for maximum in maxima):
             raise ValueError(
                 f"{self._folder}: its uint16 images use at most 12 bits, and would be almost black "
                 f"in 8 bits; {_CONVERT}."

@@ -111,7 +111,12 @@ def live(board: Board, i: int, learn: Learn, update, max_restarts: int, generato
 
 
 def _step(board: Board, i: int, gradients: Any, metrics: Any, update, generator) -> None:
-    """Averages with a neighbor and applies a gradient, in one event."""
+    """Averages replica `i`'s weights with a random neighbor's, and then applies its gradients.
+
+    Both changes form one event in the run's log, and happen under the locks of both replicas.
+    Without a living neighbor (`NOBODY`), only the gradients are applied. `update` is the optimizer
+    step; see `live`. A snapshot holds the weights at which a replica computes its next gradients.
+    """
     j = board.choose(i, generator)
     with board.hold(i, j):
         mine, theirs, event = board.params[i], None, {}
@@ -119,13 +124,15 @@ def _step(board: Board, i: int, gradients: Any, metrics: Any, update, generator)
             theirs = jax.device_put(board.params[j], board.devices[i])
             mine, theirs = average(mine, theirs)
             theirs = jax.device_put(theirs, board.devices[j])
+            # For the log: `HALVES` is the pair's 2 x 2 mixing matrix, whose entries are all 1/2.
             event = {"members": (i, j), "matrix": HALVES}
+        # The number of updates by all replicas when this one took its snapshot.
         progress = np.int32(board.journal.progress(i))
         mine, opt_state = update(gradients, board.opt_states[i], mine, progress)
         exchange.check_finite(mine)
         # Nothing fails from here on: an event is in the log and in the weights, or in neither.
         if not board.log(i, applies=True, metrics=metrics, **event):
-            return
+            return  # The run has ended meanwhile, so the event is discarded.
         board.params[i] = board.snapshots[i] = mine
         board.opt_states[i] = opt_state
         board.steps[i] += 1

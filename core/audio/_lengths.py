@@ -1,4 +1,9 @@
-"""Lengths declared in audio headers; libsndfile silently corrects them for truncated files."""
+"""Lengths declared in audio headers; libsndfile silently corrects them for truncated files.
+
+`source` is the audio file opened as bytes. A `Spliced` is a virtual file that concatenates pieces,
+each a byte range of `source` or literal bytes. A tag is an ID3 or APE metadata block, whose size
+`measure_tag` returns.
+"""
 
 import pathlib
 import re
@@ -16,11 +21,13 @@ UNKNOWN = (1 << 32) - (1 << 16)  # a declared length of at least this many bytes
 # What programs declare when they write to a pipe: sox and espeak 0x7FFFF000, arecord 0x80000000,
 # and sox for AIFF 0x7F000000 and its header.
 _PLACEHOLDERS = range(0x7F000000, 0x80000000 + (1 << 16))
-_MISCOUNTED = 128  # bytes or samples; some writers count their header as sound
+_LENGTH_TOLERANCE = 128  # bytes or samples; some writers count their header as audio
 # How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.
-_CORRECTED = re.compile(r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M)
+_LOGGED_CORRECTION = re.compile(
+    r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M
+)
 _CHUNK_NAME = re.compile(rb"[A-Za-z0-9_ ]{4}")
-_SILENCE_BYTES = 1 << 20  # of zeros after the sound, beyond which the rest is not looked at
+_SILENCE_BYTES = 1 << 20  # of zeros after the audio, beyond which the rest is not looked at
 
 
 def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
@@ -40,7 +47,10 @@ def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
 
 
 def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
-    """Repairs a WAV or RF64 header whose length was left at 0; returns pieces for `Spliced`."""
+    """Repairs a WAV or RF64 header whose length was left at 0; returns pieces for `Spliced`.
+
+    `span` is the byte range of that file in `source`. If it needs no repair, it is the only piece.
+    """
     file = Spliced(source, [span])
     start, declared, present = find_wave_data(file)
     file.seek(0)
@@ -93,7 +103,7 @@ def describe_surplus(source: BinaryIO, file: soundfile.SoundFile) -> str | None:
 def describe_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> str | None:
     """Describes where a recording is truncated; None if it is complete or that is unknown.
 
-    The result is a phrase such as "after 40%", from the length that the header promises and the
+    The result is a phrase such as "after 40%", from the length that the header declares and the
     length that is present: in samples for NIST SPHERE, otherwise in bytes.
     """
     # Ogg declares no length, but libsndfile's log tells if the closing page is missing.
@@ -101,11 +111,11 @@ def describe_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile
         return "before its last page" if "lacks an end-of-stream" in file.extra_info else None
     if file.format == "NIST":
         count = sphere.read_header(path).get("sample_count")
-        promised, present = count if isinstance(count, int) else 0, file.frames
-    elif corrected := _CORRECTED.search(file.extra_info):
-        promised, present = map(int, corrected.groups())
+        declared_length, actual_length = count if isinstance(count, int) else 0, file.frames
+    elif corrected := _LOGGED_CORRECTION.search(file.extra_info):
+        declared_length, actual_length = map(int, corrected.groups())
     else:
-        _, promised, present = find_wave_data(source)
-    is_declared = promised < UNKNOWN and promised not in _PLACEHOLDERS
-    is_cut = is_declared and present < promised - _MISCOUNTED
-    return f"after {100 * present // promised}%" if is_cut else None
+        _, declared_length, actual_length = find_wave_data(source)
+    is_declared = declared_length < UNKNOWN and declared_length not in _PLACEHOLDERS
+    is_cut = is_declared and actual_length < declared_length - _LENGTH_TOLERANCE
+    return f"after {100 * actual_length // declared_length}%" if is_cut else None

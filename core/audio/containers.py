@@ -3,10 +3,17 @@
 libsndfile is tried first.  A WAV file whose length field was never filled in takes its length from
 the file size.  Files that were joined, as by `cat`, are read one after another, and so are the
 streams of a chained Ogg file.  Other formats (M4A, AMR, WMA, video) are decoded by FFmpeg's
-libraries.  Where sound is left out, a warning says so.
+libraries.  Where audio is left out, a warning says so.
 
 FFmpeg alone would not do.  It ends with the first of joined WAV files, fails on joined MP3 files,
 and takes five times as long to read a short WAV file.
+
+`source` is the file at `path` opened as bytes, and a span is the byte range of one of the files
+that are concatenated in it. A `Part` is a segment of audio with its own decoder, and a `Joined`
+reads several in order. A `Sequential` is a `SoundFile` that never seeks. A frame count above
+`MOST_FRAMES` means that the length is unknown. `lost_sound.report` warns of missing audio, or
+records the message for a caller that collects these. A run is a training run, which must read the
+same samples when it is resumed; see `whole` in `open_audio`.
 """
 
 import contextlib
@@ -76,7 +83,7 @@ def open_audio(
             source = stack.enter_context(path.open("rb"))
             # Only FFmpeg can select a later stream.
             if audio_stream in (None, 1):
-                open_file = _open_whole if whole else _open_as_released
+                open_file = _open_to_the_end if whole else _open_like_release_0_6
                 with contextlib.suppress(soundfile.LibsndfileError):  # FFmpeg may know the format
                     file = open_file(path, source, stack)
         except TypeError:  # soundfile demands a sample rate for a name that ends in .raw
@@ -115,7 +122,7 @@ def needs_ffmpeg(path: pathlib.Path) -> bool:
                 return False
             source.seek(0)
             return not (path.suffix.lower() == ".mp3" or mp3.is_at_start(source))
-    except OSError:  # which reading the sound will report
+    except OSError:  # It is reported later, when the audio is read.
         return False
 
 
@@ -130,14 +137,16 @@ def may_end_early(path: pathlib.Path) -> bool:
             head, size = source.read(_HEAD_BYTES), source.seek(0, os.SEEK_END)
             if path.suffix.lower() == ".mp3" or mp3.is_at_start(source):
                 return True
-    except OSError:  # which reading the sound will report
+    except OSError:  # It is reported later, when the audio is read.
         return False
     # A WAV file may wrap MP3 frames, which the format tag in its first chunk shows.
     is_mpeg_in_wave = head[12:16] == b"fmt " and head[20:22] in _MPEG_FORMAT_TAGS
     return is_mpeg_in_wave or joined_files.read_size(head) not in (None, size)
 
 
-def _open_whole(path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack) -> OpenRecording:
+def _open_to_the_end(
+    path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
+) -> OpenRecording:
     """Opens a format that libsndfile supports, including any concatenated files, to its end."""
     # MP3 comes first, since its decoder complains on standard error as it opens joined files.
     if mp3.is_at_start(source) and (recording := _open_mp3(path, source)):
@@ -150,26 +159,26 @@ def _open_whole(path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStac
             parts = _open_parts(path, spans, functools.partial(_as_part, path, source))
             return Joined(path, parts, first.format, first.subtype)
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
-    if _is_mpeg(file):  # within WAV, after other bytes, or of a free bit rate
+    if _is_mpeg(file):  # MP3 inside WAV, after other bytes, or with a free-format bit rate
         return _open_mp3(path, source) or stack.enter_context(Sequential(as_bytes(path)))
     _warn(path, _lengths.describe_surplus(source, file))
     return _mend(path, source, file, stack)
 
 
-def _open_as_released(
+def _open_like_release_0_6(
     path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
 ) -> OpenRecording:
     """Opens a file like releases up to 0.6.0, up to libsndfile's end; warns if more follows."""
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
-    if file.format == "RF64" and file.frames == 0:  # which a run may have skipped as empty
+    if file.format == "RF64" and file.frames == 0:  # A training run may have skipped it as empty.
         return file
     file = _mend(path, source, file, stack)
     if _is_mpeg(file) or len(joined_files.split(path, source)) > 1:
-        whole = _open_whole(path, source, stack)
-        if file.format == "OGG":  # whose chains were always read whole
-            return whole
+        complete = _open_to_the_end(path, source, stack)
+        if file.format == "OGG":  # Those releases read all streams of a chained file.
+            return complete
         seconds = file.frames / file.samplerate
-        if whole.frames / whole.samplerate > seconds + _NEGLIGIBLE_SECONDS:
+        if complete.frames / complete.samplerate > seconds + _NEGLIGIBLE_SECONDS:
             _warn(
                 path,
                 f"is read only up to {seconds:.1f} s, as when this run began; a new run reads all",
@@ -186,10 +195,10 @@ def _open_mp3(path: pathlib.Path, source: BinaryIO) -> Joined | None:
     layout = mp3.find_layout(path)
     if not layout.streams:
         return None
-    if stray := mp3.describe_stray_bytes(layout):
-        _warn(path, stray)
-    elif cut := mp3.describe_cut(layout):
-        lost_sound.report(path, cut)
+    if damage := mp3.describe_stray_bytes(layout):
+        _warn(path, damage)
+    elif truncation := mp3.describe_cut(layout):
+        lost_sound.report(path, truncation)
     parts = [mp3.as_part(source, stream) for stream in layout.streams]
     return Joined(path, parts, "MP3", "MPEG_LAYER_III")
 
@@ -198,7 +207,7 @@ def _mend(
     path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile, stack: contextlib.ExitStack
 ) -> soundfile.SoundFile:
     """Reopens a file whose header has no length or that cannot seek; reports truncation."""
-    _report_cut(path, source, file)
+    _report_truncation(path, source, file)
     if file.frames == 0:
         # `_open_span` fills in the length that the header lacks.
         whole_span = range(path.stat().st_size)
@@ -272,7 +281,7 @@ def _as_part(path: pathlib.Path, source: BinaryIO, span: range) -> Part:
     with _open_span(source, span) as file:
         # Only for Ogg: the checks of WAV and SPHERE would read the header of the first file.
         if file.format == "OGG":
-            _report_cut(path, source, file)
+            _report_truncation(path, source, file)
         return Part(file.samplerate, file.channels, file.frames, read)
 
 
@@ -287,12 +296,12 @@ def _open_span(source: BinaryIO, span: range) -> soundfile.SoundFile:
     return Sequential(Spliced(source, pieces))
 
 
-def _report_cut(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> None:
+def _report_truncation(path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile) -> None:
     """Reports a file that is truncated."""
     if not (cut := _lengths.describe_cut(path, source, file)):
         return
     if file.format == "OGG" and ogg_chains.ends_with_page(source):
-        # Some recorders never mark their last page, so the sound may be whole.
+        # Some recorders never mark their last page, so the audio may be complete.
         _warn(path, f"is cut off {cut}")
     else:
         lost_sound.report(path, f"is cut off {cut}")

@@ -1,4 +1,7 @@
-"""The length that a recording claims, found without decoding it."""
+"""The length that a recording claims, found without decoding it.
+
+A frame count of `MOST_FRAMES` or more means that libsndfile does not know the length.
+"""
 
 import pathlib
 
@@ -17,11 +20,11 @@ def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | 
         return None
     try:
         with path.open("rb") as source:
-            if mp3.is_at_start(source):  # whose header may be missing, or of its first part only
+            if mp3.is_at_start(source):  # Its header may be missing, or cover one stream only.
                 return sum(stream.seconds for stream in mp3.find_layout(path).streams) or None
         with soundfile.SoundFile(as_bytes(path)) as file:
             return file.frames / file.samplerate if 0 < file.frames < MOST_FRAMES else None
-    except (OSError, AudioError):  # which reading the sound will report
+    except (OSError, AudioError):  # It is reported later, when the audio is read.
         return None
     except (soundfile.LibsndfileError, TypeError):  # the latter for a name that ends in .raw
         # libsndfile does not know the format, so ask FFmpeg, for each of the concatenated files.
@@ -36,7 +39,7 @@ def find_sure_seconds(path: pathlib.Path) -> float | None:
     try:
         with path.open("rb") as source, soundfile.SoundFile(as_bytes(path)) as file:
             has_length = 0 < file.frames < MOST_FRAMES
-            is_whole = has_length and not _lengths.describe_cut(path, source, file)
-            return file.frames / file.samplerate if is_whole else None
+            is_complete = has_length and not _lengths.describe_cut(path, source, file)
+            return file.frames / file.samplerate if is_complete else None
     except (OSError, ValueError, soundfile.LibsndfileError, TypeError):  # see `estimate_seconds`
         return None

@@ -14,7 +14,7 @@ from .blocks import AudioError
 # Bytes of no known meaning that pass without a warning, such as a small tag of a rare kind. In MP3
 # at 128 kbit/s they would be an eighth of a second.
 MAX_STRAY_BYTES = 2048
-_MAX_PARTS = 10_000  # each costs the start of a decoder, however little sound it has
+_MAX_PARTS = 10_000  # each costs the start of a decoder, however little audio it has
 _REMEMBERED_BYTES = 1 << 20  # a smaller file is searched again
 
 
@@ -46,7 +46,7 @@ class Spliced(io.BytesIO):
         return self._position
 
     def read(self, size: int | None = -1) -> bytes:
-        """See `io.BufferedIOBase.read`."""
+        """Reads across the pieces; see `io.BufferedIOBase.read`."""
         end = self._size if size is None or size < 0 else min(self._position + size, self._size)
         # The last of `_starts` is where the pieces end. Only a seek leads beyond it.
         if self._position > self._starts[-1]:
@@ -78,10 +78,10 @@ def search[Found](path: pathlib.Path, find: Callable[..., Found], *arguments: ob
     The results for the last large files are remembered, since a list of recordings may name
     thousands of segments of one file.
     """
-    state = path.stat()
+    status = path.stat()
     # Part of the cache key, so that a changed file is searched again.
-    version = state.st_ino, state.st_size, state.st_mtime_ns, state.st_ctime_ns
-    run = _search_once if state.st_size >= _REMEMBERED_BYTES else _search
+    version = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    run = _search_cached if status.st_size >= _REMEMBERED_BYTES else _search
     return run(path, version, find, *arguments)
 
 
@@ -91,7 +91,7 @@ def _search(path: pathlib.Path, _version: object, find: Callable[..., Any], *arg
         return find(content, *arguments)
 
 
-_search_once = functools.lru_cache(maxsize=16)(_search)
+_search_cached = functools.lru_cache(maxsize=16)(_search)
 
 
 def check_part_count(path: pathlib.Path, count: int) -> None:

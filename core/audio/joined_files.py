@@ -1,7 +1,8 @@
 """Files that were joined byte by byte, as by `cat`, are found by the signatures that begin them.
 
-A decoder ends with the first file, or takes the next header for sound. MP3, which is made to be
-joined, has `mp3`.
+A decoder ends with the first file, or decodes the next header as audio. Concatenated MP3 files are
+handled by the module `mp3`. `source` is the file at `path` opened as bytes, and `head` its first
+bytes. `file_bytes.search(path, find, ...)` calls `find` on the memory-mapped content of a file.
 """
 
 import itertools
@@ -13,8 +14,8 @@ from typing import BinaryIO
 
 from . import file_bytes, ogg_chains
 
-# Each fixes seven bytes or more, so that sound does not match it by chance.
-_OF_LIBSNDFILE = (
+# Each fixes seven bytes or more, so that audio does not match it by chance.
+_LIBSNDFILE_SIGNATURES = (
     rb"RIFF....WAVE",
     rb"RF64....WAVE",
     rb"riff\x2e\x91\xcf\x11\xa5\xd6\x28\xdb",  # Wave64
@@ -26,7 +27,7 @@ _OF_LIBSNDFILE = (
 )
 # Formats of which FFmpeg gives only the first file. It reads on in those without a header for the
 # whole, such as AAC, AC-3 and transport streams.
-_OF_FFMPEG = (
+_FFMPEG_SIGNATURES = (
     rb"\x1a\x45\xdf\xa3.{1,8}\x42\x86\x81\x01",  # Matroska and WebM
     rb"\x30\x26\xb2\x75\x8e\x66\xcf\x11\xa6\xd9",  # ASF: WMA and WMV
     rb"FLV\x01.\x00\x00\x00\x09",
@@ -36,7 +37,7 @@ SIGNATURE_BYTES = 16  # of the longest one
 
 def find_signature(head: bytes) -> re.Pattern[bytes] | None:
     """Returns the signature with which some bytes begin, if libsndfile reads that format."""
-    return _match(_OF_LIBSNDFILE, head)
+    return _match(_LIBSNDFILE_SIGNATURES, head)
 
 
 def read_size(head: bytes) -> int | None:
@@ -52,20 +53,20 @@ def is_media_container(path: pathlib.Path) -> bool:
     try:
         with path.open("rb") as source:
             head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
-    except OSError:  # which reading the sound will report
+    except OSError:  # It is reported later, when the audio is read.
         return False
-    return _is_movie(head) or _match(_OF_FFMPEG, head) is not None
+    return _is_mp4(head) or _match(_FFMPEG_SIGNATURES, head) is not None
 
 
 def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
     """Returns the byte range of each concatenated file; a plain file has one."""
     head = file_bytes.skip_tags(source).read(SIGNATURE_BYTES)
-    if signature := _match((*_OF_LIBSNDFILE, *_OF_FFMPEG), head):
+    if signature := _match((*_LIBSNDFILE_SIGNATURES, *_FFMPEG_SIGNATURES), head):
         starts = file_bytes.search(path, _find_starts, signature)
     elif head.startswith(ogg_chains.MARK):
         starts = file_bytes.search(path, ogg_chains.find_starts)
-    elif _is_movie(head):
-        starts = file_bytes.search(path, _find_movie_starts)
+    elif _is_mp4(head):
+        starts = file_bytes.search(path, _find_mp4_starts)
     else:
         starts = []
     file_bytes.check_part_count(path, len(starts))
@@ -74,7 +75,7 @@ def split(path: pathlib.Path, source: BinaryIO) -> list[range]:
     return [range(start, end) for start, end in itertools.pairwise(bounds)]
 
 
-def _is_movie(head: bytes) -> bool:
+def _is_mp4(head: bytes) -> bool:
     """Tells whether some bytes begin a file of MP4 or QuickTime."""
     return head[4:8] == b"ftyp"
 
@@ -105,12 +106,12 @@ def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes])
     return start + 1
 
 
-def _find_movie_starts(content: mmap.mmap) -> list[int]:
+def _find_mp4_starts(content: mmap.mmap) -> list[int]:
     """Follows the boxes of MP4 or QuickTime to each `ftyp`, which begins a file."""
     starts, position = [], 0
     # A box begins with its 4-byte size and its 4-byte name.
     while len(head := content[position : position + 16]) == 16:
-        if _is_movie(head):
+        if _is_mp4(head):
             starts.append(position)
         size = int.from_bytes(head[:4], "big")
         if size == 1:  # then 64 bits follow the name

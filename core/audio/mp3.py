@@ -8,6 +8,12 @@ frames are found here, and it is given one stream of them at a time.
 A frame may keep its data in those before it, the bit reservoir. A decoder that seeks has lost that,
 and soundfile seeks after every read. So a decoder here only ever reads forward.
 
+A stream is a sequence of frames with the same format (`kind`), which one decoder reads. Tags are
+ID3 or APE metadata, and stray bytes are neither frames nor tags. `source` is the file opened as
+bytes. A `Spliced` is a virtual file that concatenates byte ranges of `source` and literal bytes, a
+`Sequential` is a libsndfile decoder that never seeks, and a `Part` is a segment of audio with a
+function ``read(first sample, block size)``.
+
 References:
     ISO/IEC 11172-3 and 13818-3.
 """
@@ -50,7 +56,7 @@ _COUNT_TOLERANCE = 1  # frames; encoders differ in whether a Xing header counts 
 _WARM_UP_FRAMES = 90
 
 
-class _Kind(NamedTuple):
+class _FrameFormat(NamedTuple):
     """What the frames of one stream have in common."""
 
     layer: int
@@ -62,7 +68,7 @@ class _Kind(NamedTuple):
 class _Header(NamedTuple):
     """The first four bytes of a frame."""
 
-    kind: _Kind
+    kind: _FrameFormat
     size: int  # bytes of the frame
     data_offset: int  # bytes up to the end of the side information, where a Xing header begins
 
@@ -71,7 +77,7 @@ class _Header(NamedTuple):
 class Stream:
     """Frames that one decoder reads; it grows while its file is searched."""
 
-    kind: _Kind
+    kind: _FrameFormat
     xing: range = range(0)  # the bytes of its Xing header, if it has one
     declared: int = 0  # frames, by that header
     starts: array.array = dataclasses.field(default_factory=lambda: array.array("q"))  # of frames
@@ -93,7 +99,7 @@ class Layout(NamedTuple):
 def is_at_start(source: BinaryIO) -> bool:
     """Tells whether a file begins with frames, after any tags."""
     head = file_bytes.skip_tags(source).read(_CONFIRMING_FRAMES * _LARGEST_FRAME)
-    return _is_confirmed(head, 0)
+    return _starts_frame_sequence(head, 0)
 
 
 def find_layout(path: pathlib.Path) -> Layout:
@@ -124,10 +130,11 @@ def as_part(source: BinaryIO, stream: Stream) -> Part:
     length = count * kind.samples
     if _has_valid_count(stream):
         with _open(source, stream, 0) as file:
-            length = min(length, file.frames)  # without what the encoder added
+            length = min(length, file.frames)  # without the encoder's delay and padding
 
     def read(first: int, size: int) -> Iterator[np.ndarray]:
-        # `first` counts samples. Decoding starts some MPEG frames earlier, to fill the reservoir.
+        """Yields blocks of `size` samples, from the sample `first` to the end of the stream."""
+        # Decoding starts some MPEG frames earlier, to fill the reservoir.
         first_frame = max(0, first // kind.samples - _WARM_UP_FRAMES)
         skipped = first_frame * kind.samples
         with _open(source, stream, first_frame) as file:
@@ -153,8 +160,9 @@ def _open(source: BinaryIO, stream: Stream, first_frame: int) -> Sequential:
     pieces = [*muted, *(range(start, end) for start, end in runs)]
     if _has_valid_count(stream):
         # With the header in front, the decoder drops the encoder's delay wherever it starts.
-        return Sequential(Spliced(source, [_without_size(source, stream.xing), *pieces]))
-    # The length is estimated from the size and the first frame. By this size it is never too short.
+        return Sequential(Spliced(source, [_xing_without_size(source, stream.xing), *pieces]))
+    # libsndfile estimates the length from the file size and the first frame. With this inflated
+    # size, the estimate is never too short.
     return Sequential(Spliced(source, pieces, claimed_size=2 * len(stream.starts) * _LARGEST_FRAME))
 
 
@@ -187,7 +195,7 @@ def _mute_incomplete(source: BinaryIO, stream: Stream, first_frame: int) -> list
     return muted
 
 
-def _without_size(source: BinaryIO, xing: range) -> bytes:
+def _xing_without_size(source: BinaryIO, xing: range) -> bytes:
     """Reads a Xing header, and takes out its count of bytes, which the decoder would check."""
     source.seek(xing.start)
     frame = source.read(len(xing))
@@ -210,7 +218,7 @@ def _find_layout(content: mmap.mmap) -> Layout:
     while position < len(content):
         header = _parse(content[position : position + 4])
         # Other bytes can look like a header, so it must continue the last frames or begin a series.
-        if header and (header.kind == kind or _is_confirmed(content, position)):
+        if header and (header.kind == kind or _starts_frame_sequence(content, position)):
             if position + header.size > len(content):
                 break
             _add_frame(streams, content, position, header)
@@ -251,7 +259,7 @@ def _skip_zeros(content: mmap.mmap, position: int) -> int:
     return zeros.end() if zeros else position
 
 
-def _is_confirmed(content: bytes | mmap.mmap, position: int) -> bool:
+def _starts_frame_sequence(content: bytes | mmap.mmap, position: int) -> bool:
     """Tells whether several frames of one sample rate and layer begin at a position."""
     kinds = set()
     for _ in range(_CONFIRMING_FRAMES):
@@ -282,5 +290,5 @@ def _parse(head: bytes) -> _Header | None:
     slots = samples * bit_rate // (8 * slot_bytes * sample_rate) + padding
     # The size of layer 3's side information, which follows the 4 bytes of the header.
     side_bytes = (17 if is_mono else 32) if is_mpeg1 else (9 if is_mono else 17)
-    kind = _Kind(layer, sample_rate, 1 if is_mono else 2, samples)
+    kind = _FrameFormat(layer, sample_rate, 1 if is_mono else 2, samples)
     return _Header(kind, slots * slot_bytes, 4 + side_bytes)

@@ -2,6 +2,10 @@
 
 Resampling uses soxr's high-quality band-limited interpolation.  Unusable input raises a one-line
 error that names the file and the remedy.
+
+A frame is one sample of every channel, and a part is a time range of a recording. Full scale is the
+sample value that maps to 1. An `OpenRecording` has the attributes of a `soundfile.SoundFile`; its
+`frames` are `MOST_FRAMES` or more if its length is unknown.
 """
 
 import math
@@ -145,7 +149,7 @@ def convert(
         ``[samples, channels]`` float32 in [-1, 1].
 
     Raises:
-        AudioError: if the sound is damaged, empty or of an impossible sample rate.
+        AudioError: if the audio is damaged, empty or of an impossible sample rate.
     """
     check_rate(path, file.samplerate)
     blocks = read_finite(path, file, first, last, channels, size)
@@ -182,6 +186,7 @@ def convert_samples(
         )
 
     def check(block: np.ndarray) -> np.ndarray:
+        """Returns a block as float32 ``[samples, channels]``; raises if it is invalid."""
         block = np.asarray(block)
         if not (block.ndim == 1 or (block.ndim == 2 and 0 < block.shape[1] <= _MAX_CHANNELS)):
             raise AudioError(
@@ -237,21 +242,21 @@ def _find_range(
     If the length is unknown, the range ends one second past `max_seconds`.
     """
     # Programs disagree on the length of an MP3 file by some frames, so an `end` may lie beyond it.
-    is_known = file.frames < MOST_FRAMES and file.format != "MP3"
+    is_length_known = file.frames < MOST_FRAMES and file.format != "MP3"
     seconds = file.frames / file.samplerate
     if file.frames <= 0:
         raise AudioError(f"{path}: holds 0 samples; leave it out or record it again.")
     first = 0 if start is None else round(min(start * file.samplerate, MOST_FRAMES))
     last = None if end is None else round(min(end * file.samplerate, MOST_FRAMES))
-    if is_known:
+    if is_length_known:
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:
         # The extra second lets `read_part` notice a recording that is too long.
         last = first + math.floor((max_seconds + 1) * file.samplerate)
-    is_past = is_known and end is not None and end > seconds + TIME_ROUNDING
-    if first < 0 or (last is not None and last <= first) or is_past:
+    ends_too_late = is_length_known and end is not None and end > seconds + TIME_ROUNDING
+    if first < 0 or (last is not None and last <= first) or ends_too_late:
         raise cannot_cut(path, start, end, seconds)
-    if is_known and last is not None and last - first > max_seconds * file.samplerate:
+    if is_length_known and last is not None and last - first > max_seconds * file.samplerate:
         raise _too_long(path, f"{(last - first) / file.samplerate:.0f}", max_seconds)
     return first, last
 
@@ -285,8 +290,8 @@ def _scale(
     # A file is read a second time to find its scale. A source that can be read only once, such as a
     # pipe, must already be in range.
     if path.is_file():
-        with open_audio(path) as again:
-            scale = _find_scale(path, read_finite(path, again, first, last, channels))
+        with open_audio(path) as reopened:
+            scale = _find_scale(path, read_finite(path, reopened, first, last, channels))
     for block in blocks:
         if scale is None and _find_scale(path, [block]) != 1.0:
             raise AudioError(f"{path}: float samples hold integers; convert it to integers.")

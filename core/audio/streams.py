@@ -26,8 +26,12 @@ class Labels:
 def find_alternatives(tracks: Sequence[Labels]) -> dict[int, str]:
     """Finds the tracks that a player offers in place of the main one.
 
+    A track's `role` is a special purpose that the container declares, such as "dub" or
+    "commentary"; ordinary audio has None. The main track is the first default track, preferably
+    one without a role.
+
     Returns:
-        The label that shows it, by the track's number from 1.
+        For each such track, by its number from 1, the reason that a message shows to the user.
     """
     if not tracks:
         return {}
@@ -41,6 +45,7 @@ def find_alternatives(tracks: Sequence[Labels]) -> dict[int, str]:
             alternatives[number] = track.role
         elif track.language and main.language and track.language != main.language:
             alternatives[number] = f"language {track.language}"
+        # Players choose a track with a role, such as a dub, so ordinary audio is another version.
         elif main.role is not None:
             alternatives[number] = f"not the default {main.role}"
     return alternatives

@@ -1,4 +1,9 @@
-"""Where the cache lies, how its entries are named, and how it is kept from other users."""
+"""Where the cache lies, how its entries are named, and how it is kept from other users.
+
+An entry is a folder of the cache that `cache_entries.claim` has created and marked as gossamer's,
+with a kind from `cache_kinds`. Programs are compiled XLA executables. To close a folder is to
+remove the permissions of its group and of other users.
+"""
 
 import contextlib
 import functools
@@ -40,19 +45,19 @@ def digest_file(path: Path) -> str:
     status = path.stat()
     # No program can set the time of the last change, st_ctime, back.
     identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-    # The digest is remembered in a small file, which is named after the file's identity.
-    note = cache_dir() / "digests" / hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
+    # The digest is cached in a small file, which is named after the file's identity.
+    digest_path = cache_dir() / "digests" / hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
     with contextlib.suppress(OSError, ValueError):
-        if re.fullmatch("[0-9a-f]{64}", remembered := note.read_text("ascii")):
-            return remembered
+        if re.fullmatch("[0-9a-f]{64}", cached_digest := digest_path.read_text("ascii")):
+            return cached_digest
     # A file that changes twice within one tick of the clock keeps its identity.
-    is_settled = time.time() - status.st_ctime > _SETTLED_SECONDS
+    is_old_enough = time.time() - status.st_ctime > _SETTLED_SECONDS
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
-    if is_settled and status.st_size >= _REMEMBERED_BYTES:
+    if is_old_enough and status.st_size >= _REMEMBERED_BYTES:
         with contextlib.suppress(OSError):
-            cache_entries.claim(note.parent, cache_kinds.DIGESTS)
-            whole_file.write_text(note, digest)
+            cache_entries.claim(digest_path.parent, cache_kinds.DIGESTS)
+            whole_file.write_text(digest_path, digest)
     return digest
 
 

@@ -1,4 +1,9 @@
-"""The cache folder of downloads and prepared data."""
+"""The cache folder of downloads and prepared data.
+
+To prepare a data set is to download it and convert it to record files. An entry of the cache is a
+folder that `cache_entries.claim` has created and marked as gossamer's; `cache_entries.abandon`
+removes it if it is unused.
+"""
 
 import contextlib
 import io
@@ -25,7 +30,7 @@ def default_data_dir() -> pathlib.Path:
 def quiet() -> Iterator[None]:
     """Suppresses standard output and warnings while a data set is prepared."""
     verbosity = logging.get_verbosity()
-    logging.set_verbosity(logging.ERROR)  # it warns that what it is about to write is not there
+    logging.set_verbosity(logging.ERROR)  # tensorflow-datasets warns of files it has yet to write
     try:
         with contextlib.redirect_stdout(io.StringIO()):
             yield
@@ -51,15 +56,15 @@ def system_errors(folder: str | os.PathLike[str]) -> Iterator[None]:
     try:
         yield
     except RuntimeError as error:
-        if system := whole_file.as_system_error(error, folder):
-            raise system from error
+        if os_error := whole_file.as_system_error(error, folder):
+            raise os_error from error
         raise
 
 
 def import_tfds() -> Any:
     """Imports tensorflow-datasets, which only its own data sets need; ValueError on failure."""
     with quiet():
-        # Where its import fails, it logs a traceback and stays an empty module.
+        # If its import fails, it logs a traceback and stays an empty module.
         logging.set_verbosity(logging.FATAL)
         with extras.needed("datasets"):
             import tensorflow_datasets as tfds
@@ -87,6 +92,7 @@ def prepare[Builder: Any](make: Callable[[], Builder]) -> Builder:
 
 
 def _prepare_unless_done[Builder: Any](make: Callable[[], Builder]) -> Builder:
+    """Returns a builder of prepared data; another process may have prepared them meanwhile."""
     builder = make()  # anew, since a builder reads what is prepared only when it is made
     try:
         if not builder.is_prepared():
@@ -111,7 +117,7 @@ def plain_failures(name: str, data_dir: str | os.PathLike[str]) -> Iterator[None
             "TFDS_DATA_DIR to a folder where it is prepared as array_record."
         ) from error
     except Exception as error:
-        if isinstance(error, OSError) and error.filename:  # of this machine's disk
+        if isinstance(error, OSError) and error.filename:  # an error of the local disk
             raise
         reason = (str(error).splitlines() or [type(error).__name__])[0]
         raise ValueError(

@@ -3,7 +3,7 @@
 Both kinds are locks of the operating system, which end with their process however that ends.
 
     one_at_a_time    for the cache: the second process waits, and then takes what the first made
-    sole_writer      for a user's folder or file: the second process is refused
+    sole_writer      for a user's folder or file: the second process gets an `InUseError`
 """
 
 import contextlib
@@ -85,7 +85,7 @@ def sole_writer(folder: str | os.PathLike[str] | None) -> Iterator[None]:
     # Innermost first, which is the order in which they can be removed.
     missing = [path for path in (resolved, *resolved.parents) if not os.path.lexists(path)]
     try:
-        with _holding(resolved / WRITER_LOCK, describe_use(folder), makes_folder=True):
+        with _hold_lock(resolved / WRITER_LOCK, describe_use(folder), makes_folder=True):
             yield
     finally:
         with contextlib.suppress(OSError):  # the first that is not empty stays, with its parents
@@ -100,7 +100,7 @@ def sole_writer_of_file(path: str | os.PathLike[str]) -> Iterator[None]:
     # The file's own name may leave no room for a longer one.
     digest = hashlib.sha256(os.fsencode(resolved.name)).hexdigest()[:16]
     refusal = f"{path}: another process is writing it; wait for its end, or choose another name."
-    with _holding(resolved.parent / f".{digest}{WRITER_LOCK}", refusal, makes_folder=False):
+    with _hold_lock(resolved.parent / f".{digest}{WRITER_LOCK}", refusal, makes_folder=False):
         yield
 
 
@@ -115,6 +115,8 @@ def holding[Function: Callable[..., Any]](
     """
 
     def decorate(function: Function) -> Function:
+        """Wraps a function so that each call holds the lock of the folder that it is passed."""
+
         @functools.wraps(function)
         def call(*values: Any, **named: Any) -> Any:
             given = inspect.signature(function).bind(*values, **named).arguments.get(argument)
@@ -132,8 +134,12 @@ def describe_use(folder: str | os.PathLike[str]) -> str:
 
 
 @contextlib.contextmanager
-def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
-    """Holds the lock of a file that exists only meanwhile; InUseError if another one holds it."""
+def _hold_lock(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
+    """Holds a temporary lock file; a thread that already holds it may enter again.
+
+    Raises `InUseError` with the message `refusal` if another process or thread holds the lock.
+    `makes_folder` is whether to create the lock's folder if it is missing.
+    """
     thread = threading.get_ident()
     if _holders.get(lock) == thread:  # a nested call; a second lock would be refused
         yield
@@ -151,14 +157,17 @@ def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _temporary_lock(path: Path, refusal: str) -> Iterator[None]:
-    """Locks a file, and removes it at the end; NFS tells other machines of no lock on a folder."""
+    """Locks a file, and removes it at the end; raises ``InUseError(refusal)`` if it is locked.
+
+    The folder itself is not locked, since NFS does not show such a lock to other machines.
+    """
     import filelock
 
     lock = filelock.FileLock(
         path,
         timeout=_RETRY_SECONDS,
         mode=path.parent.stat().st_mode & 0o666,  # Whoever may write the folder may lock it.
-        fallback_to_soft=False,  # whose lock would outlast a killed process
+        fallback_to_soft=False,  # A soft lock would outlast a killed process.
     )
     try:
         lock.acquire()
@@ -170,14 +179,14 @@ def _temporary_lock(path: Path, refusal: str) -> Iterator[None]:
         raise
     with contextlib.ExitStack() as stack:
         stack.callback(lock.release)
-        # `runs.folder_lock` writes a lease into this file, and takes over if that is not renewed.
-        # A dead holder's lease would thus make this process look frozen.
+        # `runs.folder_lock` writes a lease into this file, and takes the lock from a holder that
+        # stops renewing it. A dead holder's lease would thus make this process look hung.
         os.truncate(path, 0)
-        locked = path.stat()
+        locked_status = path.stat()
         try:
             yield
         finally:
             with contextlib.suppress(OSError):
                 # Another process may have replaced the file, see `runs.folder_lock`.
-                if os.path.samestat(locked, path.stat()):
+                if os.path.samestat(locked_status, path.stat()):
                     path.unlink()  # while it is locked, so that nobody else holds the removed file

@@ -6,7 +6,7 @@ import stat
 from pathlib import Path
 
 PRIVATE_FILE, PRIVATE_FOLDER = 0o600, 0o700
-_OF_OTHERS = stat.S_IRWXG | stat.S_IRWXO  # the permissions of everybody but the owner
+_GROUP_AND_OTHER_BITS = stat.S_IRWXG | stat.S_IRWXO  # the permissions of everybody but the owner
 
 
 def inherit(path: Path, former: os.stat_result) -> None:
@@ -35,7 +35,7 @@ def make_private_folders(folder: Path) -> None:
 def is_open_to_others(path: Path) -> bool:
     """Returns whether a path exists, and grants anything to other users than its owner."""
     try:
-        return bool(path.stat().st_mode & _OF_OTHERS)
+        return bool(path.stat().st_mode & _GROUP_AND_OTHER_BITS)
     except OSError:
         return False
 
@@ -44,4 +44,4 @@ def close_to_others(path: Path) -> None:
     """Takes all permissions from the group and from other users, if this user may."""
     if is_open_to_others(path):
         with contextlib.suppress(OSError):  # It is another user's, or on a read-only disk.
-            path.chmod(stat.S_IMODE(path.stat().st_mode) & ~_OF_OTHERS)
+            path.chmod(stat.S_IMODE(path.stat().st_mode) & ~_GROUP_AND_OTHER_BITS)

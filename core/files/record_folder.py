@@ -35,7 +35,8 @@ class Records(Sequence[Record]):
     """The records of some files, read on access. It can be pickled, and threads may share it."""
 
     def __init__(self, files: Sequence[Path]):
-        # Late, since some systems have no wheel of it.
+        """Opens the ArrayRecord `files` as one sequence."""
+        # Imported lazily, since some systems have no wheel of array-record.
         with extras.needed("datasets"):
             from array_record.python.array_record_data_source import ArrayRecordDataSource
 
@@ -93,16 +94,17 @@ def store(
 def read(folder: Path) -> RecordFolder:
     """Opens a folder ``NAME/VERSION`` that `store` has written."""
     folder = folder.absolute()
-    permissions.close_to_others(folder.parent)  # Older releases left it open.
+    permissions.close_to_others(folder.parent)  # Older releases let other users read it.
     with _reporting_damage(folder):
         splits = json.loads((folder / _INFO).read_bytes())["splits"]
         lengths = {split["name"]: list(map(int, split["shardLengths"])) for split in splits}
-        metadata = folder / _METADATA  # which the texts of releases up to 0.5.0 lack
+        metadata = folder / _METADATA  # Text data sets of releases up to 0.5.0 lack it.
         skipped = json.loads(metadata.read_bytes())["skipped"] if metadata.exists() else []
     return RecordFolder(folder, lengths, skipped)
 
 
 def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
+    """Runs `_write` in a temporary folder, and renames the complete result to `folder`."""
     with tempfile.TemporaryDirectory(prefix="incomplete.", dir=folder.parent) as private:
         # The draft is on the same file system, so one rename makes it appear complete.
         draft = Path(private, VERSION)
@@ -118,6 +120,11 @@ def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
 
 
 def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
+    """Writes one shard for each non-empty split, and the two JSON files, into `folder`.
+
+    ``generate(split, skipped)`` yields the split's records, and appends to `skipped` a message for
+    each example that it leaves out.
+    """
     splits, skipped = [], []
     for split in SPLITS:
         file = folder / _shard_name(name, split, 0, 1)
@@ -138,7 +145,7 @@ def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
 
 
 def _write_shard(file: Path, records: Iterable[Record], description: str, compress: bool) -> int:
-    """Writes records, which a terminal sees counted, and returns their number."""
+    """Writes records to an ArrayRecord file, with a progress counter; returns their number."""
     with extras.needed("datasets"):
         from array_record.python import array_record_module  # pyright: ignore[reportAttributeAccessIssue]
 
@@ -160,6 +167,7 @@ def _shard_name(name: str, split: str, index: int, count: int) -> str:
 
 @contextlib.contextmanager
 def _reporting_damage(folder: Path) -> Iterator[None]:
+    """Turns the errors of reading a damaged `folder` into a ValueError that names the remedy."""
     try:
         yield
     except (FileNotFoundError, KeyError, RuntimeError, ValueError) as error:

@@ -8,6 +8,12 @@ dropped. `table_source` has the formats, `text_file` the encodings.
 
 Texts may begin with ``#``, so below the header a comment begins with ``#`` and a space, and has no
 separators but the commas of a sentence. Every line that is left out is named on standard error.
+
+`rules` selects the parsing behavior of a release, so that a resumed training run reads the same
+data; see `TableRules`. `required` has the accepted names of each required column, normalized by
+`fold_name`. A `_Candidate` is a line that may be the header, `top` lists the candidates, and a
+`Row` is (line number, cells). `tell` prints a notice on standard error. `refuse` raises a
+ValueError for a list of faults (line number, problem), unless the list is empty.
 """
 
 import csv
@@ -136,21 +142,21 @@ def read_table(
     Raises:
         ValueError: if the file is damaged or rows do not fit the header; it names the lines.
     """
-    searched = _HEADER_LINES if titles else 1
+    max_lines = _HEADER_LINES if titles else 1
 
-    def rate_sheet(rows: list[Row]) -> int:
-        # Rates a workbook's sheet by the required columns that one row names. Earlier releases
+    def score_sheet(rows: list[Row]) -> int:
+        # Scores a workbook's sheet by the required columns that one row names. Earlier releases
         # looked only at the first row.
-        top_rows = rows[: searched if rules.prefers_shown_sheet else 1]
-        return max(_count_named(cells, required) for _, cells in top_rows)
+        top_rows = rows[: max_lines if rules.prefers_shown_sheet else 1]
+        return max(_count_required(cells, required) for _, cells in top_rows)
 
-    source = table_source.open_source(path, rate_sheet, rules=rules)
+    source = table_source.open_source(path, score_sheet, rules=rules)
     if isinstance(source, table_source.Cells):
         # Parquet and JSON name their columns, as row 0, so no other row can be the header.
         has_own_names = bool(source.rows) and source.rows[0][0] == 0
-        top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else searched]]
+        top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else max_lines]]
     else:
-        top = list(itertools.islice(_split_top(path, source, required, rules), searched))
+        top = list(itertools.islice(_list_candidates(path, source, required, rules), max_lines))
     header = _find_header(path, top, required)
     if header is None:
         return Table(_nearest_to_header(top, required), [])
@@ -169,13 +175,14 @@ def fold_name(name: str) -> str:
 
 
 def _resolve_aliases(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
+    """Returns the header's normalized names, with aliases replaced by the usual names."""
     names = [fold_name(cell) for cell in cells]
     present = set(names)
     # An alias gets the usual name, unless the table has a column of that name as well.
     return [name if aliases.get(name, name) in present else aliases[name] for name in names]
 
 
-def _count_named(cells: Iterable[str], required: Names) -> int:
+def _count_required(cells: Iterable[str], required: Names) -> int:
     """How many of the required columns some cells name."""
     names = set(map(fold_name, cells))
     return sum(not names.isdisjoint(alternatives) for alternatives in required)
@@ -190,15 +197,15 @@ def _is_prose(line: str, separator: str) -> bool:
     return line.count(separator) == line.count(f"{separator} ")
 
 
-def _split_top(
+def _list_candidates(
     path: str | os.PathLike[str], source: table_source.Delimited, required: Names, rules: TableRules
 ) -> Iterator[_Candidate]:
     """The non-blank lines, each split by the separator that gives most of the required names."""
     separators = SEPARATORS if source.separator is None else (source.separator, *SEPARATORS)
 
-    def rate(candidate: _Candidate) -> tuple[int, bool, int]:
+    def score(candidate: _Candidate) -> tuple[int, bool, int]:
         is_declared = candidate.separator == source.separator
-        return _count_named(candidate.cells, required), is_declared, len(candidate.cells)
+        return _count_required(candidate.cells, required), is_declared, len(candidate.cells)
 
     is_first = True
     for number, line in enumerate(io.StringIO(source.text), start=1):
@@ -211,22 +218,22 @@ def _split_top(
         is_first = False
         uncommented = line.lstrip("# ")  # NumPy writes the header as a comment
         # The order decides a tie: whether "#" marks a comment, or belongs to the first name.
-        spellings = (uncommented, line) if rules.knows_comments else (line, uncommented)
-        readings = [
+        variants = (uncommented, line) if rules.knows_comments else (line, uncommented)
+        candidates = [
             _Candidate(number, table_source.split_line(written, separator), line, separator)
-            for written in spellings
+            for written in variants
             for separator in separators
             if written.count(separator) < limits.COLUMNS
         ]
-        if readings:
-            yield max(readings, key=rate)  # the first of equals
+        if candidates:
+            yield max(candidates, key=score)  # the first of equals
 
 
 def _find_header(
     path: str | os.PathLike[str], top: Sequence[_Candidate], required: Names
 ) -> _Candidate | None:
-    """The first line that has all required names; says what stands above it."""
-    complete = [line for line in top if _count_named(line.cells, required) == len(required)]
+    """Returns the first line that has all required names, or None; reports the lines above it."""
+    complete = [line for line in top if _count_required(line.cells, required) == len(required)]
     if not complete:
         return None
     header = complete[0]
@@ -273,11 +280,11 @@ def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_C
 def _nearest_to_header(top: Sequence[_Candidate], required: Names) -> list[str]:
     """The cells of the first line with most required names; without any, of the first table row."""
 
-    def rate(line: _Candidate) -> tuple[int, bool]:
-        return _count_named(line.cells, required), _count_filled(line.cells) > 1
+    def score(line: _Candidate) -> tuple[int, bool]:
+        return _count_required(line.cells, required), _count_filled(line.cells) > 1
 
-    incomplete = (line for line in top if _count_named(line.cells, required) < len(required))
-    return max(incomplete, key=rate, default=_Candidate(0, [])).cells
+    incomplete = (line for line in top if _count_required(line.cells, required) < len(required))
+    return max(incomplete, key=score, default=_Candidate(0, [])).cells
 
 
 def _read_rows(
@@ -287,7 +294,7 @@ def _read_rows(
     width = len(header.cells)
     # The text after the header's line; empty if there is none.
     body = "".join(text.split("\n", header.number)[header.number :])
-    rows, comments, doubtful, faults = [], [], [], []
+    rows, comments, ambiguous, faults = [], [], [], []
     # Where the header has a space after each separator, a row looks like a sentence too.
     can_tell_sentences = rules.knows_comments and not _is_prose(header.text, header.separator)
     for number, written in _split_body(path, body, header, rules):
@@ -297,27 +304,28 @@ def _read_rows(
         # Surplus cells are harmless if they are empty.
         fits = len(cells) >= width and not any(cells[width:])
         has_further_cells = any(cells[1:])
-        has_mark = bool(_COMMENT.match(cells[0]))
+        has_hash = bool(_COMMENT.match(cells[0]))
         # A space follows the commas of a sentence, but seldom those between cells.
         is_sentence = all(cell[:1] in ("", " ") for cell in written[1:])
         # A sentence after "# " is a comment if it does not fit the columns, or if only its own
         # commas make it fit.
-        if has_mark and is_sentence and (not fits or (can_tell_sentences and has_further_cells)):
+        if has_hash and is_sentence and (not fits or (can_tell_sentences and has_further_cells)):
             comments.append(number)
         elif fits:
             if rules.drops_apostrophes:
                 cells = [texts.read_cell(cell) for cell in cells]
             rows.append((number, cells[:width]))
-            if has_mark and has_further_cells:
-                doubtful.append(number)
+            if has_hash and has_further_cells:
+                ambiguous.append(number)
         else:
             faults.append((number, f"has {len(cells)} cells, the header {width}"))
     refuse(path, faults)
     if comments:
         tell(path, f"left out as comments: {name_lines(comments)}.")
-    if doubtful:
+    if ambiguous:
         tell(
-            path, f"read as rows, not as comments, since they fill columns: {name_lines(doubtful)}."
+            path,
+            f"read as rows, not as comments, since they fill columns: {name_lines(ambiguous)}.",
         )
     return rows
 
@@ -325,22 +333,25 @@ def _read_rows(
 def _split_body(
     path: str | os.PathLike[str], body: str, header: _Candidate, rules: TableRules
 ) -> Iterable[Row]:
-    """Cells by line; a record whose quotes hold line breaks has the number of its first line."""
+    """Splits `body`, the text below the header, into (line number, cells).
+
+    A record with line breaks inside quotes has the number of its first line.
+    """
     first, width = header.number + 1, len(header.cells)
     # Under the oldest rules, quotes are ordinary characters, and rows are padded or cut to fit.
     if header.separator == "\t" and not rules.reads_quotes:
         # Release 0.1.0 also took lines of any length.
         split = (line.split("\t") for line in body.split("\n"))
         return enumerate(((cells + [""] * width)[:width] for cells in split), start=first)
-    if header.separator == "\t":  # whose texts seldom have their quotes escaped
+    if header.separator == "\t":  # TSV files seldom escape their quotes.
         lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
         # Splitting at every tab is right unless some lines then have the wrong number of cells.
         # Those suggest tabs or line breaks within quotes, which need the CSV parser.
-        others = [cells for cells in lines if len(cells) != width and any(cells)]
-        # With quotes about, what looks like a comment may be a line of a quoted text.
+        misfit_lines = [cells for cells in lines if len(cells) != width and any(cells)]
+        # If a quote is left open, what looks like a comment may be a line of a quoted text.
         has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)
-        are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in others)
-        if not others or (are_comments and not has_open_quotes):
+        are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in misfit_lines)
+        if not misfit_lines or (are_comments and not has_open_quotes):
             return enumerate(lines, start=first)
     return _split_quoted(path, body, header.separator, first)
 
@@ -372,11 +383,11 @@ def _without_repeated_headers(
     if _count_filled(header) == 1:  # a single cell may well be a text
         return rows
 
-    def unmarked(first_cell: str) -> str:
+    def strip_prefix(first_cell: str) -> str:
         return first_cell.lstrip("\ufeff# ")  # each file may have a byte-order mark
 
     def is_header(cells: list[str]) -> bool:
-        return cells[1:] == header[1:] and unmarked(cells[0]) == unmarked(header[0])
+        return cells[1:] == header[1:] and strip_prefix(cells[0]) == strip_prefix(header[0])
 
     if repeated := [number for number, cells in rows if is_header(cells)]:
         tell(path, f"left out for repeating the header: {name_lines(repeated)}.")

@@ -1,8 +1,8 @@
 """The rules by which a table is read, where releases differ.
 
-A run must find in its table the very data that it began with, so it keeps the rules of the release
-that began it. Only what changes the reading of a table that an earlier release accepted needs a
-rule here. A form that was refused, such as a title row, is simply read by all.
+A resumed training run must read the same data from its table, so it keeps the rules of the release
+that started it. A rule is needed only for a change in how a table is read that an earlier release
+accepted. A form that raised an error, such as a title row, is read under all versions of the rules.
 """
 
 import enum
@@ -32,7 +32,7 @@ def fold_split(name: str) -> str:
 
 
 class TableRules(enum.IntEnum):
-    """An edition of the rules, named by the release that brought it; runs store its number."""
+    """A version of the rules, named by the release that introduced it; runs store its number."""
 
     V0_1 = 1
     V0_2 = 2
@@ -48,7 +48,7 @@ class TableRules(enum.IntEnum):
 
     @property
     def drops_apostrophes(self) -> bool:
-        """Whether the apostrophe that keeps a cell such as ``'=1`` from being a formula goes."""
+        """Whether to drop the apostrophe that keeps a cell such as ``'=1`` from being a formula."""
         return self >= TableRules.V0_3
 
     @property

@@ -49,9 +49,9 @@ def open_source(
 
     Args:
         path: the file.
-        rate_sheet: how well the rows of a sheet suit the caller. Of a workbook, the visible sheet
-            that rates highest is read; of several such, the active one.
-        rules: the rules of the release that began a run on the table.
+        rate_sheet: a function that scores the rows of a workbook's sheet. The visible sheet with
+            the highest score is read; the active sheet wins ties.
+        rules: the version of the parsing rules; a resumed training run keeps its original one.
 
     Raises:
         ValueError: if the file is damaged, too large or not Unicode.
@@ -106,9 +106,9 @@ def _choose_sheet(
     rate_sheet: Callable[[list[Row]], int],
     rules: TableRules,
 ) -> Cells:
-    """Returns the rows of the sheet that `rate_sheet` rates highest, padded to equal length.
+    """Returns the rows of the sheet that `rate_sheet` scores highest, padded to equal length.
 
-    If the rules prefer the shown sheet, hidden ones are left out and the active one wins ties.
+    With `rules.prefers_shown_sheet`, hidden sheets are left out and the active one wins ties.
     Where there are several sheets, the user is told which one is read.
     """
     candidates = sheets

@@ -67,7 +67,7 @@ def as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None 
     if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
         text = re.sub(r"\r\n?", "\n", text)
     start = 0
-    # Refuses a line that is too long, without splitting the text: each stretch must have a break.
+    # Finds an overlong line without splitting the text: each window must contain a line break.
     while len(text) - start > limits.CHARACTERS:
         end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
         if end < 0:
@@ -107,9 +107,12 @@ def tell(path: str | os.PathLike[str], remark: str) -> None:
 
 
 def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
-    """Decodes Unicode, or else `otherwise`; without that, a ValueError names the foreign lines."""
-    forms = (name for name, beginning in _BEGINNINGS.items() if re.match(beginning, content))
-    encoding = next(forms, "utf-8")
+    """Decodes Unicode, with the encoding `otherwise` as a fallback for invalid UTF-8.
+
+    Without a fallback, a ValueError names the invalid lines.
+    """
+    encodings = (name for name, beginning in _BEGINNINGS.items() if re.match(beginning, content))
+    encoding = next(encodings, "utf-8")
     # UTF-16 in other scripts can be valid UTF-8 too. Its first line break gives it away, by
     # a zero byte before or after it.
     if encoding == "utf-8" and re.match(rb"[^\n\0]*+\n?\0", content):
@@ -125,12 +128,13 @@ def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None)
     if otherwise is not None:
         return content.decode(otherwise)
     lines = enumerate(content.split(b"\n"), start=1)
-    foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
-    refuse(path, foreign, _REMEDY)
+    faults = [(number, "is not UTF-8") for number, line in lines if _is_invalid_utf8(line)]
+    refuse(path, faults, _REMEDY)
     raise AssertionError("a file that is not UTF-8 has such a line")
 
 
-def _is_foreign(line: bytes) -> bool:
+def _is_invalid_utf8(line: bytes) -> bool:
+    """Returns whether a line cannot be decoded as UTF-8."""
     try:
         line.decode()
     except UnicodeDecodeError:

@@ -3,6 +3,9 @@
 A file is written under a temporary name in the same folder and renamed when complete, so a killed
 process or a full disk leaves the previous contents intact. It keeps the permissions of the file
 that it replaces.
+
+That temporary file is called a draft. `permissions.inherit(path, status)` gives a file the owner,
+group and mode of a ``stat`` result.
 """
 
 import contextlib
@@ -50,7 +53,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         try:
             if former:
                 permissions.inherit(part, former)
-            initial = part.stat()  # to return to, since some writers make files private
+            initial = part.stat()  # restored below, since some writers make files private
             # The draft of a read-only file must be writable until it is complete.
             if not initial.st_mode & stat.S_IWUSR:
                 part.chmod(initial.st_mode | stat.S_IWUSR)
@@ -109,7 +112,7 @@ def check_not_input(
 def write_text(path: str | os.PathLike[str], text: str) -> None:
     """Atomically writes UTF-8 text."""
     with draft(path) as part:
-        part.write_text(text, encoding="utf-8", errors="backslashreplace")  # of names of files
+        part.write_text(text, encoding="utf-8", errors="backslashreplace")  # for non-UTF-8 names
 
 
 def write_bytes(path: str | os.PathLike[str], content: bytes | bytearray) -> None:

@@ -23,6 +23,12 @@ Transforms before `mix` see only one replica: gradient clipping is local, and mo
 averaged. Batch normalization statistics are not averaged either. For evaluation, average them
 together with the parameters, using `learners.average`.
 
+In identifiers, a learner is a replica, and a pull is the gossip correction (W - I) y. Under
+`across_nodes`, which wraps an optimizer for ``jax.jit`` on a device mesh, each replica is a node: a
+group of devices, usually one machine. `surroundings` tells how the update is mapped: `are_nodes`
+under `across_nodes`, and `are_simulated` under ``jax.vmap``. Frozen arrays are parameters that the
+optimizer does not train; `frozen.hide` masks them, and `frozen.put_back` restores them.
+
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
         arXiv:1705.09056 (D-PSGD).
@@ -151,6 +157,7 @@ def mix_by(
         return MixState(step=jnp.zeros([], jnp.int32))
 
     def update(updates, state, params=None, *, known_specs=None, **extra_args):
+        """Returns this replica's updates plus the gossip correction, and the next state."""
         # `across_nodes` passes `known_specs`: how each array is sharded within a node, by name.
         del extra_args
         next_state = MixState(step=jnp.asarray(optax.safe_increment(state.step)))
@@ -213,9 +220,14 @@ def _in_chunks(
     params: optax.Params,
     step: jax.Array,
 ) -> optax.Updates:
-    """Computes ``add_pull(updates, params, step)`` chunk by chunk, overwriting the updates."""
+    """Computes ``add_pull(updates, params, step)`` chunk by chunk, overwriting the updates.
+
+    `add_pull` returns u + (W - I) y. `specs` has the partition spec of each array within a node.
+    """
 
     def per_device(pairs, step):
+        """Returns this device's (update, parameter) shards, with the updates corrected."""
+
         def per_chunk(pairs):
             changes, weights = zip(*pairs, strict=True)
             # Packing makes each chunk a single message, however many layers there are.
@@ -227,7 +239,7 @@ def _in_chunks(
     pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
     # Each device of a node exchanges its own shard of every (update, parameter) pair.
     pairs = pieces.on_devices(per_device, specs, axis_name, pairs, step)
-    return jax.tree.structure(updates).unflatten(change for change, _ in pairs)
+    return jax.tree.structure(updates).unflatten(update for update, _ in pairs)
 
 
 def check_order(order: Order) -> None:
@@ -336,6 +348,7 @@ def all_reduce(
         return MeanState()
 
     def update(updates, state, params=None):
+        """Returns the mean of all replicas' gradients, and the unchanged state."""
         del params
         axis = surroundings.resolve(axis_name)  # `across_nodes` may map it to a mesh axis.
         surroundings.check(axis)  # Raises if the axis is unbound, or a replica could skip this.
@@ -437,19 +450,19 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
         [1.0, 1.0]
     """
     # Flatten the state in the order of the chain, but keep these two kinds of state whole.
-    kinds = MixState | DelayState
-    nodes = jax.tree.leaves(opt_state, is_leaf=lambda node: isinstance(node, kinds))
-    place = next((i for i, node in enumerate(nodes) if isinstance(node, DelayState)), None)
-    if place is None:
+    state_types = MixState | DelayState
+    nodes = jax.tree.leaves(opt_state, is_leaf=lambda node: isinstance(node, state_types))
+    delay_index = next((i for i, node in enumerate(nodes) if isinstance(node, DelayState)), None)
+    if delay_index is None:
         return params
     # Flax and `across_nodes` wrap the state's arrays, so restore the structure of `params`.
-    previous = jax.tree.structure(params).unflatten(jax.tree.leaves(nodes[place]))
+    previous = jax.tree.structure(params).unflatten(jax.tree.leaves(nodes[delay_index]))
     # `delay_by_one` chains `_remember` directly after `mix`, so the preceding node is the
     # `MixState` with the step counter. Only a state that was assembled otherwise lacks it.
-    if not isinstance(nodes[place - 1], MixState):
+    if not isinstance(nodes[delay_index - 1], MixState):
         return previous
     # The user may have loaded pretrained weights after `init`, so step 0 uses `params`.
-    (step,) = jax.tree.leaves(nodes[place - 1])
+    (step,) = jax.tree.leaves(nodes[delay_index - 1])
     return optax.tree.where(jnp.all(step == 0), params, previous)
 
 

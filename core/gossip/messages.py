@@ -18,7 +18,7 @@ from .mixing_matrix import Exchange
 class Message(NamedTuple):
     """One `ppermute`, and the mixing weight that each replica gives to what it receives."""
 
-    sources: tuple[int, ...]  # [num_learners]: learner i receives from sources[i]; a permutation
+    sources: tuple[int, ...]  # [num_learners]: replica i receives from sources[i]; a permutation
     weights: tuple[float, ...]  # [num_learners], by receiver
 
 
@@ -27,20 +27,21 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
     """Decomposes the off-diagonal part of a mixing matrix into as few messages as possible.
 
     Args:
-        mixing: a step of a `Topology`.
+        mixing: the matrix as a weighted sum of permutations, pairs (sources, weight), in which
+            replica i receives from ``sources[i]``.
     """
-    learners = np.arange(len(mixing[0].sources))
-    matrix = np.zeros((len(learners), len(learners)))
+    replicas = np.arange(len(mixing[0].sources))
+    matrix = np.zeros((len(replicas), len(replicas)))
     for sources, weight in mixing:
-        matrix[learners, sources] += weight
+        matrix[replicas, sources] += weight
     np.fill_diagonal(matrix, 0.0)
     edges = (matrix > 0.0).astype(int)
     degree = int(max(edges.sum(axis=0).max(), edges.sum(axis=1).max()))
-    non_identity = [exchange for exchange in mixing if exchange.sources != tuple(learners.tolist())]
+    non_identity = [exchange for exchange in mixing if exchange.sources != tuple(replicas.tolist())]
     # No decomposition has fewer than `degree` messages, so the given permutations may do already.
     if len(non_identity) <= degree:
         return tuple(
-            Message(sources, (weight,) * len(learners)) for sources, weight in non_identity
+            Message(sources, (weight,) * len(replicas)) for sources, weight in non_identity
         )
     # Add edges of weight zero until every replica sends and receives `degree` times. Such a regular
     # graph has a perfect matching, and stays regular when that is removed.
@@ -48,9 +49,9 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
     messages = []
     for _ in range(degree):
         sources = csgraph.maximum_bipartite_matching(csr_array(edges > 0), perm_type="column")
-        weights = matrix[learners, sources]
-        matrix[learners, sources] = 0.0  # what is left of an edge that was added weighs nothing
-        edges[learners, sources] -= 1
+        weights = matrix[replicas, sources]
+        matrix[replicas, sources] = 0.0  # An added duplicate of this edge gets weight zero.
+        edges[replicas, sources] -= 1
         messages.append(Message(tuple(sources.tolist()), tuple(weights.tolist())))
     return tuple(messages)
 

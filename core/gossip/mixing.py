@@ -14,6 +14,14 @@ is the complete graph, whose all-reduce sums in an order that XLA chooses.
 
 A replica is called a learner in identifiers. Replicas are "simulated" if their axis is one of
 ``jax.vmap``, in which case they share a device and send nothing.
+
+Under `across_nodes`, which wraps an optimizer for ``jax.jit`` on a device mesh, each replica is a
+node: a group of devices, usually one machine. `are_nodes` tests for that, and `have_devices` for
+exactly one device per replica. A pull is the change (W - I) x, and a `mixing` is one W, as pairs
+(sources, weight) in which replica i receives from ``sources[i]``. `rounded` returns its argument,
+but keeps XLA from fusing a multiplication with the following addition. `divided_mean` is an
+all-reduce mean in which the devices of a node send different elements. `trees.widen` casts to at
+least float32.
 """
 
 import functools
@@ -70,19 +78,21 @@ def pull(
         if is_uniform and _prefers_all_reduce(tree, axis_name):
             return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
         if is_uniform:
-            move = functools.partial(_pull_to_mean, axis_name=axis_name)
+            pull_leaf = functools.partial(_pull_to_mean, axis_name=axis_name)
         else:
             messages = find_messages(mixing)
-            move = functools.partial(_pull_to_neighbors, messages=messages, axis_name=axis_name)
+            pull_leaf = functools.partial(
+                _pull_to_neighbors, messages=messages, axis_name=axis_name
+            )
         # Three ways to send: all arrays in one message, on request or between CPU processes (gloo);
         # only the small ones together, if each replica has one device; else array by array, with no
         # element sent by two devices of a node.
         is_packed = together and not is_uniform and have_devices(axis_name)
         if is_packed or collectives.use_gloo(axis_name):
-            return functools.partial(map_packed, move, axis_name=axis_name)
+            return functools.partial(map_packed, pull_leaf, axis_name=axis_name)
         if have_devices(axis_name):
-            return functools.partial(map_small_packed, move)
-        return functools.partial(map_once, move, axis_name=axis_name)
+            return functools.partial(map_small_packed, pull_leaf)
+        return functools.partial(map_once, pull_leaf, axis_name=axis_name)
 
     if surroundings.are_simulated(axis_name) and (table := _tabulate_senders(topology)) is not None:
         return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
@@ -161,12 +171,12 @@ def _pull_by_table(
     messages = find_messages(topology.mixings[0])
     sources = jnp.asarray(table)[step % topology.period]
 
-    def move(tree):
+    def pull_tree(tree):
         return jax.tree.map(lambda x: _pull_to_neighbors(x, messages, axis_name, sources), tree)
 
     # The condition is always true. On devices, the exchange is inside a switch, which XLA does not
     # fuse with the optimizer. A branch here causes the same fusions, and thus the same rounding.
-    return jax.lax.cond(step >= 0, move, trees.widen, tree)
+    return jax.lax.cond(step >= 0, pull_tree, trees.widen, tree)
 
 
 def _prefers_all_reduce(tree: Any, axis_name: str) -> bool:
@@ -177,7 +187,7 @@ def _prefers_all_reduce(tree: Any, axis_name: str) -> bool:
     if num_learners > _MAX_REPLICAS_FOR_GATHER:
         return True
     # An all-gather needs only one round trip, and lets us sum in a fixed order. Under
-    # `across_nodes`, the link is slow, so the all-reduce is used whenever it sends fewer bytes.
+    # `across_nodes`, bandwidth is low, so the all-reduce is used whenever it sends fewer bytes.
     gathered = (num_learners - 1) * trees.count_bytes(tree)
     return surroundings.are_nodes() and _wide_all_reduce_bytes(tree, num_learners) < gathered
 
@@ -214,7 +224,7 @@ def _pull_to_neighbors(
     Differences with equal weights are added before they are multiplied. For simulated replicas,
     `sources`, of shape [messages, replicas], can override the senders that `messages` specify.
     """
-    wide = jnp.promote_types(x.dtype, jnp.float32)
+    dtype = jnp.promote_types(x.dtype, jnp.float32)
     if sources is None:
         received = [collectives.receive(x, message.sources, axis_name) for message in messages]
     else:
@@ -223,13 +233,13 @@ def _pull_to_neighbors(
     terms = []
     pairs = zip(messages, received, strict=True)
     for weights, group in itertools.groupby(pairs, key=lambda pair: pair[0].weights):
-        differences = [other.astype(wide) - x.astype(wide) for _, other in group]
+        differences = [other.astype(dtype) - x.astype(dtype) for _, other in group]
         weight = weights[0]
         # `weights` has one entry per receiver; where they differ, each replica picks its own.
         if len(set(weights)) > 1:
-            weight = jnp.asarray(weights, wide)[jax.lax.axis_index(axis_name)]
+            weight = jnp.asarray(weights, dtype)[jax.lax.axis_index(axis_name)]
         terms.append(rounded(weight * functools.reduce(jnp.add, differences)))
-    return functools.reduce(jnp.add, terms) if terms else jnp.zeros_like(x, wide)
+    return functools.reduce(jnp.add, terms) if terms else jnp.zeros_like(x, dtype)
 
 
 def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
@@ -246,32 +256,32 @@ def _pull_to_mean(x: jax.Array, axis_name: str) -> jax.Array:
     The replicas' differences from replica 0 are summed in a fixed order, so the result is exactly
     zero if all replicas hold the same values.
     """
-    wide = jnp.promote_types(x.dtype, jnp.float32)
+    dtype = jnp.promote_types(x.dtype, jnp.float32)
     if not surroundings.are_simulated(axis_name) and not have_devices(axis_name):
         # Each replica is sharded over several devices.
-        first, *others = (other.astype(wide) for other in _receive_all(x, axis_name))
+        first, *others = (other.astype(dtype) for other in _receive_all(x, axis_name))
         total = sum((other - first for other in others), jnp.zeros_like(first))
-        return first + rounded(total / (1 + len(others))) - x.astype(wide)
+        return first + rounded(total / (1 + len(others))) - x.astype(dtype)
     gathered = collectives.all_gather(x, axis_name)  # [num_learners, ...]
-    first = gathered[0].astype(wide)
+    first = gathered[0].astype(dtype)
     # With an unrolled sum, XLA would repeat all n additions for each replica under `vmap`, so this
     # is a scan. It starts from `first - first` because `shard_map` requires the initial carry to
     # vary over the replica axis, which constant zeros do not.
     total, _ = jax.lax.scan(
-        lambda total, other: (total + (other.astype(wide) - first), None), first - first, gathered
+        lambda total, other: (total + (other.astype(dtype) - first), None), first - first, gathered
     )
-    return first + rounded(total / len(gathered)) - x.astype(wide)
+    return first + rounded(total / len(gathered)) - x.astype(dtype)
 
 
 def _receive_all(x: jax.Array, axis_name: str) -> list[jax.Array]:
     """Returns every replica's `x`, ordered by replica index and sharded like the local `x`.
 
     This replaces an all-gather if a replica spans several devices. For an all-gather, XLA would
-    first unshard `x`, and every device would then send the entire array over the slow link.
+    first unshard `x`, and every device would then send the entire array between nodes.
     """
     n, own_index = jax.lax.axis_size(axis_name), jax.lax.axis_index(axis_name)
     by_distance = [x]  # Entry d comes from replica (own_index + d) % n.
     for distance in range(1, n):
         sources = tuple((i + distance) % n for i in range(n))
         by_distance.append(collectives.receive(x, sources, axis_name))
-    return [jax.lax.select_n((learner - own_index) % n, *by_distance) for learner in range(n)]
+    return [jax.lax.select_n((replica - own_index) % n, *by_distance) for replica in range(n)]

@@ -12,6 +12,9 @@ clears an entry, and so leads to a face of lower dimension of the Birkhoff polyt
 thus needs at most (n - 1)^2 + 1 terms.  A matrix that is a disjoint union of k permutations of one
 weight, like those of most communication graphs, needs k.
 
+A learner is a data-parallel replica. An `Exchange` is one pair (permutation, weight), and a mixing
+is the tuple of the exchanges that add up to one W.
+
 References:
     G. Birkhoff, "Tres observaciones sobre el algebra lineal", 1946.
     F. Dufossé, B. Uçar, "Notes on Birkhoff-von Neumann decomposition of doubly stochastic
@@ -54,7 +57,8 @@ def decompose(matrix: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
         remainder[remainder < _NEGLIGIBLE] = 0.0
         terms.append((tuple(sources.tolist()), float(weight)))
     total = math.fsum(weight for _, weight in terms)
-    # Further digits are rounding; without them equal weights are equal, and gossip sums them first.
+    # Digits beyond the 15th are rounding error. Without them, equal weights compare equal, so
+    # gossip can add their messages before it multiplies.
     return [(sources, round(weight / total, 15)) for sources, weight in terms]
 
 
@@ -77,6 +81,7 @@ def _find_bottleneck_permutation(matrix: np.ndarray) -> np.ndarray | None:
 
 
 def _check_doubly_stochastic(matrix: np.ndarray) -> None:
+    """Raises unless `matrix` is square and non-negative, and its rows and columns sum to 1."""
     if matrix.ndim != 2 or matrix.shape[0] != matrix.shape[1] or not matrix.size:
         raise ValueError(f"`matrix` must be square, [n, n] with n >= 1, got shape {matrix.shape}.")
     if not matrix.min() >= 0.0:  # Also refuses NaN.
@@ -183,7 +188,7 @@ def check_positive(value: int, name: str) -> int:
 
 
 def _check_mixing(mixing: tuple[Exchange, ...], step: int, num_learners: int) -> None:
-    """Refuses a step that is not a sum of permutations with positive weights that add up to 1."""
+    """Raises unless a step consists of permutations with positive weights that add up to 1."""
     for sources, weight in mixing:
         if sorted(sources) != list(range(num_learners)):
             raise ValueError(

@@ -25,6 +25,10 @@ square" bounds the expected fraction of the squared disagreement that remains af
 
 `mixing_analysis` computes these quantities and the resulting limits on the learning rate.
 
+In identifiers, a learner is a replica. A permutation is an array `sources`, in which replica i
+receives from ``sources[i]``. An `Exchange` is a permutation with its weight, and a mixing is the
+tuple of the exchanges that add up to one W.
+
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
         arXiv:1705.09056.
@@ -130,7 +134,7 @@ def hypercube(num_learners: int) -> Topology:
             "`exponential` and `base_graph` support any number of replicas."
         )
     learners = np.arange(num_learners)
-    return _static([learners, *(learners ^ hop for hop in _hops(num_learners))])
+    return _static([learners, *(learners ^ hop for hop in _powers_of_two_below(num_learners))])
 
 
 def complete(num_learners: int) -> Topology:
@@ -180,7 +184,7 @@ def exponential(num_learners: int) -> Topology:
         [1, 2, 3, 5]
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
-    return _static(np.roll(learners, -hop) for hop in (0, *_hops(num_learners)))
+    return _static(np.roll(learners, -hop) for hop in (0, *_powers_of_two_below(num_learners)))
 
 
 def one_peer_exponential(num_learners: int) -> Topology:
@@ -201,7 +205,7 @@ def one_peer_exponential(num_learners: int) -> Topology:
         (3, 1.0)
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
-    hops = _hops(num_learners) or [0]
+    hops = _powers_of_two_below(num_learners) or [0]
     return _sequence((learners, np.roll(learners, -hop)) for hop in hops)
 
 
@@ -336,6 +340,6 @@ def _sequence(steps: Iterable[Iterable[np.ndarray]]) -> Topology:
     return Topology(len(mixings[0][0].sources), tuple(mixings))
 
 
-def _hops(num_learners: int) -> list[int]:
-    """The powers of 2 below the number of learners."""
+def _powers_of_two_below(num_learners: int) -> list[int]:
+    """The powers of 2 below the number of replicas."""
     return [2**k for k in range(int(num_learners - 1).bit_length())]

@@ -1,4 +1,7 @@
-"""The compression ratio of each gradient array, and the arrays that are sent uncompressed."""
+"""The compression ratio of each gradient array, and the arrays that are sent uncompressed.
+
+In identifiers, a rate is a compression ratio, and a dense array is one that is sent uncompressed.
+"""
 
 import math
 from collections.abc import Callable, Iterable
@@ -19,7 +22,8 @@ SMALL = 1000  # Arrays with fewer elements are sent uncompressed by default.
 def resolve_rates(tree: optax.Params, rate: Rate, dense: Mask = None) -> list[float]:
     """Returns the compression ratio of each leaf of a pytree; 1 for an uncompressed leaf.
 
-    `rate` and `dense` are the arguments of `error_feedback`.
+    `rate` gives the ratios, and `dense` masks the leaves to send uncompressed. Each is a scalar, a
+    pytree prefix of `tree`, or a function that returns one given `tree`.
     """
     rate = _evaluate_option(rate, tree)
     if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):

@@ -16,6 +16,11 @@ A `Compressor` chooses c_i and averages it; see `sparsification` (ScaleCom and o
 `optimizers`. A gradient that contains NaN or infinity is treated as zero. The residuals take as
 much memory as float32 gradients, and are part of the optimizer state.
 
+In identifiers, a rate is a compression ratio, dense means uncompressed, `memory` is the
+compressor's state, and a learner is a replica. Frozen arrays are parameters that the optimizer does
+not train: `frozen.find` flags them, `hide` and `select` remove them from a pytree and a list, and
+`put_back` and `merge` restore them.
+
 References:
     C.-Y. Chen et al., "ScaleCom", 2020, arXiv:2104.11125.
     F. Seide et al., "1-Bit Stochastic Gradient Descent and its Application to Data-Parallel
@@ -122,6 +127,7 @@ def error_feedback(
         raise ValueError(f"`warmup_steps` must be at least 0, got {warmup_steps}.")
 
     def init(params):
+        """Returns step 0, zero residuals for the compressed arrays, and the compressor's state."""
         # An enclosing `optax.MultiSteps` must skip the same steps on all replicas.
         surroundings.announce(axis_name)
         leaves, tree = jax.tree.flatten(params)
@@ -138,11 +144,12 @@ def error_feedback(
         return ErrorFeedbackState(jnp.zeros([], jnp.int32), tree.unflatten(residuals), memory)
 
     def update(updates, state, params=None, *, compress=True, known_specs=None, **extra_args):
+        """Returns the mean of all replicas' compressed gradients, and the next state."""
         del extra_args
         # Frozen arrays are not sent: `_skip_frozen` calls this function again without them.
         if any(frozen.find(updates)):
             options = {"compress": compress, "known_specs": known_specs}
-            _check_memory(compressor, state)
+            _check_compressor_state(compressor, state)
             return _skip_frozen(functools.partial(update, **options), updates, state, params)
         next_step = jnp.asarray(optax.safe_increment(state.step))
         if axis_name is None:
@@ -178,6 +185,7 @@ def error_feedback(
                 return dense_step(*arguments)
 
         def compressed_step(gradients, residuals, memory):
+            """Returns the compressed means, the new residuals and the compressor's new state."""
             reduce = compressor.reduce
             # A compressor without state can work on each device's shard separately.
             if not jax.tree.leaves(memory):
@@ -214,7 +222,7 @@ def error_feedback(
     return optax.GradientTransformationExtraArgs(init, in_scope)
 
 
-def _check_memory(compressor: Compressor, state: ErrorFeedbackState) -> None:
+def _check_compressor_state(compressor: Compressor, state: ErrorFeedbackState) -> None:
     """Raises if a compressor keeps its per-array states in a tuple while arrays are frozen.
 
     `_skip_frozen` can remove the entries of frozen arrays only from a list.
@@ -238,8 +246,8 @@ def _skip_frozen(
     is_frozen, memory = frozen.find(state.residual), state.memory
     # `memory` is the compressor's state. A list has one entry per residual; any other is shared.
     memory = frozen.select(is_frozen, memory) if isinstance(memory, list) else memory
-    of_trainable = ErrorFeedbackState(state.step, frozen.hide(state.residual), memory)
-    means, (step, residual, memory) = update(frozen.hide(updates), of_trainable, params)
+    trainable_state = ErrorFeedbackState(state.step, frozen.hide(state.residual), memory)
+    means, (step, residual, memory) = update(frozen.hide(updates), trainable_state, params)
     if isinstance(memory, list) and isinstance(state.memory, list):
         memory = frozen.merge(is_frozen, memory, state.memory)
     residual = frozen.put_back(residual, state.residual)

@@ -12,6 +12,8 @@ momentum would have had. AdamW turns a matrix A of compressed mean gradients int
 
 V estimates the second moment of each element from those of its row and its column, as in Adafactor.
 
+In identifiers, dense means uncompressed. `is_dense` maps the parameters to a mask of such arrays.
+
 References:
     N. Shazeer, M. Stern, "Adafactor: Adaptive Learning Rates with Sublinear Memory Cost", 2018,
         arXiv:1804.04235 (factored second moments and update clipping).
@@ -124,7 +126,7 @@ def sparse_adamw(
         C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
             Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
     """
-    is_dense = _find_dense(rate, dense, axis_name)
+    is_dense = _make_dense_mask_fn(rate, dense, axis_name)
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
     without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
     return optax.chain(
@@ -204,9 +206,11 @@ def low_rank_adamw(
         K. Ahn et al., "Dion: Distributed Orthonormalized Updates", 2025, arXiv:2504.05295.
     """
     # `dense=False` compresses small arrays too.
-    is_dense = _find_dense(rate, dense=False, axis_name=axis_name)
+    is_dense = _make_dense_mask_fn(rate, dense=False, axis_name=axis_name)
 
     def gets_adam(params: Any) -> Any:
+        """Returns a mask of the arrays that use Adam: all but the compressed matrices."""
+
         def for_array(is_uncompressed: bool, x: Any) -> bool:
             return is_uncompressed or not subspaces.is_matrix(jnp.shape(x))
 
@@ -283,7 +287,7 @@ def sparse_sgd(
     """
     if isinstance(momentum, int | float) and not 0 <= momentum < 1:
         raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")
-    is_dense = _find_dense(rate, dense, axis_name)
+    is_dense = _make_dense_mask_fn(rate, dense, axis_name)
     transforms = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
     if momentum is not None:
         trace = optax.trace(momentum, nesterov, accumulator_dtype)
@@ -293,7 +297,7 @@ def sparse_sgd(
     return optax.chain(*transforms, optax.scale_by_learning_rate(learning_rate))
 
 
-def _find_dense(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
+def _make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
     """Returns a function that maps the parameters to a mask of the arrays sent uncompressed."""
     if callable(rate) or not jax.tree_util.all_leaves([rate]):
         raise TypeError(
@@ -351,6 +355,7 @@ def _scale_by_factored_rms(
     """Divides gradients by their factored RMS, clips them to ±`largest`, and caps the RMS at 1."""
 
     def init(params: Any) -> FactoredState:
+        """Returns zero second moments for the rows and the columns of each array."""
         trees.refuse_complex(params, "AdamW with gradient compression")
 
         def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
@@ -365,6 +370,7 @@ def _scale_by_factored_rms(
 
     @jax.jit  # Arrays of equal shape share one trace.
     def scale(gradient: jax.Array, rows: jax.Array, columns: jax.Array, step: jax.Array) -> _Scaled:
+        """Updates one array's second moments, and computes its direction D from them."""
         wide = gradient.astype(rows.dtype)
         axes = tuple(range(wide.ndim))
         # Keep second moments per row and per column. Per-element estimates would be too noisy,
@@ -384,6 +390,7 @@ def _scale_by_factored_rms(
         return _Scaled((direction / jnp.maximum(rms, 1)).astype(gradient.dtype), rows, columns)
 
     def update(updates: Any, state: Any, params: Any = None) -> tuple[Any, FactoredState]:
+        """Returns the direction D of every array, and the new second moments."""
         del params
         step = jnp.asarray(optax.safe_increment(state.step))
         # Match the trees by leaf order, since their sharding annotations may differ.

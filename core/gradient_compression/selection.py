@@ -13,6 +13,8 @@ To find the maximum and its offset with one reduction, the lowest bits of each f
 overwritten with the offset, and the results are compared as integers. Magnitudes with a relative
 difference below C * 2^-23 therefore count as equal. NaN counts as larger than any number.
 
+In identifiers, `rate` is the compression ratio, and `chunk` the chunk size C.
+
 References:
     C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
         Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.

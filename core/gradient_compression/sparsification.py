@@ -21,6 +21,13 @@ These are compressors for `error_feedback.error_feedback`; `scalecom` is the com
 Each array is compressed separately, and the results share one message. To select from the whole
 gradient as a single vector, use ``optax.flatten(scalecom(...))``.
 
+A `Compressor` has three functions: ``init``, ``reduce`` and ``traffic``, which predicts the bytes
+that a replica sends. ``reduce`` gets the arrays u_i and their compression ratios, `rates`. It
+returns a `Reduced`: the means, the unsent `rest` of each u_i, and the compressor's state, `memory`,
+which is empty here. Indices are in the compact form that is sent, whereas positions index the
+flattened array. `buckets.map_packed` applies a collective to many arrays in one message. A learner
+is a replica.
+
 References:
     C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
         Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
@@ -160,6 +167,7 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
+        """Broadcasts the leader's indices, and averages all replicas' values at them."""
         is_leader = jax.lax.axis_index(axis_name) == step % jax.lax.axis_size(axis_name)
 
         def broadcast(x):  # The other replicas add zeros to the leader's indices.
@@ -175,7 +183,7 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
     def traffic(arrays, rates, num_learners):
         return all_reduce_bytes(_message_bytes(selection, arrays, rates), num_learners)
 
-    return Compressor(_no_memory, reduce, traffic)
+    return Compressor(_init_empty_state, reduce, traffic)
 
 
 def local_top_k(selection: Selection = SORTED) -> Compressor:
@@ -192,6 +200,7 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
+        """All-gathers each replica's largest elements, and averages them as sparse arrays."""
         del step
         indices = _choose(selection, arrays, rates)
         positions = _locate(selection, indices, arrays, rates)
@@ -208,7 +217,7 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
     def traffic(arrays, rates, num_learners):
         return (num_learners - 1.0) * _message_bytes(selection, arrays, rates)
 
-    return Compressor(_no_memory, reduce, traffic)
+    return Compressor(_init_empty_state, reduce, traffic)
 
 
 def global_top_k(selection: Selection = SORTED) -> Compressor:
@@ -224,6 +233,7 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
+        """Computes the dense mean, and keeps only its largest elements."""
         del step
         means = reductions.mean_over_learners(arrays, axis_name)
         positions = _locate(selection, _choose(selection, means, rates), arrays, rates)
@@ -234,7 +244,7 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
         del rates
         return all_reduce_bytes(VALUE_BYTES * sum(x.size for x in arrays), num_learners)
 
-    return Compressor(_no_memory, reduce, traffic)
+    return Compressor(_init_empty_state, reduce, traffic)
 
 
 def gtop_k() -> Compressor:
@@ -256,6 +266,7 @@ def gtop_k() -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
+        """Merges the replicas' top-k pairwise, and divides the final k sums by n."""
         del step
         n = jax.lax.axis_size(axis_name)
         if n & (n - 1):
@@ -296,7 +307,7 @@ def gtop_k() -> Compressor:
     def traffic(arrays, rates, num_learners):
         return math.log2(num_learners) * _message_bytes(SORTED, arrays, rates)
 
-    return Compressor(_no_memory, reduce, traffic)
+    return Compressor(_init_empty_state, reduce, traffic)
 
 
 def random_k(seed: int = 0) -> Compressor:
@@ -311,6 +322,7 @@ def random_k(seed: int = 0) -> Compressor:
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
+        """Averages the replicas' values at random indices that all of them draw alike."""
         keys = jax.random.split(jax.random.fold_in(jax.random.key(seed), step), len(arrays))
         indices = [
             selection.random_in_chunks(key, x.size, selection.to_chunk(rate))
@@ -325,10 +337,10 @@ def random_k(seed: int = 0) -> Compressor:
         counts = [CHUNKWISE.count(x.size, r) for x, r in zip(arrays, rates, strict=True)]
         return all_reduce_bytes(VALUE_BYTES * sum(counts), num_learners)
 
-    return Compressor(_no_memory, reduce, traffic)
+    return Compressor(_init_empty_state, reduce, traffic)
 
 
-def _no_memory(arrays: list[jax.Array], rates: list[float]) -> tuple[()]:
+def _init_empty_state(arrays: list[jax.Array], rates: list[float]) -> tuple[()]:
     del arrays, rates
     return ()
 
@@ -359,7 +371,8 @@ def _mean_at(
 ) -> Reduced:
     """Averages the elements at `indices`, which must be equal on all replicas.
 
-    `indices` and `arrays` are the stacks of `groups`, whose labels are the compression ratios.
+    `groups` has grouped the arrays by type and compression ratio. `indices` and `arrays` have one
+    entry per group, in which an accelerator stacks the group's members.
     """
     # `groups.map` calls a function for each array, with the ratio as its last argument.
     positions = groups.map(
@@ -368,9 +381,11 @@ def _mean_at(
     values = groups.map(lambda x, where, _: _take(x, where), arrays, positions)
     mean = functools.partial(reductions.mean_over_learners, axis_name=axis_name)
     means = buckets.map_packed(mean, values, axis_name)
-    sent = groups.map(lambda x, where, mean, _: _scatter(x, where, mean), arrays, positions, means)
+    sparse_means = groups.map(
+        lambda x, where, mean, _: _scatter(x, where, mean), arrays, positions, means
+    )
     rest = groups.map(lambda x, where, _: _clear(x, where), arrays, positions)
-    return Reduced(groups.unstack(sent), groups.unstack(rest), memory)
+    return Reduced(groups.unstack(sparse_means), groups.unstack(rest), memory)
 
 
 def _values(arrays, positions) -> list[jax.Array]:

@@ -126,7 +126,14 @@ def _run(method: Any, arrays: list[jax.Array], layouts: tuple[_Layout, ...], fas
 def _all_at_once(
     arrays: list[jax.Array], layouts: tuple[_Layout, ...], arithmetic: Arithmetic
 ) -> list[jax.Array]:
-    """Orthogonalizes a single array, without a loop or a collective of its own."""
+    """Orthogonalizes all matrices of one array, and leaves any communication to the compiler.
+
+    `orthogonalize` uses this fallback if the array's sharding is unknown, or if a matrix is too
+    large to gather on one device. `arrays`, `layouts` and the result have exactly one element,
+    since `_run` calls this function and `_on_devices` with the same signature. A layout tells which
+    dimensions index the matrices and which form them; `arithmetic` sets the precision of the
+    Newton-Schulz iteration.
+    """
     (array,), (layout,) = arrays, layouts
     result = _orthogonalize_stack(_to_stack(array, layout), layout, arithmetic)
     return [_from_stack(result, array.shape, layout)]

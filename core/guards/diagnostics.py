@@ -12,8 +12,11 @@ def optional[Function: Callable[..., Any]](fallback: object) -> Callable[[Functi
     """Makes a function log and return `fallback` if the internals that it reads have changed."""
 
     def decorate(read: Function) -> Function:
+        """Wraps the diagnostic `read`, so that changed internals cannot make it raise."""
+
         @functools.wraps(read)
         def guarded(*arguments: Any, **keywords: Any) -> Any:
+            """Returns the result of `read`, or logs its error and returns `fallback`."""
             try:
                 return read(*arguments, **keywords)
             except (AttributeError, ImportError, LookupError, TypeError, ValueError) as error:

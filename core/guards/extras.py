@@ -4,6 +4,8 @@ Every import of a package that a plain ``pip install`` leaves out stands in such
 
     with extras.needed("speech"):
         import soundfile
+
+An export is a standalone speech recognizer that ships with a partial copy of gossamer.
 """
 
 import contextlib

@@ -29,6 +29,7 @@ def find_faults() -> list[str]:
 
 
 def _find_stale_module() -> str | None:
+    """Returns a message if IPython has imported another jax or NumPy than is installed."""
     if "IPython" not in sys.modules:  # other programs do not outlast an installation
         return None
     for name in ("jax", "numpy"):
@@ -43,7 +44,10 @@ def _find_stale_module() -> str | None:
 
 
 def _find_cuda_fault() -> str | None:
-    """A plugin for CUDA has two packages, which work with their own release of jaxlib only."""
+    """Returns a message if JAX's CUDA plugin does not match jaxlib, or if there are two.
+
+    A CUDA plugin has two packages, which work only with the jaxlib of their own release.
+    """
     extras = [extra for extra in _CUDA_EXTRAS if find_spec(f"jax_{extra}_plugin")]
     if not extras or not (jaxlib := _version("jaxlib")):
         return None
@@ -70,7 +74,10 @@ def _find_cuda_fault() -> str | None:
 
 
 def _find_tpu_fault() -> str | None:
-    """The extra `tpu` of jax names its libtpu. A newer one is the user's choice."""
+    """Returns a message if libtpu is older than the version that ``jax[tpu]`` requires.
+
+    A newer libtpu is the user's choice.
+    """
     if not find_spec("libtpu"):
         return None
     from importlib import metadata
@@ -88,7 +95,8 @@ def _find_tpu_fault() -> str | None:
 
 
 def _version(package: str) -> str | None:
-    from importlib import metadata  # late, since it takes longer to import than gossamer
+    """Returns the installed version of a package without importing it; None if it is absent."""
+    from importlib import metadata  # imported lazily, since it takes longer than all of gossamer
 
     try:
         return metadata.version(package)

@@ -45,6 +45,7 @@ class Interruption:
         self._previous = {}
 
     def __enter__(self) -> "Interruption":
+        """Installs the signal handlers, in the main thread only, and saves the previous ones."""
         self.is_nested = _is_inside.get()
         _is_inside.set(True)
         if threading.current_thread() is threading.main_thread():
@@ -60,6 +61,7 @@ class Interruption:
             _active.remove(self)
 
     def _note(self, number, frame) -> None:
+        """The signal handler: records the first signal in every active context."""
         del frame
         is_repeated = any(context.received for context in _active)
         for context in _active:
@@ -71,6 +73,7 @@ class Interruption:
             signal.raise_signal(signal.SIGINT)
 
     def _restore(self) -> None:
+        """Reinstalls the signal handlers that `__enter__` replaced."""
         while self._previous:
             number, handler = self._previous.popitem()
             # None stands for a handler that was not installed from Python; it cannot be put back.
@@ -120,7 +123,7 @@ def exit_with_parent() -> None:
 def exit_on_sigterm() -> Iterator[None]:
     """Lets SIGTERM unwind the stack as Ctrl-C does, so that clean-up code runs.
 
-    It does nothing outside the main thread, or if the program has its own way with the signal.
+    It does nothing outside the main thread, or if the program handles or ignores the signal.
 
     Raises:
         SystemExit: with status 143, when the signal comes.

@@ -29,7 +29,7 @@ _MANY_DIGITS = re.compile(rf"(?<!\d)\d{{{DIGITS + 1}}}")
 
 
 def check_digits(path: str | os.PathLike[str], text: str) -> None:
-    """Refuses a file of numbers that has more than `DIGITS` in a row."""
+    """Raises if the text of a numeric file has more than `DIGITS` consecutive digits."""
     if match := _MANY_DIGITS.search(text):
         line = text.count("\n", 0, match.start()) + 1
         raise ValueError(
@@ -38,7 +38,7 @@ def check_digits(path: str | os.PathLike[str], text: str) -> None:
 
 
 def check_cells(path: str | os.PathLike[str], rows: int, columns: int) -> None:
-    """Refuses a table of more than `COLUMNS` columns or `NUMBERS` cells."""
+    """Raises if a table has more than `COLUMNS` columns or `NUMBERS` cells."""
     if columns > COLUMNS:
         raise ValueError(
             f"{path}: is too large, with {columns:,} columns; leave some out, so that at most "
@@ -67,6 +67,11 @@ def unpack(file: BinaryIO, opener: Any) -> BinaryIO:
 
 
 class _Unpacking(io.RawIOBase):
+    """A decompressing stream that guards against decompression bombs.
+
+    `packed` is the compressed file, and `unpacked` the decompressor that reads it.
+    """
+
     def __init__(self, packed: BinaryIO, unpacked: Any):
         self._packed, self._unpacked, self._size = packed, unpacked, 0
 

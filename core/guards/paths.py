@@ -11,12 +11,12 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-_ODD = re.compile(r"[][*?{}%\\\x00-\x1f\ud800-\udfff]")
+_UNSAFE_CHARACTERS = re.compile(r"[][*?{}%\\\x00-\x1f\ud800-\udfff]")
 
 
 def plain_name(name: str) -> str:
     """A name with glob and template characters replaced by underscores."""
-    return _ODD.sub("_", name)
+    return _UNSAFE_CHARACTERS.sub("_", name)
 
 
 def as_bytes(path: str | os.PathLike[str]) -> Any:
@@ -26,15 +26,16 @@ def as_bytes(path: str | os.PathLike[str]) -> Any:
 
 def plain_path(folder: str | os.PathLike[str]) -> str:
     """The folder itself or, if its path is unsafe, a symlink that lasts as long as the process."""
-    whole = os.path.abspath(folder)
-    if not _ODD.search(whole):
+    absolute = os.path.abspath(folder)
+    if not _UNSAFE_CHARACTERS.search(absolute):
         return os.fspath(folder)
-    os.makedirs(whole, exist_ok=True)
-    return os.fspath(_link(whole))
+    os.makedirs(absolute, exist_ok=True)
+    return os.fspath(_link(absolute))
 
 
 @functools.cache
 def _link(folder: str) -> Path:
+    """Returns a symlink to `folder` in a new temporary folder; both are removed at exit."""
     link = Path(tempfile.mkdtemp(prefix="gossamer-"), "folder")
     link.symlink_to(folder, target_is_directory=True)
     atexit.register(_remove, link)

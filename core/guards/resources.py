@@ -1,4 +1,4 @@
-"""Counts the available cores and memory, and refuses work that does not fit before it begins.
+"""Counts the available cores and memory, and raises early if work will not fit.
 
 Docker, Kubernetes, Slurm and systemd limit a job through control groups (cgroups), while the usual
 system calls still report the entire host. A limit on any ancestor of a cgroup applies to it too.

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 from typing import Any, TextIO
 
-_ACTING = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
-_BREAKING = re.compile(r"[\t\n]")
+_UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+_TAB_OR_NEWLINE = re.compile(r"[\t\n]")
 _FORMULA = re.compile(r"'*[=+\-@]")
 _NEGATIVE = re.compile(r"-(\d+(\.\d+)?(e[+-]\d+)?|inf)")  # numbers, as Python writes them
 
@@ -21,12 +21,12 @@ def visible(text: object) -> str:
         >>> print(visible("red\x1b[31m"))
         red\x1b[31m
     """
-    return _ACTING.sub(_spell, str(text).replace("\r\n", "\n"))
+    return _UNPRINTABLE.sub(_spell, str(text).replace("\r\n", "\n"))
 
 
 def one_line(text: object) -> str:
     """`visible`, with tabs and line breaks escaped too."""
-    return _BREAKING.sub(_spell, visible(text))
+    return _TAB_OR_NEWLINE.sub(_spell, visible(text))
 
 
 def one_word(name: str) -> str:
@@ -42,7 +42,7 @@ def show(text: object = "", *, end: str = "\n", file: TextIO | None = None) -> N
 def as_json(content: Any) -> str:
     """One line of JSON, with non-ASCII characters kept and control characters escaped."""
     text = json.dumps(content, ensure_ascii=False)
-    return _ACTING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+    return _UNPRINTABLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def format_row(cells: Iterable[Any], separator: str) -> str:

@@ -31,6 +31,6 @@ def find_platform() -> str:
 def unfused(x: jax.Array) -> jax.Array:
     """Returns `x`, and makes a GPU write it and its gradient to memory instead of fusing them.
 
-    The compiler of jax 0.10.2 fails on some reshapes that it has fused into a product.
+    The compiler of jax 0.10.2 fails on some reshapes that it has fused into a matmul.
     """
     return jax.lax.platform_dependent(x, cuda=jax.lax.optimization_barrier, default=jnp.asarray)

@@ -64,6 +64,7 @@ def rename(box: Any, change: Callable[[Names], Names]) -> Any:
         return box.replace(names=change(names_of(box)))
 
     def changed(annotation: Any) -> Any:
+        """Applies `change` to one annotation, and keeps its type."""
         names = change(_as_names(annotation))
         if isinstance(annotation, jax.NamedSharding):  # which may be all that tells nnx of the mesh
             return annotation.update(spec=jax.P(*names))
@@ -87,8 +88,9 @@ def unshard_single_elements(tree: Any) -> Any:
     """Replaces the sharding annotation of each dimension of size 1 with None."""
 
     def correct(node: Any) -> Any:
+        """Returns a node whose annotation shards no dimension of size 1."""
         arrays = jax.tree.leaves(node)
-        if not arrays or not _is_annotated(node) or is_named_array(node):  # whose names must stay
+        if not arrays or not _is_annotated(node) or is_named_array(node):  # Its names must stay.
             return node
 
         def unshard(names: Names) -> Names:

@@ -1,4 +1,10 @@
-"""A jaxpr interpreter loop, and helpers that hide the differences between JAX versions."""
+"""A jaxpr interpreter loop, and helpers that hide the differences between JAX versions.
+
+Two primitives are gossamer's own. `KERNEL_CHOICE` holds two jaxprs that compute the same, "native"
+with a C++ kernel and "plain" in XLA, and picks one at lowering. `DERIVATIVE_OF` returns its first
+operands, and attaches a custom derivative to them. A diagnostic that is `optional` returns the
+given fallback if JAX's internals have changed.
+"""
 
 import contextlib
 import functools
@@ -28,7 +34,7 @@ KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
 # The scope of a call whose custom derivative equals that of its body. As the default of a choice by
 # platform, it also computes the same as the other branches. Those and the rule are only faster.
 REFERENCE = "reference_implementation"
-WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
+WEIGHT_BASIS = "weight_basis"  # the scope of the matmuls that rotate a weight for quantization
 WEIGHT_MATRICES = "weight_matrices"  # the scope of the copy that `mark_matrices` makes
 
 
@@ -72,8 +78,8 @@ def interpret(
 
     for equation in jaxpr.eqns:
         # A stand-in for an equation has no source line or scopes to restore.
-        is_of_jax = isinstance(equation, JaxprEqn)
-        with context_of(equation) if is_of_jax else contextlib.nullcontext():
+        is_jax_equation = isinstance(equation, JaxprEqn)
+        with context_of(equation) if is_jax_equation else contextlib.nullcontext():
             results = rule(equation, [*map(read, equation.invars)])
         values |= zip(equation.outvars, results, strict=True)
     return [*map(read, jaxpr.outvars)]
@@ -109,25 +115,26 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
     JAX's own traversal decides which parameters of an equation contain jaxprs.
     """
 
-    def of_parameter(value: Any) -> Any:
+    def rewrite_parameter(value: Any) -> Any:
+        """Rewrites the jaxprs in one parameter of an equation; other values are unchanged."""
         if not list(jaxprs_in_params({"value": value})):
             return value
         if isinstance(value, tuple):  # the branches of `cond`; a named tuple for linear solvers
-            return getattr(value, "_make", tuple)(map(of_parameter, value))
-        return of_jaxpr(value)
+            return getattr(value, "_make", tuple)(map(rewrite_parameter, value))
+        return rewrite_jaxpr(value)
 
     @functools.cache  # A function that is called twice is still compiled once.
-    def of_jaxpr(jaxpr: Any) -> Any:
+    def rewrite_jaxpr(jaxpr: Any) -> Any:
         inner, _ = open_jaxpr(jaxpr)
         if inner is not jaxpr:  # A closed jaxpr keeps its constants.
-            return jaxpr.replace(jaxpr=of_jaxpr(inner))
-        return jaxpr.replace(eqns=list(map(of_equation, jaxpr.eqns)))
+            return jaxpr.replace(jaxpr=rewrite_jaxpr(inner))
+        return jaxpr.replace(eqns=list(map(rewrite_equation, jaxpr.eqns)))
 
-    def of_equation(equation: JaxprEqn) -> JaxprEqn:
-        parameters = {key: of_parameter(value) for key, value in equation.params.items()}
+    def rewrite_equation(equation: JaxprEqn) -> JaxprEqn:
+        parameters = {key: rewrite_parameter(value) for key, value in equation.params.items()}
         return rule(equation.replace(params=parameters))
 
-    return of_jaxpr(jaxpr)
+    return rewrite_jaxpr(jaxpr)
 
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:

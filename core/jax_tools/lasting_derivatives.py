@@ -10,7 +10,7 @@ So `lasting_jvp` ends the body with a primitive, which JAX does not replace:
     f(x) = derivative_of(body(stop_gradient(x)), x)
 
 The primitive returns the body's values, and has the derivative of f at x. It compiles to nothing.
-To readers of jaxprs, `jaxprs.called_jaxpr` shows it as a call that returns its first operands.
+To jaxpr interpreters, `jaxprs.called_jaxpr` shows it as a call that returns its first operands.
 
 A `jax.custom_vjp` function keeps its rules. But constants that JAX (0.10.2) moves out of its body
 become its first operands, and the backward rule then gets the wrong operands as its residuals.
@@ -44,6 +44,7 @@ def lasting_jvp(body: Callable[..., Any], nondiff_argnums: tuple[int, ...] = ())
     @functools.partial(jax.custom_jvp, nondiff_argnums=nondiff_argnums)
     @functools.wraps(body)
     def function(*arguments: Any) -> Any:
+        """Computes `body` without gradients, and passes its results through `derivative_of`."""
         static = tuple((position, arguments[position]) for position in nondiff_argnums)
         operands = [x for position, x in enumerate(arguments) if position not in nondiff_argnums]
         outputs = body(*_insert(static, jax.lax.stop_gradient(operands)))
@@ -82,6 +83,8 @@ class _Call:
     maps: tuple[tuple[Any, Any], ...] = ()  # the axes of each `vmap`, the innermost first
 
     def __call__(self, *arrays: Any) -> tuple[jax.Array, ...]:
+        """Calls the function on flat arrays under the recorded `vmap`s; returns flat results."""
+
         def call(*arrays: Any) -> tuple[jax.Array, ...]:
             arguments = _insert(self.static, self.structure.unflatten(arrays))
             return tuple(jax.tree.leaves(self.function(*arguments)))

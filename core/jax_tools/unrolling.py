@@ -1,8 +1,8 @@
 """Scans whose steps are so small that an accelerator spends its time on launching kernels.
 
-Each trip of a loop launches a kernel that counts, and one for each array that it stores. So several
-steps share a trip. `jax.lax.scan` can unroll, but then copies its inputs block by block; here each
-step reads the whole array at its own index, which XLA fuses into the step's kernel.
+Each loop iteration launches a kernel for the loop counter, and one for each array that it stores.
+So several steps share an iteration. `jax.lax.scan` can unroll, but then copies its inputs block by
+block; here each step indexes the full array, which XLA fuses into the step's kernel.
 """
 
 from collections.abc import Callable
@@ -11,9 +11,9 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-# Steps in a trip, the best first. With fewer, the three launches that a trip adds are more than a
-# quarter of an LSTM's; with more, little is saved, and the time to compile keeps growing.
-_BLOCKS = range(12, 6, -1)
+# Steps per iteration, the best first. With fewer, the three launches that an iteration adds are
+# more than a quarter of an LSTM's; with more, little is saved, and compilation keeps slowing down.
+_UNROLL_FACTORS = range(12, 6, -1)
 
 
 def unrolled_scan[Carry](
@@ -23,13 +23,14 @@ def unrolled_scan[Carry](
     *,
     reverse: bool = False,
 ) -> tuple[Carry, Any]:
-    """`jax.lax.scan` with several steps in a trip.
+    """`jax.lax.scan` with several steps unrolled in each loop iteration.
 
     Do not differentiate it: each step's gradient would be an array of the size of `inputs`.
     """
     length = len(jax.tree.leaves(inputs)[0])
 
     def indexed_step(state: tuple[jax.Array, Carry], _: None) -> tuple[Any, Any]:
+        """Runs `step` on the inputs at the carried index, and advances that index."""
         index, carry = state
         # The index is never negative, so JAX need not add code that wraps it around.
         options = {"keepdims": False, "allow_negative_indices": False}
@@ -44,8 +45,8 @@ def unrolled_scan[Carry](
 
 
 def _choose_block(length: int) -> int:
-    """The block that leaves the fewest steps over.
+    """Returns the unroll factor that leaves the fewest of `length` steps as a remainder.
 
-    Those are compiled once more, and joining their outputs to the others copies them all.
+    The remaining steps are compiled once more, and joining their outputs copies all outputs.
     """
-    return min(_BLOCKS, key=lambda steps: length % steps)
+    return min(_UNROLL_FACTORS, key=lambda steps: length % steps)

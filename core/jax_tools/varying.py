@@ -65,8 +65,8 @@ def like_result[Tree](function: Callable[..., Any], point: Tree, *others: Any) -
     """
     if not _can_vary_further(point):
         return point
-    of_results = _trace_axes(lambda: function(point, *others))
-    return over(point, frozenset().union(*of_results))
+    result_axes = _trace_axes(lambda: function(point, *others))
+    return over(point, frozenset().union(*result_axes))
 
 
 def scan[Tree](
@@ -78,7 +78,7 @@ def scan[Tree](
     **options: Any,
 ) -> tuple[Tree, Any]:
     """`jax.lax.scan` for a carry that may start out equal on all devices, and then differ."""
-    if not _is_checked():
+    if not _is_check_vma_enabled():
         return jax.lax.scan(body, carry, inputs, length, **options)
 
     def next_carries(carry: Tree) -> Tree:
@@ -96,7 +96,7 @@ def while_loop[Tree](
     condition: Callable[[Tree], Any], body: Callable[[Tree], Tree], carry: Tree
 ) -> Tree:
     """`jax.lax.while_loop` for a carry that may start out equal on all devices, and then differ."""
-    if not _is_checked():
+    if not _is_check_vma_enabled():
         return jax.lax.while_loop(condition, body, carry)
 
     def next_carry(carry: Tree) -> Tree:
@@ -128,10 +128,10 @@ def _vary_like[Tree](tree: Tree, model: Tree) -> Tree:
 def _can_vary_further(tree: Any) -> bool:
     """Whether `shard_map` checks types, and some leaf does not yet vary over all its axes."""
     axes = frozenset(_manual_axes())
-    return any(axes - axes_of(leaf) for leaf in jax.tree.leaves(tree)) and _is_checked()
+    return any(axes - axes_of(leaf) for leaf in jax.tree.leaves(tree)) and _is_check_vma_enabled()
 
 
-def _is_checked() -> bool:
+def _is_check_vma_enabled() -> bool:
     """Returns whether this is inside a `shard_map` whose types record how arrays vary."""
     axes = _manual_axes()
     # A probe: with type checks, a constant that is marked as varying shows that in its type.

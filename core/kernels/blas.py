@@ -1,7 +1,7 @@
-"""Keeps the threads of NumPy's and SciPy's BLAS from spinning between small products.
+"""Keeps the threads of NumPy's and SciPy's BLAS from spinning between small matmuls.
 
-After a product, the other threads of OpenBLAS spin for a tenth of a second. A series of small
-products thus keeps every core busy and gains nothing, and XLA or another process has hardly more
+After a matmul, the other threads of OpenBLAS spin for a tenth of a second. A series of small
+matmuls thus keeps every core busy and gains nothing, and XLA or another process has hardly more
 than one core left.
 """
 
@@ -18,7 +18,7 @@ _LOCK = threading.Lock()  # makes reading the number of threads and lowering it 
 
 @contextlib.contextmanager
 def single_threaded() -> Iterator[None]:
-    """A context, or a decorator, in which BLAS runs on one thread; then the user's number returns.
+    """A context, or a decorator, in which BLAS runs on one thread; the count is restored on exit.
 
     A generator must not yield within it, since the user's code would run there.
     """
@@ -27,7 +27,7 @@ def single_threaded() -> Iterator[None]:
     libraries = _find_libraries(any(name in sys.modules for name in _LOADERS_OF_SCIPY))
     with contextlib.ExitStack() as stack:
         with _LOCK:
-            # The number belongs to the process. A call that begins during that of another thread
+            # The thread count is process-wide. A call that begins during that of another thread
             # must not take the 1 that it finds for the user's number, and restore it later.
             if libraries and any(each.num_threads > 1 for each in libraries.lib_controllers):
                 stack.enter_context(libraries.limit(limits=1))
@@ -40,6 +40,6 @@ def _find_libraries(has_scipy: bool) -> Any:
     del has_scipy  # only a key of the cache
     try:
         import threadpoolctl
-    except ImportError:  # an exported recognizer works without
+    except ImportError:  # An exported speech recognizer may lack it, and works without it.
         return None
     return threadpoolctl.ThreadpoolController().select(user_api="blas")

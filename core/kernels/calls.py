@@ -1,4 +1,9 @@
-"""The XLA FFI targets of `calls.cpp`, for JAX programs on a CPU."""
+"""The XLA FFI targets of `calls.cpp`, for JAX programs on a CPU.
+
+Two shared libraries are involved. The kernels are compiled once per SIMD instruction set, and
+`library.load()` returns the best build for this processor. `library.load("calls")` returns the FFI
+handlers, which call the kernels through function pointers.
+"""
 
 import ctypes
 import functools
@@ -19,23 +24,22 @@ SWEEP = "gossamer_sweep"
 
 @functools.cache
 def register() -> bool:
-    """Registers the native kernels as XLA FFI targets; False if they are missing or refused."""
+    """Registers the native kernels as XLA FFI targets; False if they are missing or rejected."""
     if not library.is_built() and jax.default_backend() != "cpu":
-        return False  # without the warning of `load`, since an accelerator does not miss them
-    # `code` has the kernels for this processor, and `calls` the handlers by which XLA runs them.
-    code, calls = library.load(), library.load("calls")
-    if code is None or calls is None:
+        return False  # without the warning of `load`, since an accelerator does not need them
+    kernels, handler_library = library.load(), library.load("calls")
+    if kernels is None or handler_library is None:
         return False
-    use(code)
+    use(kernels)
     handlers = {
-        MULTIPLY: calls.run_product,
-        CONVOLUTION: calls.run_convolution,
-        DEPTHWISE: calls.run_depthwise,
-        ATTENTION: calls.run_attention,
-        LAYER_NORM: calls.run_layer_norm,
-        LSTM_FORWARD: calls.run_lstm_forward,
-        LSTM_BACKWARD: calls.run_lstm_backward,
-        SWEEP: calls.run_sweep,
+        MULTIPLY: handler_library.run_product,
+        CONVOLUTION: handler_library.run_convolution,
+        DEPTHWISE: handler_library.run_depthwise,
+        ATTENTION: handler_library.run_attention,
+        LAYER_NORM: handler_library.run_layer_norm,
+        LSTM_FORWARD: handler_library.run_lstm_forward,
+        LSTM_BACKWARD: handler_library.run_lstm_backward,
+        SWEEP: handler_library.run_sweep,
     }
     try:
         # Start the CPU backend first: a deferred registration that fails would block its start.

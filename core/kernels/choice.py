@@ -8,6 +8,10 @@ lowering knows all that, so the choice is a primitive.
 
 ``custom_partitioning`` could divide the call, but puts the address of a Python object into the
 program, which the compilation cache then never finds again, and cannot lower without devices.
+
+`native` is the branch that calls the C++ kernel, and `plain` the branch that computes the same in
+XLA. `per_node` is the transformation that reruns a traced function on each node's (machine's) shard
+of the batch; a `Batch` lets it rebuild both branches for that shard.
 """
 
 import dataclasses

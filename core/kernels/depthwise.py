@@ -7,6 +7,10 @@ can take them as convolutions. Their form is chosen when a program is lowered:
     on a CPU                       the native kernel of kernels/depthwise.cpp
     there, if it cannot be used    a sum of shifted copies of the input, one for each tap
     on other platforms             XLA's convolution
+
+`kernel` is the convolution's weight, and a tap is one of its spatial positions; the native kernel
+is C++ code. `options` are the parameters of `conv_general_dilated`, and `_in_xla` binds that
+primitive. A `form` is one of these implementations.
 """
 
 import functools
@@ -48,8 +52,8 @@ def specialize(equation: JaxprEqn) -> JaxprEqn:
     if equation.primitive is not jax.lax.conv_general_dilated_p:
         return equation
     x, kernel = (variable.aval for variable in equation.invars)
-    suits = _suits(x, kernel, equation.params)
-    return equation.replace(primitive=_depthwise) if suits else equation
+    is_supported = _suits(x, kernel, equation.params)
+    return equation.replace(primitive=_depthwise) if is_supported else equation
 
 
 def _run_specialized(function: Callable[..., jax.Array], *arrays: jax.Array) -> jax.Array:
@@ -97,7 +101,7 @@ def _with_channels_last(
     return jnp.moveaxis(y, -1, 1).transpose(np.argsort(result_axes))
 
 
-def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
+def _output_spatial_shape(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
     """Returns the spatial shape of the result, for operands with channels last."""
     # In XLA's options, "lhs" is the input and "rhs" the kernel.
     dilated_input = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
@@ -108,7 +112,7 @@ def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
 
 def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
     """Computes the convolution as a sum of shifted inputs, one per kernel position (tap)."""
-    sizes = _count_patches(x, kernel, options)
+    sizes = _output_spatial_shape(x, kernel, options)
     strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
     edges = zip(options["padding"], options["lhs_dilation"], strict=True)
     # (before, after, between) for each axis; zeros between the elements dilate the input.
@@ -116,6 +120,7 @@ def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
     padded = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
 
     def multiply(tap: tuple[int, ...]) -> jax.Array:
+        """Returns one tap's term of the sum: the shifted input times the tap's weights."""
         starts = np.array(tap) * dilations
         window = map(slice, starts.tolist(), (starts + sizes * strides).tolist(), strides.tolist())
         shifted = padded[:, *window, :, None]  # [batch, ..., in, 1]
@@ -128,7 +133,7 @@ def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
     """Returns the convolution by the native kernel, for one or two spatial axes."""
-    sizes, channels = _count_patches(x, kernel, options).tolist(), kernel.shape[-1]
+    sizes, channels = _output_spatial_shape(x, kernel, options).tolist(), kernel.shape[-1]
     x = jnp.repeat(x, channels // x.shape[-1], axis=-1)  # one input for each output
     fronts = [front for front, _ in options["padding"]]
     # The kernel takes (stride, front padding, dilation, input's dilation) for each spatial axis.
@@ -179,6 +184,7 @@ def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
 
     # More channels would have to be transposed, which takes longer than the convolution.
     def one_by_one(x: jax.Array, kernel: jax.Array) -> jax.Array:
+        """Loops over the batched kernels, with one depthwise convolution each."""
         convolve_one = functools.partial(_depthwise.bind, **options)
         kernels = jnp.moveaxis(kernel, axes[1], 0)
         if axes[0] is None:

@@ -188,18 +188,23 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
     multiplies in float32, with which XLA is fastest there.
     """
     largest = max(max_abs_x, max_abs_w)
-    sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
-    plain = functools.partial(sums, dtype=jnp.float32)
+    sums = functools.partial(_matmul_in_exact_slices, bounds=(max_abs_x, max_abs_w))
+    in_float32 = functools.partial(sums, dtype=jnp.float32)
     if largest > MAX_IN_BFLOAT16:
-        return plain(x, w)
+        return in_float32(x, w)
     # A bound of 128 stands for the range -128 ... 127.
     fits_int8 = jnp.issubdtype(w.dtype, jnp.integer) and largest <= 128
-    narrow = functools.partial(sums, dtype=jnp.int8 if fits_int8 else jnp.bfloat16)
-    return jax.lax.platform_dependent(x, w, cpu=plain, default=narrow)
+    on_tensor_cores = functools.partial(sums, dtype=jnp.int8 if fits_int8 else jnp.bfloat16)
+    return jax.lax.platform_dependent(x, w, cpu=in_float32, default=on_tensor_cores)
 
 
-def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any) -> jax.Array:
-    """The product x @ w, from slices of the contraction axis, each short enough for exact sums."""
+def _matmul_in_exact_slices(
+    x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
+) -> jax.Array:
+    """The product x @ w, from slices of the contraction axis, each short enough for exact sums.
+
+    `bounds` are the largest magnitudes in `x` and `w`, and `dtype` is that of the multiplication.
+    """
     longest, length = max_contraction(*bounds, dtype), x.shape[-1]
     parts = [
         _matmul(
@@ -210,12 +215,12 @@ def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
     total = functools.reduce(jnp.add, parts)
     # Integers have no NaN; adding zero times the float input propagates it.
     if dtype == jnp.int8:
-        flaws = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
-        return total + flaws.reshape((1,) * (total.ndim - flaws.ndim) + flaws.shape)
+        nans = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
+        return total + nans.reshape((1,) * (total.ndim - nans.ndim) + nans.shape)
     if len(parts) > 2 and length * math.prod(bounds) < 2**31:  # floats would round several times
         # Add the exact parts in int32, and round once. `0 * total` below keeps a NaN of the floats.
-        whole = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
-        return whole.astype(jnp.float32) + 0 * total
+        integer_total = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
+        return integer_total.astype(jnp.float32) + 0 * total
     return total
 
 
@@ -225,6 +230,7 @@ def _check_bits(bits: int) -> None:
 
 
 def _checked_axis(axis: int, shape: tuple[int, ...], argument: str) -> int:
+    """Returns `axis` as a non-negative index into `shape`; an error names `argument`."""
     if not -len(shape) <= axis < len(shape):
         raise ValueError(
             f"`axis` must be an axis of `{argument}` with shape {shape}, got {axis}; for a vector "
@@ -234,7 +240,7 @@ def _checked_axis(axis: int, shape: tuple[int, ...], argument: str) -> int:
 
 
 def _check_codes(codes: np.ndarray, bits: int) -> None:
-    """Refuses codes that are not whole numbers in the signed range of `bits` bits."""
+    """Raises unless the codes are integers in the signed range of `bits` bits."""
     if not codes.size:
         return
     low, high = -(2 ** (bits - 1)), 2 ** (bits - 1) - 1
@@ -268,6 +274,7 @@ def _pack(codes: jax.Array, bits: int, axis: int) -> jax.Array:
 
 @functools.partial(jax.jit, static_argnames=("bits", "shape", "axis"))
 def _unpack(packed: jax.Array, bits: int, shape: tuple[int, ...], axis: int) -> jax.Array:
+    """Undoes `_pack`: returns sign-extended int8 codes of `shape`, without the padding."""
     fields = jax.lax.slice_in_dim(_regroup(packed, 8, bits, axis), 0, shape[axis], axis=axis)
     # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
     return jax.lax.bitcast_convert_type(fields << (8 - bits), jnp.int8) >> (8 - bits)
@@ -287,10 +294,11 @@ def _regroup(words: jax.Array, width: int, new_width: int, axis: int) -> jax.Arr
 
 @functools.partial(jax.jit, static_argnames="dtype")
 def _matmul(x: jax.Array, w: jax.Array, dtype: np.dtype) -> jax.Array:
+    """Returns x @ w as float32, from operands cast to `dtype` and sums in int32 or float32."""
     # A GPU multiplies float32 in TF32 by default, which rounds operands beyond 2^11.
     precision = jax.lax.Precision.HIGHEST if dtype == jnp.float32 else None
-    total = jnp.int32 if jnp.issubdtype(dtype, jnp.integer) else jnp.float32
+    sum_dtype = jnp.int32 if jnp.issubdtype(dtype, jnp.integer) else jnp.float32
     product = jnp.matmul(
-        x.astype(dtype), w.astype(dtype), precision=precision, preferred_element_type=total
+        x.astype(dtype), w.astype(dtype), precision=precision, preferred_element_type=sum_dtype
     )
     return product.astype(jnp.float32)

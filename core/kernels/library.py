@@ -1,8 +1,13 @@
-"""Native kernels for products with packed weights, without JAX.
+"""Native kernels for matmuls with packed weights, without JAX.
 
 Weights stay packed, in four or eight bits, and are unpacked in registers. The installation
 builds `products.cpp` in generic code and for the SIMD instruction set of its processor; a wheel
 has all sets. The best that the processor supports is loaded. All give the same integers.
+
+Codes are quantized integer values. A packed weight consists of lines: 64 bytes each, for 4 inputs
+and a block of 16 outputs, or 32 at 4 bits. A row is one input vector. `site` is (1 / scale, lowest
+code, highest code) of the quantizer of an LSTM's hidden state. The "plain" library is the generic
+one, without SIMD. `_at` returns the address of an array.
 """
 
 import ctypes
@@ -159,6 +164,7 @@ class Recurrence:
         site: tuple[float, float, float] = (1.0, 0.0, 0.0),
         scale: np.ndarray | float = 1.0,
     ):
+        """Checks the weight and stores its addresses; `run_lstm` describes the arguments."""
         if isinstance(recurrent, Packed):
             _check_lines(recurrent)
         else:
@@ -184,13 +190,13 @@ class Recurrence:
         _check_shape("hidden", hidden.shape, (rows, size))
         _check_shape("cell", cell.shape, (rows, size))
         # One array holds the two states, which the kernel updates in place, and the outputs,
-        # since asking for an address takes as long as a small product.
+        # since asking for an address takes as long as a small matmul.
         results = np.empty((2 + frames, rows, size), np.float32)
         results[0], results[1] = hidden, cell
         first, stride = results.ctypes.data, results.strides[0]
         # The addresses of the hidden state, the cell state and the first frame's output.
-        places = [ctypes.c_void_p(first + index * stride) for index in range(3)]
-        library.lstm(*self._weight, _at(projected), frames, rows, size, *places)
+        addresses = [ctypes.c_void_p(first + index * stride) for index in range(3)]
+        library.lstm(*self._weight, _at(projected), frames, rows, size, *addresses)
         return results[2:], results[0], results[1]
 
 
@@ -200,6 +206,7 @@ class Projection:
     def __init__(
         self, weight: Packed, scale: np.ndarray | None = None, bias: np.ndarray | None = None
     ):
+        """Checks the sizes and builds the kernel's struct; `project` describes the arguments."""
         _check_lines(weight)
         self.shape = inputs, outputs = weight.shape
         groups = 1
@@ -234,8 +241,8 @@ def _project(x: np.ndarray, weight: Projection, kind: int) -> np.ndarray:
     _check_shape("x", x.shape, (len(x), inputs))
     y = np.empty((len(x), outputs), np.float32)
     # The inputs are neither smoothed (None) nor rotated (a block size of 1).
-    rows = ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1))
-    library.project_alone(weight.pointer, rows, _at(y), weight.threads)
+    inputs_struct = ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1))
+    library.project_alone(weight.pointer, inputs_struct, _at(y), weight.threads)
     return y
 
 
@@ -247,16 +254,16 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     """
     *leading, inputs, outputs = codes.shape
     blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
-    halves = 8 // bits  # values in a byte
-    missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
-    codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
+    values_per_byte = 8 // bits
+    padding = (0, 4 * lines - inputs), (0, blocks * values_per_byte * WIDE - outputs)
+    codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*padding])
     # The kernels expect unsigned values, offset by 8 or 128; the sum wraps around.
     unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
-    if arrays is np:  # which views only contiguous rows as words
+    if arrays is np:  # NumPy can view only contiguous rows as uint32.
         unsigned = np.ascontiguousarray(unsigned)
     # As words of four outputs. XLA would fuse bytes, and all that computes them, into the
     # transposition below, which a CPU runs element by element: five times as long.
-    words = unsigned.view(np.uint32).reshape(*leading, lines, 4, blocks, halves, WIDE // 4)
+    words = unsigned.view(np.uint32).reshape(*leading, lines, 4, blocks, values_per_byte, WIDE // 4)
     joined = words[..., 0, :] | words[..., 1, :] << 4 if bits == 4 else words[..., 0, :]
     joined = joined.view(np.uint8)
     by_block = arrays.moveaxis(joined, (-2, -3), (-4, -1))  # [..., blocks, lines, WIDE, 4]
@@ -266,13 +273,13 @@ def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
 def _align(lines: np.ndarray) -> np.ndarray:
     """Copies bytes to the start of a cache line or, if they are many, of a huge page.
 
-    NumPy aligns to 16 bytes, so each line of a weight would straddle two of the cache.
+    NumPy aligns to 16 bytes, so each line of a weight would straddle two cache lines.
     """
     # NumPy asks Linux for huge pages from this size on, and gets them for the aligned part only.
     boundary = HUGE_PAGE if lines.size >= 2 * HUGE_PAGE else LINE
-    room = np.empty(lines.size + boundary, np.uint8)
-    start = -room.ctypes.data % boundary  # bytes up to the next multiple of `boundary`
-    aligned = room[start : start + lines.size].reshape(lines.shape)
+    buffer = np.empty(lines.size + boundary, np.uint8)
+    start = -buffer.ctypes.data % boundary  # bytes up to the next multiple of `boundary`
+    aligned = buffer[start : start + lines.size].reshape(lines.shape)
     aligned[...] = lines
     return aligned
 

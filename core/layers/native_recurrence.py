@@ -3,6 +3,11 @@
 XLA launches a matmul and several loops per frame, and copies frames into time-major order. Here
 one call processes all frames in place, with a thread for each direction and part of the batch.
 Results match `recurrence` up to the last digits of the gates.
+
+Codes are quantized integer values, and a `Quantized` tensor is codes times a scale; a `Tensor` is
+that or a float array. `quantizer.codes(clips, x)` quantizes x, given the quantizer's parameters
+`clips`, its clipping thresholds. `recurrent` is the hidden-to-hidden weight W_h, `projected` is
+``x W_x + b``, and `state` is (hidden, cell). `slope` is the quantizer's elementwise derivative.
 """
 
 import functools
@@ -76,7 +81,6 @@ def _forward(projected, recurrent, lengths, state, clips, quantizer):
 
 def _backward(quantizer, residuals, gradients):
     """Calls the backward kernel; XLA then sums the weight and clip gradients over frames."""
-    # `clips` are the clipping thresholds of the hidden state's quantizer.
     recurrent, lengths, cell, clips, previous_hidden, cells, gates = residuals
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
     # `differentiate` expects [time, ..., batch, size], so each frame of each example becomes one
@@ -115,13 +119,13 @@ def _operands(recurrent, state, clips, quantizer):
     weights, scale = recurrent, low.scale
     if isinstance(recurrent, Quantized):
         weights, scale = recurrent.codes.astype(jnp.float32), scale * recurrent.scale
-    directions, _, gates = recurrent.shape
-    # `site` [directions, 1, 3] has what the kernel needs to quantize the hidden state.
+    directions, _, gates_size = recurrent.shape
+    # `hidden_quantizer` [directions, 1, 3] is (1 / scale, lowest code, highest code).
     quantizer_params = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
-    site = jnp.concatenate(
+    hidden_quantizer = jnp.concatenate(
         [jnp.broadcast_to(end, (directions, 1, 1)) for end in quantizer_params], axis=-1
     )
-    return weights, jnp.broadcast_to(scale, (directions, 1, gates)), site
+    return weights, jnp.broadcast_to(scale, (directions, 1, gates_size)), hidden_quantizer
 
 
 def _sum_products(x: jax.Array, dz: jax.Array) -> jax.Array:

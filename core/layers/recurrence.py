@@ -15,6 +15,12 @@ and write a matrix of the size of ``W_h`` at every step, and the gradient of the
 On an accelerator, a frame takes about as long as launching its kernels. So both scans of training
 are unrolled there, and arranged for two kernels a frame: the matmul, and everything else.
 
+Codes are quantized integer values, and a `Quantized` tensor is codes times a scale; a `Tensor` is
+that or a float array. `quantizer.codes(clips, x)` quantizes x, given the quantizer's parameters
+`clips`, its clipping thresholds. `recurrent` is W_h, `slope` is the elementwise derivative of Q,
+and a prefix d marks a gradient. `product_of_numbers` is a floating-point matmul. `name` labels the
+matmul for `audit`, which lists the bit widths of a model's matmuls.
+
 References:
     Hochreiter and Schmidhuber, Long short-term memory, 1997.
     Fasoli et al., 4-bit quantization of LSTM-based speech recognition models, 2021,
@@ -68,7 +74,7 @@ def lstm_scan(
     """
     # Under `shard_map`, a custom gradient needs operands that vary over the same mesh axes.
     operands = varying.alike(projected, recurrent, state, clips)
-    with jax.named_scope(REFERENCE):  # `quantize` must reach the product with the hidden state.
+    with jax.named_scope(REFERENCE):  # The scope lets `quantize` see the matmul inside the VJP.
         outputs: Any = _scan(*operands, quantizer, name)
     return outputs
 
@@ -192,6 +198,7 @@ def _scan_forward(projected, recurrent, state, clips, quantizer, name):
 
     # The quantized hidden state is carried too, so that quantizing fuses into the cell's kernel.
     def step(weights, carry, z):
+        """Advances one frame; also returns its hidden state and `linearize_cell`'s derivatives."""
         hidden, previous_cell, codes = carry
         product = matmul(
             hidden if quantized_start is None else quantized_start.replace(codes),
@@ -204,6 +211,7 @@ def _scan_forward(projected, recurrent, state, clips, quantizer, name):
         return (hidden, cell, codes), (hidden, linearize_cell(gates, tanh_cell, previous_cell))
 
     def run(scan, dtype):
+        """Scans all frames with `scan`, carrying the hidden state's codes in `dtype`."""
         start = *state, None if quantized_start is None else quantized_start.codes.astype(dtype)
         last, frames = scan(
             functools.partial(step, _cast_codes(recurrent, dtype)), start, projected
@@ -269,6 +277,7 @@ def _backward_on_cpu(transposed, dlast, frames):
     """
 
     def step(carry, frame):
+        """Backpropagates (dh, dc) through one frame; also returns its dz and dQ(h)."""
         (dh, dc), (dh_out, derivatives, slope) = carry, frame
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
         dz = jnp.concatenate(by_gate, axis=-1)
@@ -291,11 +300,13 @@ def _backward_unrolled(transposed, dlast, frames):
     weights_by_gate = transposed.reshape(*transposed.shape[:-2], 4, size, size)
 
     def step(carry, frame):
+        """Backpropagates through one frame, in the layout with one copy per gate."""
         terms, dc = carry
         dh_out, derivatives, slope = jax.tree.map(lambda x: x[..., None, :, :], frame)
         derivatives = jnp.split(derivatives, _NUM_DERIVATIVES, axis=-1)
         by_gate, dc = backpropagate_cell(_add_up_for_each_gate(terms) + dh_out, dc, derivatives)
-        dz, dc = jax.lax.optimization_barrier((_take_own_gate(by_gate), dc))  # as going forward
+        # The barrier keeps XLA from recomputing this frame in the kernels of later frames.
+        dz, dc = jax.lax.optimization_barrier((_take_own_gate(by_gate), dc))
         terms = product_of_numbers(dz, weights_by_gate)
         dquantized = terms.sum(axis=-3)
         dz = jnp.moveaxis(dz, -2, 0)
@@ -345,14 +356,14 @@ def differentiate(
         return dequantize(quantize_frames(quantizer, clips, hidden))
 
     # Quantization is elementwise, so a tangent of ones gives each element's derivative.
-    rounded, slope = jax.jvp(lambda x: apply(clips, x), (hidden,), (jnp.ones_like(hidden),))
+    quantized, slope = jax.jvp(lambda x: apply(clips, x), (hidden,), (jnp.ones_like(hidden),))
 
     def clips_vjp(gradient):
         if not clips:
             return clips
         return jax.vjp(lambda clips: apply(clips, hidden), clips)[1](gradient)[0]
 
-    return rounded, slope, clips_vjp
+    return quantized, slope, clips_vjp
 
 
 _scan.defvjp(_scan_forward, _scan_backward)

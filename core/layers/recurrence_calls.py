@@ -3,6 +3,11 @@
 The scans serve where a kernel cannot, see `kernels.choice`. Arrays of frames are ``[batch, time,
 directions, ...]``, and states ``[directions, batch, size]``. The second direction runs from a row's
 last valid frame to its first, and then through its padding.
+
+Codes are quantized integer values. `Weights.site` is (1 / scale, lowest code, highest code) of the
+hidden state's quantizer, and `slope` its elementwise derivative. `projected` is ``x W_x + b``, z is
+the gates' input, and a prefix d marks a gradient. ``native_on_cpu(native, plain, *arrays)`` calls
+the first function where the kernel can run, and the second elsewhere.
 """
 
 from collections.abc import Sequence
@@ -129,6 +134,7 @@ def _forward_in_xla(weights, lengths, projected, state):
     """Computes the same as `_forward_in_kernel`, with a scan."""
 
     def multiply(hidden):  # [batch, directions, size]
+        """Returns the recurrent term Q(h) W_h of the gates' inputs."""
         if not weights.site.size:  # The hidden state is not quantized.
             return jnp.einsum("bdh,dhz->bdz", hidden, weights.matrices)
         inverse_scale, low, high = jnp.split(_swap(weights.site), 3, axis=-1)
@@ -136,6 +142,7 @@ def _forward_in_xla(weights, lengths, projected, state):
         return jnp.einsum("bdh,dhz->bdz", codes, weights.matrices) * _swap(weights.scales)
 
     def step(state, projected):
+        """Advances the LSTM by one frame; returns the new state and the frame's `Frames`."""
         previous_hidden, cell = state
         hidden, cell, _, gates = advance_cell(projected + multiply(previous_hidden), cell)
         return (hidden, cell), Frames(
@@ -150,6 +157,7 @@ def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, dhidden
     """Computes the same as `_backward_in_kernel`, with a reverse scan."""
 
     def step(carry, frame):
+        """Backpropagates (dh, dc) through one frame; also returns its dz and dQ(h)."""
         (dh, dc), (cell, previous_cell, gates, slope, dh_out) = carry, frame
         derivatives = linearize_cell(jnp.split(gates, 4, axis=-1), jnp.tanh(cell), previous_cell)
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)

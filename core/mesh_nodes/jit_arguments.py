@@ -4,6 +4,10 @@ A traced function receives only tracers, so the concrete values are read from JA
 Python call stack. If another JAX version has different frames, no values are found. `agreement`
 uses the values to compare the arguments of different processes, and `step_shardings` and
 `mean_model` use their shardings. `quantize` looks for zeros in its weights.
+
+A `Path` is a pytree key path, as a tuple of strings. `chain_order.callers()` yields the Python
+stack frames, the innermost first. A function under ``diagnostics.optional(fallback)`` returns the
+fallback if JAX's internals have changed.
 """
 
 from collections.abc import Mapping
@@ -79,6 +83,7 @@ def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
     passed = {id(x.tracer): x.value for x in _list_arguments(with_shard_maps=True)}
 
     def trace_back(array: Any) -> Any:
+        """Returns the concrete array from which `array` comes unchanged; None if there is none."""
         if not isinstance(array, Tracer):
             return array
         if id(array) in passed:

@@ -1,4 +1,9 @@
-"""Creates a device mesh whose first axis spans machines, and finds a mesh's inter-node axis."""
+"""Creates a device mesh whose first axis spans machines, and finds a mesh's inter-node axis.
+
+A machine is a GPU host, a CPU process or a TPU slice. A node is the group of devices at one index
+of the inter-node axis, and acts as one data-parallel replica. That axis has the lowest bandwidth,
+so identifiers call it the slow axis.
+"""
 
 import contextlib
 import math
@@ -46,14 +51,14 @@ def make_mesh(
             f"{shape} for {names}. For example, for two machines with four devices each, use "
             'make_mesh((2, 4), ("data", "fsdp")).'
         )
-    kinds = tuple(axis_types or [jax.sharding.AxisType.Auto] * len(shape))
+    types = tuple(axis_types or [jax.sharding.AxisType.Auto] * len(shape))
     size = math.prod(shape)
     if not jax.distributed.is_initialized():
         _ask_for_cpu_devices(size)
     devices = jax.devices()
     machines = number_machines(devices)
     if not machines.any():  # All devices are on machine 0.
-        mesh = jax.make_mesh(shape, names, kinds, devices=_enough_devices(size))
+        mesh = jax.make_mesh(shape, names, types, devices=_real_or_simulated_devices(size))
         _warn_of_idle_hosts(mesh, devices)
         return mesh
 
@@ -71,9 +76,9 @@ def make_mesh(
         )
     if machines_hold_nodes:
         blocks = [_lay_out((len(x) // node_size, *shape[1:]), x) for x in by_machine]
-        return jax.sharding.Mesh(np.concatenate(blocks), names, axis_types=kinds)
+        return jax.sharding.Mesh(np.concatenate(blocks), names, axis_types=types)
 
-    mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=kinds)
+    mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=types)
     if (found := find_slow_axis(mesh)) != names[0]:
         user_warnings.warn(
             f"mesh axes {names[0]!r} and {found!r} both span machines, and {found!r} will be used "
@@ -134,7 +139,8 @@ def number_machines(devices: Sequence[Any]) -> np.ndarray:
 
 def _lay_out(shape: Sequence[int], devices: Sequence[Any]) -> np.ndarray:
     """Arranges the devices of one machine along its fast links."""
-    # A side of a slice is split only where the shape has no other layout, as (8, 2) on 4 x 4 chips.
+    # A physical axis of a TPU slice is split only if the shape has no other layout, such as (8, 2)
+    # on 4 x 4 chips.
     return mesh_utils.create_device_mesh(shape, devices, allow_split_physical_axes=True)
 
 
@@ -174,7 +180,7 @@ def _ask_for_cpu_devices(number: int) -> None:
         simulated_devices.request(number)
 
 
-def _enough_devices(number: int) -> list[Any]:
+def _real_or_simulated_devices(number: int) -> list[Any]:
     """Returns devices of the default back end if it has enough, and else simulated ones."""
     devices = jax.devices()
     if len(devices) >= number:

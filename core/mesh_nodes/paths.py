@@ -3,6 +3,8 @@
 A path is a tuple of strings. An NNX module, its ``nnx.State`` and its gradient are different pytree
 types, but their arrays have the same paths. A container such as a ``TrainState`` only adds a prefix
 to the paths.
+
+A box is a wrapper around one array, such as ``nnx.Variable`` or linen's ``Partitioned``.
 """
 
 import re

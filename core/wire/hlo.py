@@ -166,13 +166,20 @@ def _arrange(shape: str, order: str | None) -> np.ndarray:
 
 
 def _groups_of_mesh(axes: str, devices: str, used: str) -> list[list[int]]:
-    """Reads ``mesh['a'=2,'b'=4], device_ids=(...) {'b':(1)2}``: the groups lie along `used`."""
+    """Returns the device groups of a collective whose `replica_groups` are printed as a mesh.
+
+    The arguments are the three parts of ``mesh['a'=2,'b'=4], device_ids=(...) {'b':(1)2}``. `axes`
+    has the names and sizes of the mesh axes. `devices` gives the device at each mesh position: as
+    an iota such as ``[2,4]T(1,0)``, which is 0, 1, ... reshaped and transposed; as a list of
+    numbers; or not at all, for 0, 1, ... in order. `used` names the axes along which the devices of
+    a group differ. ``'b':(1)2`` is a sub-axis of length 2, preceded by sub-axes of total size 1.
+    """
     sizes = {name: int(size) for name, size in re.findall(r"'([^']+)'=(\d+)", axes)}
     positions = np.arange(math.prod(sizes.values()))
     if iota := re.search(_IOTA, devices):
-        numbers = _arrange(iota[1], iota[2]).ravel()
+        device_ids = _arrange(iota[1], iota[2]).ravel()
     else:
-        numbers = np.array(re.findall(r"\d+", devices) or positions, int)
+        device_ids = np.array(re.findall(r"\d+", devices) or positions, int)
     coordinates = dict(zip(sizes, np.unravel_index(positions, list(sizes.values())), strict=True))
     # Devices are in one group if they agree once the used axes are set to zero.
     for name, before, length in re.findall(r"'([^']+)'(?::\((\d+)\)(\d+))?", used):
@@ -180,8 +187,8 @@ def _groups_of_mesh(axes: str, devices: str, used: str) -> list[list[int]]:
         length = int(length or sizes[name])
         stride = sizes[name] // (int(before or 1) * length)
         coordinates[name] = coordinates[name] - coordinates[name] // stride % length * stride
-    firsts = np.ravel_multi_index(list(coordinates.values()), list(sizes.values()))
-    return [numbers[firsts == first].tolist() for first in np.unique(firsts)]
+    group_starts = np.ravel_multi_index(list(coordinates.values()), list(sizes.values()))
+    return [device_ids[group_starts == start].tolist() for start in np.unique(group_starts)]
 
 
 def find(pattern: str, text: str) -> Any:

@@ -257,14 +257,23 @@ _convolve_once_traced = jax.jit(_convolve, static_argnums=0)  # for all layers o
 def _convolve_in_kernel(
     plan: _Plan, codes: Quantized, smoothing: jax.Array, x: jax.Array
 ) -> jax.Array:
-    stepped_bits, has_codes = count_stepped_bits(plan.quantizer), plan.quantizer is None
+    """Convolves `x`, ``[batch, ..., channels]``, with the native C++ routine for CPUs.
+
+    `codes` is the quantized weight: packed integers, and their scales. The routine multiplies `x`
+    by the per-input factors `smoothing`, applies Hadamard transforms of size `plan.rotation`, and
+    quantizes each pixel or each patch as `plan.quantizer` does. If that is None, `x` holds
+    quantized integers already, which are used unchanged.
+    """
+    # `stepped_bits` is 0 for 8-bit inputs. For a `Stepped` quantizer, which gives each group of
+    # inputs an integer multiple of one scale, it is the bit width, 2 to 4.
+    stepped_bits, is_x_quantized = count_stepped_bits(plan.quantizer), plan.quantizer is None
     return convolution.convolve(
         x,
         cast(PackedCodes, codes.codes),
         codes.scale,
         smoothing,
         geometry=_find_geometry(plan, x.shape[1:-1]),
-        rounding=convolution.Rounding(plan.rotation, plan.by_pixel, stepped_bits, has_codes),
+        rounding=convolution.Rounding(plan.rotation, plan.by_pixel, stepped_bits, is_x_quantized),
     )
 
 

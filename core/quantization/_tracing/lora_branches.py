@@ -221,15 +221,28 @@ def _keep_linear(terms: frozenset[_Term], factor: _Flow) -> frozenset[_Term]:
 
 
 def _scale(equation: JaxprEqn, operands: list[_Flow]) -> _Flow:
-    """Follows an elementwise product or quotient."""
+    """Returns the flow of an elementwise product or quotient of two arrays.
+
+    A flow describes an array. Its `terms` are the products of weights in which the array is linear,
+    such as x W. Its `origins` identify the data on which it depends: arguments, constant arrays,
+    random numbers and the latest matmuls with weights. A plain weight or a scalar literal has none.
+
+    `_keep_linear` keeps the terms that the other operand merely scales, and records that operand's
+    origins in them. It drops a term if the other operand depends on matmuls on which the term's
+    inputs do not, as in a gated linear unit. A quotient is linear only in its numerator.
+    """
     (left, right), shape = operands, _shape(equation.outvars[0])
     terms = _keep_linear(left.terms, right)
     if equation.primitive.name == "mul":
         terms |= _keep_linear(right.terms, left)
     scaled = dataclasses.replace(_unite(operands), terms=terms)
     pairs = zip(operands, equation.invars, strict=True)
-    is_gain = any(x.origins and not x.is_weight and _shape(own) == shape for x, own in pairs)
-    return _without_weights(scaled) if is_gain else scaled
+    scales_activation = any(
+        x.origins and not x.is_weight and _shape(variable) == shape for x, variable in pairs
+    )
+    # A weight times an activation of the result's shape, as with the scale of a normalization
+    # layer, is an activation, and no longer a weight.
+    return _without_weights(scaled) if scales_activation else scaled
 
 
 def _multiply(equation: JaxprEqn, left: _Flow, right: _Flow) -> _Flow:
