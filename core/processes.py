@@ -3,6 +3,9 @@
 Under ``jax.distributed`` every process runs the same program on its own part of one set of devices.
 All of them see one run folder, in which the first one writes.  In a program of one process all that
 is here costs nothing.
+
+The "coordinator" is the key-value service of ``jax.distributed``, which the first process hosts.
+"Learners" are data-parallel replicas, and the "engine" is how they are mapped onto devices.
 """
 
 import importlib.metadata
@@ -83,7 +86,7 @@ def join(
         raise ValueError(
             f"`local_device_ids` must list GPU indices, such as [0, 1], got {local_device_ids!r}."
         )
-    _meet(
+    _initialize_distributed(
         cluster,
         initialization_timeout=math.ceil(timeout),
         shutdown_timeout_seconds=SHUTDOWN_SECONDS,
@@ -133,7 +136,7 @@ def _have_only_cpus() -> bool:
     return not plugins and not any(map(importlib.util.find_spec, packages))
 
 
-def _meet(cluster: str, **options: Any) -> None:
+def _initialize_distributed(cluster: str, **options: Any) -> None:
     """Initializes ``jax.distributed``, which waits for the other processes.
 
     `cluster` is a launcher that JAX detects, such as "slurm", or HOST:PORT,NUMBER,INDEX: the
@@ -160,7 +163,7 @@ def _meet(cluster: str, **options: Any) -> None:
             ) from error
         return
     address, *numerals = cluster.split(",")
-    if ":" not in address or len(numerals) != 2 or not all(place.isdecimal() for place in numerals):
+    if ":" not in address or len(numerals) != 2 or not all(text.isdecimal() for text in numerals):
         raise ValueError(
             f"`cluster` must be one of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX (the "
             "coordinator address, the number of processes and the index of this process) such as "
@@ -321,8 +324,10 @@ def _lacks_shards(leaf: Any) -> bool:
     """Whether some shard of an array has no copy on this process's devices."""
     if not isinstance(leaf, jax.Array) or leaf.is_fully_addressable:
         return False
-    own = [shard.index for shard in leaf.addressable_shards]
-    return any(index not in own for index in leaf.sharding.devices_indices_map(leaf.shape).values())
+    held = [shard.index for shard in leaf.addressable_shards]
+    return any(
+        index not in held for index in leaf.sharding.devices_indices_map(leaf.shape).values()
+    )
 
 
 def local(leaf: Any) -> Any:

@@ -7,6 +7,17 @@ the dictionary key `PER_NODE`.
 
 Other modules recognize per-node arrays by this key. A marker type would not work, because only keys
 survive ``nnx.state``, ``nn.unbox`` and a checkpoint round trip.
+
+Terms:
+
+    node        one data-parallel replica: the devices at one index of the inter-node mesh axis,
+                `axis_name`. A variable called `node` is instead a pytree node, such as an array or
+                a box
+    inner axes  the other mesh axes, which shard arrays within a replica
+    box         a wrapper of one array with sharding annotations: Linen's ``Partitioned``, NNX's
+                ``Variable`` or haliax's ``NamedArray``
+    mark        the key `PER_NODE`
+    path        the tuple of keys that leads to an array in a pytree
 """
 
 import dataclasses
@@ -31,7 +42,7 @@ SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"
 class Placement:
     """A weight's partition spec within its node when the state was created; None if unknown.
 
-    A traced program cannot see this on automatic axes. It changes no result, so it is no part of a
+    A traced function cannot see this on automatic axes. It changes no result, so it is no part of a
     tree's structure: a state matches the one that ``jax.eval_shape`` gives.
     """
 
@@ -73,9 +84,9 @@ class Stacked:
 class _Marked(dict[str, Any]):
     """The dictionary ``{PER_NODE: array}``, which restores the node axis in a tree of specs.
 
-    linen's ``logical_to_mesh`` drops every name for which the program has no rule, as it has none
-    for the axis of nodes. Each step would then gather the residuals of all nodes. So that name is
-    put back when linen builds its tree of specs.
+    linen's ``logical_to_mesh`` drops every name for which the training script has no rule, as it
+    has none for the axis of nodes. Each step would then gather the residuals of all nodes. So that
+    name is put back when linen builds its tree of specs.
     """
 
     axis_name: str
@@ -85,6 +96,7 @@ class _Marked(dict[str, Any]):
 
     @classmethod
     def tree_unflatten(cls, axis_name: str, children: Iterable[Any]) -> "_Marked":
+        """Rebuilds the dictionary; if its child is a partition spec, restores the node axis."""
         (child,) = children
         # A spec whose first entry was dropped gets the node axis back, unless it uses it elsewhere.
         has_free_first_dimension = isinstance(child, jax.P) and child[:1] == (None,)
@@ -105,7 +117,7 @@ class State(NamedTuple):
     node_fingerprint: jax.Array | None  # of the global weights, see `reassignment`
 
     def __getattr__(self, name: str) -> Any:
-        # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
+        # Training scripts read such fields as `gradient_step` of `optax.MultiSteps`.
         if name.startswith("_"):
             raise AttributeError(name)
         return _unmark(getattr(self.node_optimizer, name))
@@ -180,17 +192,17 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
     _register_with_flax()
     (array,) = jax.tree.leaves(node)
     inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
-    actual = actual_spec(node, inner_axes)
-    copies = learners.copy_to_learners(array, mesh, axis_name, actual)
+    inner_spec = actual_spec(node, inner_axes)
+    copies = learners.copy_to_learners(array, mesh, axis_name, inner_spec)
     placement = find_placement(node, inner_axes)
 
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.
-    inside = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
-    spec = jax.P(axis_name, *inside)  # of [nodes, ...]
+    inner_names = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
+    spec = jax.P(axis_name, *inner_names)  # of [nodes, ...]
     # A box of NNX or haliax stays around the copies. Of a Linen box only the structure is kept, and
     # `_Marked` guards the node axis against Linen's rules.
     if annotations.is_variable(node):
-        variable = _annotate(jax.tree.map(lambda _: copies, node), axis_name, tuple(inside))
+        variable = _annotate(jax.tree.map(lambda _: copies, node), axis_name, tuple(inner_names))
         return {PER_NODE: Stacked(variable, spec, placement)}
     if annotations.is_named_array(node):
         return {PER_NODE: Stacked(jax.tree.map(lambda _: copies, node), spec, placement)}
@@ -202,7 +214,8 @@ def _annotate(variable: Any, axis_name: str, inside: annotations.Names) -> Any:
     """Prepends the node axis to each sharding annotation of an NNX variable."""
 
     def prepend_nodes(names: annotations.Names) -> annotations.Names:
-        # An optimizer's state may be annotated for the slow axis, as in ZeRO; a node has all of it.
+        # An optimizer's state may be annotated for the inter-node axis, as in ZeRO; a node has all
+        # of it.
         names = annotations.without(names or inside, axis_name)
         # Logical rules drop a string that they do not name, but leave a tuple of mesh axes alone.
         return (axis_name,), *names
@@ -243,6 +256,7 @@ def _unmark(tree: Any) -> Any:
         return not any(map(is_marked, jax.tree.leaves(node, is_leaf=is_marked)))
 
     def unmark(node: Any) -> Any:
+        """Returns a per-node entry as its array or box, and any other subtree unchanged."""
         stacked = node[PER_NODE] if is_marked(node) else node
         if not isinstance(stacked, Stacked):
             return stacked

@@ -1,4 +1,7 @@
-"""A softmax that gives zeros in place of NaN, as one equation that a tracer can recognize."""
+"""A softmax that gives zeros in place of NaN, as one equation that a tracer can recognize.
+
+"Guarded" refers to this replacement of NaN, and "weights" are the softmax's outputs.
+"""
 
 from typing import Any
 

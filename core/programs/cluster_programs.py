@@ -2,6 +2,8 @@
 
 JAX's own cache serves only the first process there: no other writes to it, and each looks for a key
 of its own. So these programs are kept beside it, or in gossamer's cache folder if JAX has none.
+
+A "program" is a compiled XLA executable, and a "cluster" is a run with several processes.
 """
 
 import functools
@@ -28,6 +30,7 @@ def keep_programs(
 
     @functools.wraps(jitted, updated=())
     def call(*arguments: Any) -> Any:
+        """Runs the executable for these arguments, which its first call loads or compiles."""
         arrays = [x for i, x in enumerate(arguments) if i not in static_argnums]
         leaves, tree = jax.tree.flatten(arrays)
         if any(isinstance(x, Tracer) for x in leaves):  # part of another program
@@ -40,10 +43,10 @@ def keep_programs(
         return programs[key](*arrays)
 
     # Callers may still use it as a jitted function.
-    kept: Any = call
+    wrapper: Any = call
     for name in ("lower", "trace", "eval_shape", "clear_cache"):
-        setattr(kept, name, getattr(jitted, name))
-    return kept
+        setattr(wrapper, name, getattr(jitted, name))
+    return wrapper
 
 
 def _describe(leaf: Any) -> tuple[Any, ...]:
@@ -54,6 +57,6 @@ def _describe(leaf: Any) -> tuple[Any, ...]:
 
 def _find_root() -> Path:
     """Finds the folder of the programs; JAX's cache may be a bucket, which has no such folder."""
-    of_jax = jax.config.values["jax_compilation_cache_dir"]
-    is_local = of_jax and "://" not in of_jax
-    return (Path(of_jax) if is_local else caching.cache_dir()) / "cluster-programs"
+    jax_cache_dir = jax.config.values["jax_compilation_cache_dir"]
+    is_local = jax_cache_dir and "://" not in jax_cache_dir
+    return (Path(jax_cache_dir) if is_local else caching.cache_dir()) / "cluster-programs"

@@ -3,6 +3,9 @@
 A file has three parts, each but the last ending in a line break: a SHA-256 of its key and of the
 rest; the structure of the outputs in JSON; and the program as JAX pickles it. Loading it runs code,
 so only a file that no other user can have written is loaded.
+
+A "program" is a compiled XLA executable. A file is "private" if no other user can have written it,
+and its "outline" is the JSON structure of the outputs.
 """
 
 import contextlib
@@ -42,6 +45,7 @@ class Weights:
     """
 
     def __init__(self, params: Any, *, embeds_small: bool = False):
+        """Puts the parameters on the device, and hashes their types and embedded constants."""
         leaves, self.tree = jax.tree.flatten(params)
         leaves = jax.device_put(leaves)
         self._constants = {
@@ -186,8 +190,8 @@ def load_lowered(
         return lowered.compile()
     types = jax.tree.leaves(lowered.in_avals)
     # All processes lower the same text, but each compiles it for its own devices.
-    places = jax.process_index(), [(device.id, device.process_index) for device in devices]
-    key = hashlib.sha256(f"{text} {types} {places} {_describe_machine()}".encode())
+    placement = (jax.process_index(), [(device.id, device.process_index) for device in devices])
+    key = hashlib.sha256(f"{text} {types} {placement} {_describe_machine()}".encode())
     path = folder / f"{key.hexdigest()[:32]}.program"
     if program := _read(path, key.digest(), lowered.in_tree, lowered.out_tree, devices):
         return program
@@ -211,7 +215,7 @@ def _read(
             return None
         # Three parts: a checksum, the outputs' structure in JSON (`outline`), and the executable.
         digest, _, content = file.read().partition(b"\n")
-        if digest == _sign(key, content):
+        if digest == _checksum(key, content):
             outline, _, program = content.partition(b"\n")
             if outputs is None:
                 outputs = jax.tree.structure(json.loads(outline))
@@ -240,11 +244,11 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool
         outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves) if outlines else None)
         content = outline.encode() + b"\n" + program
         path.unlink(missing_ok=True)  # a link would be followed
-        whole_file.write_bytes(path, _sign(key, content) + b"\n" + content)
+        whole_file.write_bytes(path, _checksum(key, content) + b"\n" + content)
         path.chmod(0o600)  # whatever the umask
 
 
-def _sign(key: bytes, content: bytes) -> bytes:
+def _checksum(key: bytes, content: bytes) -> bytes:
     """Returns the checksum that detects a damaged file, or one written for another key."""
     return hashlib.sha256(key + content).hexdigest().encode()
 

@@ -2,12 +2,13 @@
 
     outcome = gradient(state, batch),    (state, metrics) = update(state, outcome)
 
-The outcome has the shapes of the parameters, whatever the batch. In return, XLA cannot overlap the
-optimizer's communication with the gradient's computation.
+The outcome, which is what `gradient` passes to `update`, has the shapes of the parameters, whatever
+the batch. In return, XLA cannot overlap the optimizer's communication with the gradient's
+computation.
 
 The caller chooses this form in advance. Splitting only once a second shape has come would compile
-the optimizer twice. It would also let a batch meet another program after a restart, whose last
-digits differ, so that a run would not resume bit for bit.
+the optimizer twice. It would also let a batch meet another compiled function after a restart, whose
+last digits differ, so that a run would not resume bit for bit.
 """
 
 import dataclasses

@@ -1,6 +1,9 @@
-"""Lets `jax.export` serialize programs that take quantized parameters.
+"""Lets `jax.export` serialize functions that take quantized parameters.
 
-Such a program holds the structure of its arguments, and so the static fields of their nodes.
+An exported function holds the structure of its arguments, and so the static fields of their nodes.
+
+These fields are stored as a JSON list, in the order of their dataclass. The field `edition` names
+the release whose quantization rules a weight follows, and `adapter` a merged LoRA adapter.
 """
 
 import dataclasses
@@ -48,17 +51,20 @@ def register() -> None:
 
 
 def _register(kind: Any) -> None:
+    """Registers a dataclass pytree node with `jax.export`, with its static fields as JSON."""
     fields = dataclasses.fields(kind)
     static = [field.name for field in fields if field.metadata.get("static")]
     dynamic = [field.name for field in fields if field.name not in static]
 
     def convert(values: Sequence[Any], way: int) -> list[Any]:
+        """Encodes the static fields for JSON if `way` is 0, and decodes them if it is 1."""
         pairs = zip(static, values, strict=True)
         return [_CONVERSIONS.get(name, _UNCHANGED)[way](value) for name, value in pairs]
 
     def read(data: bytes) -> tuple[Any, ...]:
+        """Decodes the static fields, and fills in those that older exports lack."""
         values = json.loads(data)
-        if len(values) == len(static) - 2:  # Programs up to release 0.6.0 lack this field,
+        if len(values) == len(static) - 2:  # Exports up to release 0.6.0 lack this field,
             values.insert(static.index("edition"), Edition.V0_6)
         if len(values) == len(static) - 1:  # and those up to 0.11.0 this one.
             values.insert(static.index("adapter"), None)

@@ -6,6 +6,14 @@
 
 It raises if a tensor that the policy quantizes reached its product in float. `tensor.matmul` and
 `tensor.take` mark weight name and bit widths in a name scope; unmarked products count as float.
+
+Terms:
+
+    policy   the user's rules, which assign quantizers to weights and activations by path
+    site     the named place where a weight's input is quantized, such as "dense/input"
+    codes    quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    product  a matmul or convolution; a `Product` may also describe an embedding lookup
+    mark     the name scope with the weight's path and the bit widths of both operands
 """
 
 import math
@@ -178,13 +186,13 @@ def _products(
         elif primitive in _LOOKUPS and bits_x == 0:
             rows, indices = (*map(_shape, equation.invars[:2]), ())[:2]
             yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
-        trips = equation.params["length"] if primitive == "scan" else 1
+        num_iterations = equation.params["length"] if primitive == "scan" else 1
         in_while_loop = open_ended or primitive == "while"
-        programs = list(jaxprs_in_params(equation.params))
+        bodies = list(jaxprs_in_params(equation.params))
         if equation.params.get("branches_platforms"):  # one product for each platform
-            programs = programs[-1:]
-        for body in programs:
-            yield from _products(body, paths, scope_path, count * trips, in_while_loop)
+            bodies = bodies[-1:]
+        for body in bodies:
+            yield from _products(body, paths, scope_path, count * num_iterations, in_while_loop)
 
 
 def _read_mark(scopes: str, paths: dict[str, str]) -> tuple[str, int, int]:
@@ -219,10 +227,13 @@ def _merge(products: Iterable[Product]) -> list[Product]:
     """Merges entries that differ only in their counts, by summing executions and MACs."""
     totals: dict[Product, tuple[int, int]] = {}
     for product in products:
-        alike = replace(product, count=0, macs=0)
-        count, macs = totals.get(alike, (0, 0))
-        totals[alike] = count + product.count, macs + product.macs
-    return [replace(alike, count=count, macs=macs) for alike, (count, macs) in totals.items()]
+        without_counts = replace(product, count=0, macs=0)
+        count, macs = totals.get(without_counts, (0, 0))
+        totals[without_counts] = count + product.count, macs + product.macs
+    return [
+        replace(without_counts, count=count, macs=macs)
+        for without_counts, (count, macs) in totals.items()
+    ]
 
 
 def _check_weights(
@@ -272,6 +283,7 @@ def _describe(quantizer: Quantizer | None) -> str:
 
 
 def _row(product: Product) -> tuple[str, ...]:
+    """Formats a product as the cells of one line of `table`; "+" marks a count per iteration."""
     lookup = product.kind == "lookup"
     return (
         product.name,

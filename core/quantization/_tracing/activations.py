@@ -2,6 +2,21 @@
 
 A "site" is the named place where a weight's input is quantized, such as "dense/input". "Clips" are
 clipping thresholds.
+
+Terms:
+
+    policy   the user's rules, which assign quantizers to weights and activations by path
+    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+             static `offsets` for each axis, plus picks
+    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
+             ``[..., in, out]``
+    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+             convolution, and names its stack, input and output axes
+    stored   a quantized weight with its metadata, as a `Stored`
+    notes    the pytree in which the callback `watch` accumulates what it sees at each use of a
+             weight
+    shared   the site name that the weights of one layer have in common; each also has a unique one
+    layered  stacked layers in one parameter, of which each matmul uses some
 """
 
 import collections
@@ -58,10 +73,9 @@ def find_sites(
                 f"{', '.join(known[:20]) or 'created only for quantized weights'}. A site names "
                 "the input of a quantized layer. Correct the pattern or remove the rule."
             )
-    # `users` counts the weights with each site name.
-    users, by_weight = collections.Counter(shared.values()), {}
+    num_weights_by_site, by_weight = collections.Counter(shared.values()), {}
     for name in names:
-        site_name = unique[name] if users[shared[name]] > 1 else shared[name]
+        site_name = unique[name] if num_weights_by_site[shared[name]] > 1 else shared[name]
         site = Site(site_name, find_quantizer(policy, sites, name), shared[name])
         # `stored` has the weights that are already quantized, which remember their input quantizer.
         by_weight[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
@@ -118,18 +132,20 @@ def calibrate(
     `run` is `Program.run` on that batch; the mappings are by weight name. Non-finite inputs raise a
     ValueError, but count as zeros under `jax.jit`.
     """
-    users = collections.Counter(site.name for site in sites.values())
-    initial, layers = {}, {}
+    num_weights_by_site = collections.Counter(site.name for site in sites.values())
+    initial, leading_shapes = {}, {}
     for name, site in sites.items():
         # The weight's first matmul; other uses, such as lookups, have no `axes`.
         use = next((use for use in uses.get(name, ()) if use.axes), None)
         if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
             continue
         # Stacked layers get separate thresholds, unless other weights share the site.
-        is_by_layer = users[site.name] == 1 and is_layered(layouts[name], uses[name])
+        is_by_layer = num_weights_by_site[site.name] == 1 and is_layered(layouts[name], uses[name])
         num_matrices = np.prod(layouts[name].matrices[:-2])
-        layers[name] = (num_matrices,) if is_by_layer else ()  # the thresholds' leading shape
-        zeros = {key: jnp.zeros(layers[name] + x.shape, x.dtype) for key, x in shapes.items()}
+        leading_shapes[name] = (num_matrices,) if is_by_layer else ()  # of the thresholds
+        zeros = {
+            key: jnp.zeros(leading_shapes[name] + x.shape, x.dtype) for key, x in shapes.items()
+        }
         # What the run carries for each site: its thresholds so far, and whether all was finite.
         initial[site.name] = zeros, jnp.array(True)
 
@@ -138,11 +154,15 @@ def calibrate(
         site = sites[use.name]
         if use.axes is None or site.quantizer is None or not use.x.size:
             return notes
-        # `use.x` is the matmul's input. `place` selects this layer's thresholds, or all of them.
+        # `use.x` is the matmul's input. `layer_index` selects this layer's thresholds, or all of
+        # them.
         (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
-        place = _layer(layouts[use.name], use) if layers[use.name] else ...
+        layer_index = _layer(layouts[use.name], use) if leading_shapes[use.name] else ...
         needed = site.quantizer.measure(jnp.where(finite, use.x, 0))
-        wider = {key: x.at[place].set(_wider(x[place], needed[key])) for key, x in before.items()}
+        wider = {
+            key: x.at[layer_index].set(_wider(x[layer_index], needed[key]))
+            for key, x in before.items()
+        }
         return notes | {site.name: (wider, is_finite & finite.all())}
 
     def merge(before: jax.Array, of_devices: jax.Array) -> jax.Array:
@@ -152,7 +172,9 @@ def calibrate(
         return _wider(of_devices.min(0), of_devices.max(0))
 
     # `run` calls `watch` at each use of these weights, and returns (outputs, final notes).
-    notes = run(watched=layers, watch=watch, notes=initial, merge=merge)[1] if initial else {}
+    notes = (
+        run(watched=leading_shapes, watch=watch, notes=initial, merge=merge)[1] if initial else {}
+    )
     for site in initial:
         if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
             raise ValueError(
@@ -160,8 +182,8 @@ def calibrate(
                 f"{site} are not finite. Check this batch for NaN or infinite values."
             )
     clips = {site: notes[site][0] for site in initial}
-    for site in (sites[name].name for name, stack in layers.items() if stack):
-        clips[site] = jax.tree.map(_fill_unseen, clips[site])
+    for site in (sites[name].name for name, stack in leading_shapes.items() if stack):
+        clips[site] = jax.tree.map(_fill_uncalibrated_layers, clips[site])
     # A range that is still empty would saturate all later inputs, so it gets a default. This comes
     # last, since the zeros of one matmul, such as a first hidden state, must widen nothing.
     for site in sites.values():
@@ -213,7 +235,7 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
 
 
 def _layer(layout: Layout, use: Use) -> Any:
-    """The index of the first stacked matrix that a product uses."""
+    """Returns the index of the first stacked matrix that a matmul uses."""
     # The matrix, row and column indices of the elements that it reads; None if they are irregular.
     located = layout.locate(use.view)
     return elements(located[0], ()) if located else 0
@@ -224,7 +246,7 @@ def _wider(a: jax.Array, b: jax.Array) -> jax.Array:
     return jnp.where(jnp.abs(a) > jnp.abs(b), a, b)
 
 
-def _fill_unseen(clips: jax.Array) -> jax.Array:
+def _fill_uncalibrated_layers(clips: jax.Array) -> jax.Array:
     """Gives layers that calibration never reached (threshold 0) the largest other threshold."""
     widest = jnp.take_along_axis(clips, jnp.abs(clips).argmax(0, keepdims=True), axis=0)
     return jnp.where(clips == 0, widest, clips)

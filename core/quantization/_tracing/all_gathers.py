@@ -1,11 +1,20 @@
 """Weights behind `jax.lax.all_gather`, as fully sharded data parallelism (FSDP) has them.
 
 A device's shard is a view of the whole weight, picked by the device's position. Gathering undoes
-that pick, so the product meets the codes of the whole weight, whatever the number of devices.
+that pick, so the matmul uses the quantized values of the full weight, whatever the number of
+devices.
 
 If the `jax.shard_map` lies within the quantized function, `shards` makes that view. If it lies
 around the function, the parameters are shards already: `find_specs` then tells from their gathers
-how they were split, and `gather` fetches each whole weight for its rounding.
+how they were split, and `gather` fetches each full weight for its quantization.
+
+Terms:
+
+    view    a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+            static `offsets` for each axis, plus picks
+    pick    a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+            position of a device
+    survey  the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -32,17 +41,17 @@ def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View
     if options["axis_index_groups"] or any(pick.mesh_axes is None for pick in view.picks):
         return None
     names, axis = tuple(options["axis_name"]), options["all_gather_dimension"]
-    gathered = [pick for pick in view.picks if {*names} & {*(pick.mesh_axes or ())}]
+    shard_picks = [pick for pick in view.picks if {*names} & {*(pick.mesh_axes or ())}]
     if options["axis_size"] == 1:
         return view.reshape(shape)
     # Exactly one pick must select the shard, by exactly the gathered mesh axes.
-    if [pick.mesh_axes for pick in gathered] != [names]:
+    if [pick.mesh_axes for pick in shard_picks] != [names]:
         return None
     # Where each device's shard begins in the flattened weight. These offsets form the new axis.
-    of_devices = np.arange(options["axis_size"]) * gathered[0].stride
-    offsets = (*view.offsets[:axis], of_devices, *view.offsets[axis:])
-    others = tuple(pick for pick in view.picks if pick is not gathered[0])
-    return View(offsets, view.start, others).reshape(shape)
+    shard_offsets = np.arange(options["axis_size"]) * shard_picks[0].stride
+    offsets = (*view.offsets[:axis], shard_offsets, *view.offsets[axis:])
+    other_picks = tuple(pick for pick in view.picks if pick is not shard_picks[0])
+    return View(offsets, view.start, other_picks).reshape(shape)
 
 
 def list_outer_axes(jaxpr: Any) -> set[Any]:
@@ -51,9 +60,9 @@ def list_outer_axes(jaxpr: Any) -> set[Any]:
     for equation in jaxpr.eqns:
         if equation.primitive.name == "all_gather":
             names.update(equation.params["axis_name"])
-        own_axes = equation.params.get("newly_manual_axes", ())  # of a `shard_map`
+        inner_axes = equation.params.get("newly_manual_axes", ())  # of a `shard_map`
         for body in jaxprs_in_params(equation.params):
-            names |= list_outer_axes(body).difference(own_axes)
+            names |= list_outer_axes(body).difference(inner_axes)
     return names
 
 
@@ -79,10 +88,14 @@ def find_specs(
         # Skip a gather over an axis of an inner `shard_map`, or over one that the spec already has.
         if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in names):
             continue
-        whole = View.whole(whole_shape(shape, known.get(name)))
+        full_view = View.whole(whole_shape(shape, known.get(name)))
         # The sharded axis of the parameter is the one whose offsets the gathered axis has.
-        along = view.offsets[min(options["all_gather_dimension"], len(view.offsets) - 1)]
-        axes = [n for n, offsets in enumerate(whole.offsets) if np.array_equal(offsets, along)]
+        gathered_offsets = view.offsets[min(options["all_gather_dimension"], len(view.offsets) - 1)]
+        axes = [
+            n
+            for n, offsets in enumerate(full_view.offsets)
+            if np.array_equal(offsets, gathered_offsets)
+        ]
         if axes and spec[axes[0]] is None:
             spec[axes[0]] = names
             specs[name] = PartitionSpec(*spec)

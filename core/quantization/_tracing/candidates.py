@@ -1,4 +1,25 @@
-"""Finds the parameters of a function that can be quantized: matrices and embedding tables."""
+"""Finds the parameters of a function that can be quantized: matrices and embedding tables.
+
+Terms:
+
+    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    use       one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+              convolution, and names its stack, input and output axes
+    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+              plus static `offsets` for each axis, plus picks
+    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+              position of a device
+    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+              shape ``[..., in, out]``
+    edition   the quantization rules of one release, which models trained under it keep
+    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
+              outliers
+    product   a matmul, ragged matmul or convolution
+    buffer    a parameter that is a constant, such as a mask or a sinusoidal table
+    frozen    passed through `stop_gradient`
+    Gram      the matrix X^T X of a weight's inputs X, which GPTQ needs
+    section   one diagonal block of a Gram matrix that is too large to keep in full
+"""
 
 import dataclasses
 import math
@@ -49,7 +70,7 @@ class Candidate:
 
     layout: Layout
     is_multiplied: bool  # else it is only looked up
-    is_layered: bool = False  # its first axis is one of layers, which products take one by one
+    is_layered: bool = False  # its first axis is one of layers, which matmuls use one by one
     convolution: str = ""  # the method, if all its products are convolutions; see `Stored`
 
     @property
@@ -92,17 +113,17 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
     # The survey records how the traced function uses each large parameter.
     survey = program.survey([*leaves.values()], batch, large)
     # Routers choose the experts of a mixture of experts, a choice that quantization would change.
-    in_float = routers.find_routers(program.jaxpr, program.names)
-    kinds = find_constants(leaves)
+    router_names = routers.find_routers(program.jaxpr, program.names)
+    buffer_kinds = find_constants(leaves)
     judged = {
-        name: judge(name, leaves[name].shape, survey, kinds.get(name))
+        name: judge(name, leaves[name].shape, survey, buffer_kinds.get(name))
         for name in survey.uses
-        if name not in in_float
+        if name not in router_names
     }
     return {
         name: candidate
         for name, candidate in judged.items()
-        if isinstance(candidate, Candidate) and not is_filter(name, survey, kinds.get(name))
+        if isinstance(candidate, Candidate) and not is_filter(name, survey, buffer_kinds.get(name))
         # A triangular or banded matrix stays in float: calibration would fill its zeros, even
         # without a rotation.
         if not (candidate.is_multiplied and has_structural_zeros(leaves[name]))
@@ -141,14 +162,14 @@ def judge(
     if not (uses := survey.uses.get(name)):
         return UNUSED
     # Only a use in a matmul or convolution has `axes`.
-    products = [use for use in uses if use.axes]
+    matmul_uses = [use for use in uses if use.axes]
     # The edition is the release whose rules apply, so that stored models keep their behavior.
-    is_multiplied, edition = bool(products), survey.find_edition(name)
+    is_multiplied, edition = bool(matmul_uses), survey.find_edition(name)
     if edition.recognizes_buffers and (reason := _find_buffer_evidence(name, survey, constant)):
         return reason
-    # This needs no edition: a matrix of one row has a scale for each element, so its codes are
-    # exact, and floats give the same outputs up to the rounding of that scale.
-    if skips_gains and is_multiplied and all(map(_contracts_nothing, products)):
+    # This needs no edition: a matrix of one row has a scale for each element, so it is quantized
+    # exactly, and floats give the same outputs up to the rounding of that scale.
+    if skips_gains and is_multiplied and all(map(_contracts_nothing, matmul_uses)):
         return GAIN
     # How the parameter's axes form matrices [..., in, out]; None if its uses imply no such form.
     layout = weights.layout_of(shape, uses)
@@ -161,9 +182,9 @@ def judge(
         if edition.separates_columns:
             layout = _find_column_layout(shape, uses) or layout
     # `rows` gives a use's input as a matrix, which a grouped convolution does not have.
-    if not all(use.rows for use in products):
+    if not all(use.rows for use in matmul_uses):
         return "convolved in groups, as in a depthwise convolution"
-    # A weight has one set of codes, so all its products must take it the same way round.
+    # A weight is quantized once, so all its matmuls must agree on its input and output axes.
     if layout is None or not all(layout.find(use.view, use.axes) for use in uses if use.axes):
         return "used in matmuls along conflicting axes, or in slices that are not matrices"
     # Under `jax.jit` no values show that a table is a buffer, but this does.
@@ -178,7 +199,7 @@ def judge(
 def is_filter(name: str, survey: Survey, constant: str | None) -> bool:
     """Tells whether a matrix is frozen and sparse, and so must not be rotated.
 
-    The rotation would fill its zeros with errors of either sign, and no training mends them.
+    The rotation would fill its zeros with errors of either sign, and no training corrects them.
     """
     is_sparse = constant in (constants.SPARSE, constants.ONE_HOT)
     return is_sparse and name in survey.frozen and survey.find_edition(name).recognizes_filters
@@ -210,7 +231,7 @@ def picks_rows(view: View) -> bool:
 
 
 def _contracts_nothing(use: Use) -> bool:
-    """Tells whether a product is elementwise or an outer product, which is no matmul."""
+    """Whether a `dot_general` sums over no axis, as an elementwise or outer product."""
     # `contraction` is the other operand and its summed axes.
     return use.contraction is not None and not use.contraction[1]
 

@@ -1,4 +1,8 @@
-"""Warns of matrices that a function closes over: no policy can name or quantize them."""
+"""Warns of matrices that a function closes over: no policy can name or quantize them.
+
+A `Program` is a function traced to a jaxpr, whose first arguments are the named parameters. The
+search tags each array of that jaxpr as a closed-over matrix, as a parameter, or as neither.
+"""
 
 import enum
 import math
@@ -44,18 +48,18 @@ def _find_multiplied(program: Program) -> list[Any]:
     """
     found: dict[int, Any] = {}
 
-    def of_constant(variable: Any, value: Any) -> Any:
+    def tag_constant(variable: Any, value: Any) -> Any:
         is_matrix = candidates.is_large(variable.aval) and constants.is_at_hand(value)
         return value if is_matrix else _Origin.OTHER
 
-    def follow(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+    def propagate_tags(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         """Propagates each operand's tag: the closed-over matrix itself, or an `_Origin`."""
         name = equation.primitive.name
         # Reshapes, slices, casts and the like keep the tag of their first operand.
         if name in REARRANGING:
             return [operands[0]] * len(equation.outvars)
         if (body := jaxprs.called_jaxpr(equation)) is not None:
-            return jaxprs.interpret(body, operands, follow, of_constant)
+            return jaxprs.interpret(body, operands, propagate_tags, tag_constant)
         # A matmul or convolution without a parameter: a closed-over factor acts as its weight.
         if name in products.KINDS and not any(x is _Origin.PARAMETER for x in operands):
             found.update({id(x): x for x in operands[:2] if not isinstance(x, _Origin)})
@@ -63,12 +67,12 @@ def _find_multiplied(program: Program) -> list[Any]:
             arguments = operands[1:] if name == "cond" else operands  # after the branch's index
             for body in jaxprs_in_params(equation.params):
                 if len(body.invars) == len(arguments) and not body.constvars:
-                    jaxprs.interpret(body, arguments, follow, of_constant)
+                    jaxprs.interpret(body, arguments, propagate_tags, tag_constant)
         return [_Origin.OTHER] * len(equation.outvars)
 
     # The jaxpr takes the parameters first, one for each name, and then the inputs.
     num_inputs = len(program.jaxpr.in_avals) - len(program.names)
     arguments = [_Origin.PARAMETER] * len(program.names) + [_Origin.OTHER] * num_inputs
-    jaxprs.interpret(program.jaxpr, arguments, follow, of_constant)
+    jaxprs.interpret(program.jaxpr, arguments, propagate_tags, tag_constant)
     # Masks, sinusoidal tables and sparse filters are no weights.
     return [x for x in found.values() if constants.classify(x) is None]

@@ -1,7 +1,10 @@
 """Recognizes masks, sinusoidal tables and sparse filters by their values.
 
-equinox and ONNX keep such buffers among the weights, and a program may look up their rows just as
+equinox and ONNX keep such buffers among the weights, and a model may look up their rows just as
 it looks up embeddings.
+
+These buffers stay in float. An array is "at hand" if this process can read its values: it is no
+tracer, and all its shards are local.
 """
 
 from typing import Any
@@ -17,7 +20,7 @@ _SINE_TOLERANCE = 0.01
 MIN_SHARE_OF_ZEROS = 0.25
 
 MASK, ONE_HOT, SINES = "mask", "one-hot", "sines"
-SPARSE = "sparse"  # a constant only if the program freezes it too
+SPARSE = "sparse"  # a constant only if the model also applies `stop_gradient` to it
 
 
 def is_at_hand(array: Any) -> bool:

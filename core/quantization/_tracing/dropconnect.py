@@ -1,11 +1,20 @@
 """Follows a weight through DropConnect, ``jnp.where(keep, weight / keep_probability, 0)``.
 
-A mask does not commute with the rotation of a weight, so the codes cannot be masked. The reader
-runs both operations on the dequantized weight, and carries the result in the weight's view. A later
-matmul is then still a use of that weight, and its inputs are quantized as they are when deployed.
+A mask does not commute with the rotation of a weight, so the quantized values cannot be masked. The
+reader runs both operations on the dequantized weight, and carries the result in the weight's view.
+A later matmul is then still a use of that weight, and its inputs are quantized as they are when
+deployed.
 
 A weight that is only scaled, or only masked, is not followed: in the deployed model, it would not
 be multiplied as it stands.
+
+Terms:
+
+    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
+    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
+              outliers
+    tracked   represented by a `WeightView` instead of an array; its `dropout` is the last stage
+              passed: None, SCALED or MASKED
 
 References:
     L. Wan et al., "Regularization of Neural Networks using DropConnect", 2013.

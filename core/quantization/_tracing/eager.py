@@ -1,7 +1,20 @@
 """Runs a function operation by operation, so that its Python sees values and not tracers.
 
 Only weights are tracers. An operation that takes one becomes a jaxpr of its own, for the reader;
-all other operations run at once, as they would without us.
+all other operations run at once, as they would without quantization.
+
+Terms:
+
+    reader     `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its
+               uses
+    tracked    represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
+               these, instead of an array
+    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+               plus static `offsets` for each axis, plus picks
+    like       an abstract value (shape, dtype and sharding) that an array must match
+    evaluator  the object that runs these small jaxprs with the reader
+    recording  a log of all operations of an eager call, which is searched for LoRA adapters and for
+               the routers of experts
 """
 
 import contextlib
@@ -90,6 +103,7 @@ class WeightTrace(Trace):
     """A JAX trace that sends operations on weights to an evaluator, and others to its parent."""
 
     def __init__(self, parent: Any, evaluator: Evaluator):
+        """Wraps `parent`, the trace that was current, which runs the operations without weights."""
         super().__init__()
         self.parent, self.evaluator = parent, evaluator
         self._recording: Recording | None = None
@@ -112,15 +126,17 @@ class WeightTrace(Trace):
         with set_current_trace(self.parent), _IS_RECORDED(False):
             if not self.evaluator.needs(tracers) and not any(map(self._owns, tracers)):
                 results = primitive.bind(*tracers, **params)
-                listed = results if primitive.multiple_results else [results]
-                self._record(primitive, params, tracers, listed)
+                result_list = results if primitive.multiple_results else [results]
+                self._record(primitive, params, tracers, result_list)
                 return results
             # Numbers stay literals, which some primitives need.
             array_positions = [n for n, x in enumerate(tracers) if isinstance(x, jax.Array)]
 
             def bind(*arrays: Any) -> Any:
-                given = dict(zip(array_positions, arrays, strict=True))
-                return primitive.bind(*(given.get(n, x) for n, x in enumerate(tracers)), **params)
+                array_by_position = dict(zip(array_positions, arrays, strict=True))
+                return primitive.bind(
+                    *(array_by_position.get(n, x) for n, x in enumerate(tracers)), **params
+                )
 
             results = self._evaluate(bind, *(tracers[n] for n in array_positions))
         return results if primitive.multiple_results else results[0]
@@ -168,16 +184,17 @@ class WeightTrace(Trace):
         """Traces `function` to a jaxpr, and has the evaluator run it on the tracked weights."""
         closed = jax.make_jaxpr(function)(*operands)
         arrays = *closed.consts, *operands
-        given = [x.weight if self._owns(x) else x for x in arrays]
+        arguments = [x.weight if self._owns(x) else x for x in arrays]
         # What the function closed over becomes its first inputs.
         jaxpr = closed.jaxpr
         program = FlatProgram([], [], [*jaxpr.constvars, *jaxpr.invars], jaxpr.eqns, jaxpr.outvars)
-        results = [*map(self._wrap, self.evaluator.evaluate(program, given))]
+        results = [*map(self._wrap, self.evaluator.evaluate(program, arguments))]
         # A recording, if one is active, gets the whole jaxpr as one call.
         self._record(closed_call_p, {"call_jaxpr": program}, arrays, results)
         return results
 
     def _record(self, primitive: Any, params: Any, operands: Any, results: Any) -> None:
+        """Adds an operation to the recording, if one is active."""
         if self._recording is not None:
             self._recording.add(primitive, params, operands, results)
 
@@ -188,6 +205,7 @@ class WeightTrace(Trace):
         return self.evaluator.as_array(value)  # Python may ask for the number
 
     def _owns(self, value: Any) -> bool:
+        """Whether a value is a weight's tracer of this trace."""
         return isinstance(value, WeightTracer) and value._trace is self
 
 

@@ -4,6 +4,17 @@ A model that was trained with some weights in float, or with others quantized, l
 that changes. A training checkpoint records neither its release nor its program, so it cannot be
 converted: the argument `release` selects its rules instead. A packed weight carries its edition.
 These editions exist for stored models alone.
+
+Terms:
+
+    router    the small matrix whose scores choose the experts of a mixture of experts
+    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
+              outliers
+    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+              merging replaces W by W + s A B
+    packed    converted to the compact form for deployment
+    followed  still recognized as a weight after an operation, and so quantized
+    `q4_0`    the 4-bit format of llama.cpp
 """
 
 import enum
@@ -62,7 +73,7 @@ class Edition(enum.IntEnum):
 
     @property
     def splits_products(self) -> bool:
-        """A product over several matrices, or one shard of the outputs, gets quantized inputs."""
+        """A matmul over several matrices, or one shard of the outputs, gets quantized inputs."""
         return self >= Edition.V0_7
 
     @property
@@ -72,7 +83,7 @@ class Edition(enum.IntEnum):
 
     @property
     def joins_shards(self) -> bool:
-        """A call with a whole weight quantizes it as an earlier call quantized its shards."""
+        """A call with a full weight quantizes it as an earlier call quantized its shards."""
         return self >= Edition.V0_7
 
     @property

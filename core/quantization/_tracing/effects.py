@@ -1,8 +1,12 @@
 """Carries the side effects of a traced function over to its caller.
 
 The function runs on the caller's own objects, and leaves tracers in them: in a cache, a list of
-losses, a variable of nnx. These tracers become further outputs of the program. Once it has been
+losses, a variable of nnx. These tracers become further outputs of the jaxpr. Once it has been
 evaluated, their values take their places.
+
+A "node" is any Python object reachable from the arguments. Its "contents" are its direct children
+by key, index or attribute, which `objects.read` returns and `objects.write` sets in place. A "trace
+state" is NNX's record of the one JAX trace in which an object may be changed.
 """
 
 import functools
@@ -57,6 +61,7 @@ class Effects:
         results: dict[int, tuple[Any, Any]] = {}
 
         def visit(node: Any) -> Any:
+            """Returns a node's replacement: `replace`'s result, a rebuilt container, or itself."""
             if id(node) in results:
                 return results[id(node)][1]
             results[id(node)] = node, node  # ends a cycle
@@ -157,6 +162,7 @@ def _take_snapshot(nodes: list[Any]) -> list[tuple[Any, objects.Contents]]:
 
 
 def _find_trace_states(nodes: list[Any]) -> list[Any]:
+    """Returns the NNX trace states among `nodes` that belong to the current trace."""
     return [node for node in nodes if _is_trace_state(node) and node.is_valid()]
 
 

@@ -1,4 +1,14 @@
-"""Layouts, which arrange a parameter as matrices ``[..., in, out]`` and locate views in them."""
+"""Layouts, which arrange a parameter as matrices ``[..., in, out]`` and locate views in them.
+
+Terms:
+
+    view   a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+           static `offsets` for each axis, plus picks
+    pick   a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+           position of a device
+    stack  the leading axes, which index the matrices, such as layers or experts
+    role   whether an axis belongs to the stack, the inputs (rows) or the outputs (columns)
+"""
 
 import dataclasses
 import itertools
@@ -41,8 +51,14 @@ class Layout:
         picked = {_picked_axis(shape, pick.stride) for pick in view.picks if pick.stride}
         # The axes that the view steps through statically lie within one embedding; they are the
         # inputs.
-        moves = [_moves(shape, view.start, offsets) for offsets in view.offsets]
-        inputs = tuple(n for n in range(len(shape)) if any(move[n].any() for move in moves))
+        displacements = [
+            _coordinate_offsets(shape, view.start, offsets) for offsets in view.offsets
+        ]
+        inputs = tuple(
+            n
+            for n in range(len(shape))
+            if any(displacement[n].any() for displacement in displacements)
+        )
         if last not in picked or last in inputs or not inputs:
             return None
         stack = tuple(n for n in range(last) if n not in inputs)
@@ -59,7 +75,9 @@ class Layout:
         """Infers a parameter's layout from a matmul that uses `view` with `axes`, or None."""
         # Split the parameter's axes where the view does, so that each part can have a single role.
         sizes = _split_axes(shape, view)
-        displacements = [_moves(sizes, view.start, offsets) for offsets in view.offsets]
+        displacements = [
+            _coordinate_offsets(sizes, view.start, offsets) for offsets in view.offsets
+        ]
 
         def moved_by(view_axes: Sequence[int]) -> list[int]:
             """The parameter's axes that change along some axes of the view, each once."""
@@ -72,10 +90,13 @@ class Layout:
         # The axes that a dynamic index (a pick) selects along, such as the layer of a scan.
         picked = {_picked_axis(sizes, pick.stride) for pick in view.picks if pick.stride}
         # Axes that the view holds fixed, such as that of layers, join the stack.
-        rest = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
+        fixed_axes = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
         if not outputs:  # with a single column, the remaining axes are outputs, not a stack
-            outputs, rest = [n for n in rest if n not in picked], [n for n in rest if n in picked]
-        layout = cls(tuple(sizes), Axes((*rest, *stack), tuple(inputs), tuple(outputs)))
+            outputs, fixed_axes = (
+                [n for n in fixed_axes if n not in picked],
+                [n for n in fixed_axes if n in picked],
+            )
+        layout = cls(tuple(sizes), Axes((*fixed_axes, *stack), tuple(inputs), tuple(outputs)))
         # The inference holds only if the view consists of submatrices of this layout.
         return layout if layout.find(view, axes) else None
 
@@ -95,7 +116,7 @@ class Layout:
         return Layout(self.shape, Axes(*(tuple(sorted(role)) for role in self.axes)))
 
     def arrange(self, parameter: Any) -> Any:
-        """A parameter as its stack of matrices ``[..., in, out]``."""
+        """Rearranges a parameter into its stack of matrices ``[..., in, out]``."""
         return parameter.reshape(self.shape).transpose(sum(self.axes, ())).reshape(self.matrices)
 
     def restore(self, matrices: Any) -> Any:
@@ -109,11 +130,13 @@ class Layout:
         Each of the three is itself a `View`, whose flat indices are these numbers. Returns None if
         they cannot be written in that form.
         """
-        first = np.array(np.unravel_index(view.start, self.shape))
-        displacements = [_moves(self.shape, view.start, offsets) for offsets in view.offsets]
+        first_coordinates = np.array(np.unravel_index(view.start, self.shape))
+        displacements = [
+            _coordinate_offsets(self.shape, view.start, offsets) for offsets in view.offsets
+        ]
         # Bound the coordinates that the view reaches, first by its offsets, then by its picks.
-        lowest = first + sum(move.min(1) for move in displacements)
-        highest = first + sum(move.max(1) for move in displacements)
+        lowest = first_coordinates + sum(displacement.min(1) for displacement in displacements)
+        highest = first_coordinates + sum(displacement.max(1) for displacement in displacements)
         picks = []
         for pick in view.picks:
             if pick.fill_value is not None:  # it moves no element
@@ -139,8 +162,8 @@ class Layout:
                 if strides[n]
             )
             return View(
-                tuple(strides @ move for move in displacements),
-                int(strides @ first),
+                tuple(strides @ displacement for displacement in displacements),
+                int(strides @ first_coordinates),
                 tuple(role_picks),
             )
 
@@ -176,7 +199,7 @@ class Layout:
             # The matrix index of each position along this axis, relative to the first position.
             matrices = located[0].offsets[axis]
             starts = (np.flatnonzero(np.diff(matrices)) + 1).tolist()
-            if starts and len(starts) + 1 == len(np.unique(matrices)):  # each in one piece
+            if starts and len(starts) + 1 == len(np.unique(matrices)):  # each is contiguous
                 cuts[axis] = starts
         # Cutting helps only if the part before all first cuts can be multiplied as it is stored.
         first_ends = [cuts[axis][0] if axis in cuts else None for axis in range(len(view.shape))]
@@ -222,10 +245,10 @@ def _split_axes(shape: Sequence[int], view: View) -> list[int]:
     return [outer // inner for outer, inner in itertools.pairwise(descending)] or [1]
 
 
-def _moves(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
+def _coordinate_offsets(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
     """Converts flat offsets from `start` to coordinate differences, ``[axes, offsets]``."""
-    places = np.array(np.unravel_index(start + offsets, shape))
-    return places - places[:, :1]
+    coordinates = np.array(np.unravel_index(start + offsets, shape))
+    return coordinates - coordinates[:, :1]
 
 
 def _picked_axis(shape: Sequence[int], stride: int) -> int:

@@ -5,7 +5,17 @@ gradients of A and B are those of the float adapter. So the adapter's own branch
 program for its gradients, with the value zero, and a frozen W needs no gradient.
 
 An adapter with dropout keeps its branch, and its base weight becomes Q(W + s A B) - s A B. That
-gives x Q(W + s A B) + s (dropout(x) - x) A B, which without dropout is the deployed product.
+gives x Q(W + s A B) + s (dropout(x) - x) A B, which without dropout is the deployed matmul.
+
+Q quantizes a weight. W is the base weight, the factors A and B are called `down` and `up`, and the
+"branch" is the model's computation of s (x A) B.
+
+Terms:
+
+    stored  a quantized weight with its metadata, as a `Stored`
+    layout  the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
+            ``[..., in, out]``
+    served  deployed for inference, where dropout is off
 
 References:
     E. Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", 2021, arXiv:2106.09685.
@@ -57,12 +67,12 @@ class Update:
 
     def add_to(self, weight: jax.Array) -> jax.Array:
         """Returns the merged weight, with the dtype and the sharding of the base weight."""
-        placement = jax.typeof(weight).sharding
-        if not placement.mesh.explicit_axes:
+        weight_sharding = jax.typeof(weight).sharding
+        if not weight_sharding.mesh.explicit_axes:
             return _merge(self, weight)
         # Explicit mesh axes may reject the reshapes of the merge, so the compiler shards these.
-        automatic: Any = auto_axes(_merge, out_sharding=placement)
-        return automatic(self, weight)
+        with_auto_axes: Any = auto_axes(_merge, out_sharding=weight_sharding)
+        return with_auto_axes(self, weight)
 
     def subtract_from(self, merged: Stored, weight: jax.Array) -> Stored:
         """Returns Q(W + s A B) - s A B as a `Stored` of floats, sharded like the base weight."""
@@ -82,8 +92,8 @@ class Adapter(NamedTuple):
     @property
     def has_low_rank(self) -> bool:
         """Whether its two factors are smaller than the base weight."""
-        of_base, of_down, _ = self.layouts
-        return is_low_rank(of_down.matrices[-1], of_base.matrices[-2:])
+        base_layout, down_layout, _ = self.layouts
+        return is_low_rank(down_layout.matrices[-1], base_layout.matrices[-2:])
 
     def is_served_like(self, other: "Adapter") -> bool:
         """Tells whether two adapters are equal once dropout is off."""
@@ -102,13 +112,13 @@ class Adapter(NamedTuple):
 
     def make_update(self, down: jax.Array, up: jax.Array) -> Update:
         """Arranges the values of A and B as matrices."""
-        of_base, of_down, of_up = self.layouts
+        base_layout, down_layout, up_layout = self.layouts
         down, up = (
             sharding.replicate(jax.lax.stop_gradient(jnp.asarray(x, jnp.float32)))
             for x in (down, up)
         )
-        down, up = of_down.arrange(down), self.scale * of_up.arrange(up)
-        return Update(down, up, of_base, self.has_dropout)
+        down, up = down_layout.arrange(down), self.scale * up_layout.arrange(up)
+        return Update(down, up, base_layout, self.has_dropout)
 
 
 Adapters = Mapping[str, Adapter]
@@ -177,10 +187,10 @@ def bind_for_gradients(
     if not ups:
         return results
     # The second pass has B = 0, and all other operands stopped, so it adds only B's tangent.
-    for_ups = bind(call, [x - stop(x) if name in ups else stop(x) for x, name in pairs])
+    up_results = bind(call, [x - stop(x) if name in ups else stop(x) for x, name in pairs])
     return [
         first + second if jnp.issubdtype(first.dtype, jnp.inexact) else first
-        for first, second in zip(results, for_ups, strict=True)
+        for first, second in zip(results, up_results, strict=True)
     ]
 
 

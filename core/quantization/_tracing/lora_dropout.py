@@ -3,6 +3,10 @@
 Dropout multiplies an array by a random mask, and divides it by the probability of keeping an
 element. On average, and in a served model, it is the identity. So the search replaces each mask by
 its mean, and finds the adapter and the scale that the model has without dropout.
+
+The "reader" is the jaxpr interpreter, which passes each equation with its operands and results to
+this search. `_MOVES` are the operations that keep an array's mean: copies, casts, broadcasts,
+reshapes and transposes.
 """
 
 import operator

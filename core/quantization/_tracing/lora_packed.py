@@ -1,9 +1,19 @@
-"""Refuses the calls that a packed model with merged LoRA adapters cannot serve.
+"""Raises for the calls that a packed model with merged LoRA adapters cannot compute.
 
 A merged weight holds W + s A B, and its matrix B is zero. A call that switches the adapter off,
 scales it otherwise or uses another one would silently get the adapted outputs. So a merged weight
 names its adapter, and each call is searched for it. Parameters without B are those of a model that
 has no adapter, which is what merging is for.
+
+Terms:
+
+    adapter  a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+             merging replaces W by W + s A B
+    reader   `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
+    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+             static `offsets` for each axis, plus picks
+    survey   the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    packed   quantized for deployment, as a `Stored`
 """
 
 import dataclasses
@@ -52,24 +62,26 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
     if not merged:
         return
     types = [variable.aval for variable in open_jaxpr(program)[0].invars]
-    followed = {*merged, *list_merged_factors(weights)}
-    shapes = {key: like.shape for key, like in zip(keys, types, strict=False) if key in followed}
+    tracked_keys = {*merged, *list_merged_factors(weights)}
+    shapes = {
+        key: like.shape for key, like in zip(keys, types, strict=False) if key in tracked_keys
+    }
     survey = Survey()
 
-    def search(*arrays: Any) -> None:
+    def record_uses(*arrays: Any) -> None:
         """Evaluates the call abstractly, to record in `survey` how it uses the LoRA matrices."""
         # The reader tracks the operands that are `WeightView`s, and reports their uses to `survey`.
         operands = [*arrays]
         for place, key in enumerate(keys):
-            if key in followed:
+            if key in tracked_keys:
                 view = View.whole(shapes[key])
                 operands[place] = WeightView(key, view, types[place], arrays[place])
         Reader({}, watch=survey.add_use, survey=survey).arrays_of(program, operands)
 
     with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
-        jax.make_jaxpr(search)(*types)
+        jax.make_jaxpr(record_uses)(*types)
     for key, adapter in merged.items():
-        if not _is_served(adapter, survey, shapes):
+        if not _is_applied_as_trained(adapter, survey, shapes):
             raise ValueError(
                 f"the LoRA adapter {adapter.up} is merged into {key} with the scale "
                 f"{adapter.scale:g}, but this call leaves it out or scales it otherwise. For a "
@@ -78,7 +90,9 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
             )
 
 
-def _is_served(adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]) -> bool:
+def _is_applied_as_trained(
+    adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]
+) -> bool:
     """Whether a call applies a merged adapter at its trained scale, or never uses its weight."""
     uses = survey.uses.get(adapter.base, [])
     found = None

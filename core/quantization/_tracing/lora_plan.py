@@ -7,6 +7,22 @@ Merging needs every call to be traced whole, so it begins with the first call th
 Adapters are recognized by their form or their names, and may be deployed unmerged. So by default an
 adapter that cannot be merged stays separate, with a log message. With `lora=True`, it is an error
 or a warning.
+
+Terms:
+
+    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+              merging replaces W by W + s A B
+    policy    the user's rules, which assign quantizers to weights and activations by path
+    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
+    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition   the quantization rules of one release, which models trained under it keep
+    branch    a part of a jaxpr whose data flow looks like an adapter, found by a looser search than
+              the survey's
+    gated     of a branch: data scales or masks one of its terms, as for one of several experts;
+              dropout does not count
+    certain   of a branch: both terms multiply the very same array, and only constants scale them
+    separate  not merged
+    key       a parameter's name in one call; `paths` maps it to its path in the model
 """
 
 import re
@@ -52,7 +68,7 @@ class LoraPlan:
         """
         if self.merges or len(matrices) < 3:  # a base weight and two factors
             return False
-        self.merges = any(map(_is_likely, self._find_branches(jaxpr, matrices)))
+        self.merges = any(map(_is_likely_adapter, self._find_branches(jaxpr, matrices)))
         return self.merges
 
     def find(
@@ -82,15 +98,15 @@ class LoraPlan:
             elif is_quantized:
                 self._give_up(name, found)
         # A scale of zero switches an adapter off. Saving reports weights that ran without theirs.
-        is_on = {key for key, adapter in adapters.items() if adapter.scale}
-        self.switched_off |= {paths[key] for key in survey.uses if key not in is_on}
+        with_active_adapter = {key for key, adapter in adapters.items() if adapter.scale}
+        self.switched_off |= {paths[key] for key in survey.uses if key not in with_active_adapter}
         if not self.is_required:
             return adapters
         # With `lora=True`, report matrices that are named like LoRA factors but belong to no
         # adapter that was found, and models in which no call has shown an adapter.
-        others = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
-        missed = [x for x in others if _FACTOR_NAME.search(x) and self.policy.weight(x)]
-        if missed or (others and not adapters and not self.seen):
+        non_factors = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
+        missed = [x for x in non_factors if _FACTOR_NAME.search(x) and self.policy.weight(x)]
+        if missed or (non_factors and not adapters and not self.seen):
             self._warn(
                 f"`lora=True` found no adapter to merge in {abridge(missed) or 'this call'}. It "
                 f"merges only dense layers of the form {_FORMS}, where W, A and B are all "
@@ -155,7 +171,8 @@ class LoraPlan:
     def _find_obstacle(self, adapter: Adapter, *, is_quantized: bool) -> str | None:
         """Returns the reason why the policy or the edition forbids to merge an adapter, if any."""
         quantizes_inputs = is_quantized and any(x for _, x in self.policy.activations)
-        # In both forms, the inputs are multiplied by floats and not by the weight's codes.
+        # With dropout and in the form W + A B, the inputs multiply floats instead of the quantized
+        # weight, so they cannot be quantized.
         if adapter.has_dropout and (quantizes_inputs or not self._edition.merges_any_adapter):
             return _DROPOUT
         return _QUANTIZED_INPUTS if adapter.is_added_to_weight and quantizes_inputs else None
@@ -182,6 +199,7 @@ class LoraPlan:
         self.seen.pop(name, None)
 
     def _warn(self, message: str) -> None:
+        """Logs a message, unless this plan has logged one through this method before."""
         if not self._has_warned:
             self._has_warned = True
             user_warnings.log(message)
@@ -201,10 +219,13 @@ def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> Lora
     return LoraPlan(policy, edition, is_required=False, only_sums=only_sums)
 
 
-def _is_likely(branch: Branch) -> bool:
-    """Whether a branch is probably a LoRA adapter: it is not gated, or has a LoRA name.
+def _is_likely_adapter(branch: Branch) -> bool:
+    """Whether a branch is probably a LoRA adapter, so that merging should be turned on.
 
-    Requiring certainty would miss real adapters: a cast of each layer's inputs already prevents it.
+    It is, unless data scales or masks its terms (`is_gated`), as in a mixture of experts. A name
+    such as "lora_a" for its matrix A overrides that. The stricter `Branch.is_certain` would miss
+    real adapters: it needs both terms to multiply the very same array, which a cast of each layer's
+    inputs already prevents.
     """
     return not branch.is_gated or bool(_FACTOR_NAME.search(branch.down))
 

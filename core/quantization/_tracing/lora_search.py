@@ -5,6 +5,28 @@
 The search watches the reader's equations. It describes an array as a sum of terms, each a matmul's
 result that was only scaled, cast or rearranged, and pairs the terms that meet in an addition.
 Dropout of a matmul's inputs counts as a scale; see `lora_dropout`.
+
+W is the base weight, and the factors A and B are called `down` and `up`. Merging an adapter
+replaces W by W + s A B.
+
+Terms:
+
+    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
+    tracked   represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
+              these, instead of an array
+    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+              plus static `offsets` for each axis, plus picks
+    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+              position of a device
+    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+              shape ``[..., in, out]``
+    origin    the matmul, weight or other array that a term was derived from
+    moves     the reshapes, transposes and casts applied to an origin
+    branch    the adapter's term of a sum, beside the base term x W or W
+    update    the matrix s A B
+    rows      a matmul's activation operand; `matrix` is its weight operand
+    sizes     an operand's total (batch, contracted, free) sizes
+    obstacle  a string with the reason why an adapter cannot be merged
 """
 
 import collections
@@ -130,6 +152,7 @@ class AdapterSearch:
     """Finds the LoRA adapters among the equations of one pass of the `Reader`."""
 
     def __init__(self) -> None:
+        """Starts with no equations seen."""
         # By the id of an array, which is kept so that no other array gets the id.
         self._sums: dict[int, tuple[Any, list[_Term]]] = {}  # the matmul results that it sums
         self._aliases: dict[int, tuple[Any, _Term]] = {}  # what it is a rearranged copy of
@@ -182,9 +205,9 @@ class AdapterSearch:
         elif name == "add":
             self._add(operands[0], operands[1], results[0])
         elif name in _MOVES and name != "stop_gradient" and len(results) == 1:
-            self._pass_on(operands[0], results[0], (equation,), 1.0)
+            self._record_derived(operands[0], results[0], (equation,), 1.0)
         elif scaling := self._find_scaling(name, operands):
-            self._pass_on(scaling[0], results[0], (), scaling[1])
+            self._record_derived(scaling[0], results[0], (), scaling[1])
         else:
             self.consume(operands)
 
@@ -208,7 +231,9 @@ class AdapterSearch:
         """Returns the term that an array is a copy of; by default, the array itself."""
         return self._aliases.get(id(array), (None, _Term(array)))[1]
 
-    def _pass_on(self, array: Any, result: Any, moves: tuple[JaxprEqn, ...], scale: float) -> None:
+    def _record_derived(
+        self, array: Any, result: Any, moves: tuple[JaxprEqn, ...], scale: float
+    ) -> None:
         """Records that `result` is `array` after the rearrangements `moves`, times `scale`."""
 
         def change(term: _Term) -> _Term:
@@ -264,9 +289,11 @@ class AdapterSearch:
         order = np.argsort(contracted[is_matrix_first])
         types: list[Any] = [x.aval for x in (*equation.invars, *equation.outvars)]
         operands = []
-        for term, like, summed, stack in zip(terms, types, contracted, batch_axes, strict=False):
-            free = tuple(n for n in range(like.ndim) if n not in (*summed, *stack))
-            axes = Axes(tuple(stack), tuple(summed[n] for n in order), free)
+        for term, like, contracted_axes, stack in zip(
+            terms, types, contracted, batch_axes, strict=False
+        ):
+            free = tuple(n for n in range(like.ndim) if n not in (*contracted_axes, *stack))
+            axes = Axes(tuple(stack), tuple(contracted_axes[n] for n in order), free)
             operands.append(_Operand(term, axes, like.shape))
         rows, matrix = operands[::-1] if is_matrix_first else operands
         return _Matmul(rows, matrix, is_matrix_first, types[-1].shape)
@@ -308,8 +335,8 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
 
     Returns a `_Match`, the reason why the adapter cannot be merged, or None if it is no adapter.
     """
-    last = branch.origin
-    if not isinstance(last, _Matmul):
+    last_matmul = branch.origin
+    if not isinstance(last_matmul, _Matmul):
         return None
     # The form W + s A B. In the other forms, `dense` is the matmul x W, with an unscaled weight.
     if isinstance(base.origin, WeightView):
@@ -318,17 +345,21 @@ def _match(base: _Term, branch: _Term) -> _Match | str | None:
     if dense.matrix.weight is None or dense.is_of_weights or dense.matrix.term.is_scaled:
         return None
     # The branch is x (A B), whose last matmul reads x, or else (x A) B, whose first matmul does.
-    multiplies_update = last.matrix.matmul is not None and last.matrix.matmul.is_of_weights
-    first = last if multiplies_update else last.rows.matmul
+    multiplies_update = (
+        last_matmul.matrix.matmul is not None and last_matmul.matrix.matmul.is_of_weights
+    )
+    first_matmul = last_matmul if multiplies_update else last_matmul.rows.matmul
     # It must have the input shape and the number of outputs (`sizes[2]`) of x W.
-    if first is None or first.rows.sizes != dense.rows.sizes:
+    if first_matmul is None or first_matmul.rows.sizes != dense.rows.sizes:
         return None
-    if last.matrix.sizes[2] != dense.matrix.sizes[2]:
+    if last_matmul.matrix.sizes[2] != dense.matrix.sizes[2]:
         return None
-    match = _match_branches(base, branch, first)
+    match = _match_branches(base, branch, first_matmul)
     # At a high rank, two matmuls in a row are too common to be named as an adapter that fails.
-    is_likely = multiplies_update or is_low_rank(first.matrix.sizes[2], dense.matrix.sizes[1:])
-    return match if is_likely or isinstance(match, _Match) else None
+    is_likely_adapter = multiplies_update or is_low_rank(
+        first_matmul.matrix.sizes[2], dense.matrix.sizes[1:]
+    )
+    return match if is_likely_adapter or isinstance(match, _Match) else None
 
 
 def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str | None:
@@ -336,10 +367,10 @@ def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str 
 
     Returns the same kinds of results as `_match`.
     """
-    dense, last = base.origin, branch.origin
-    multiplies_update = first is last
+    dense, last_matmul = base.origin, branch.origin
+    multiplies_update = first is last_matmul
     has_same_inputs = _is_same_array(first.rows.term.origin, dense.rows.term.origin)
-    down, up = first.matrix.weight, last.matrix.weight
+    down, up = first.matrix.weight, last_matmul.matrix.weight
     if not multiplies_update and not (down and up):
         return _NO_PARAMETER if has_same_inputs else None
     if not has_same_inputs:
@@ -352,25 +383,25 @@ def _match_branches(base: _Term, branch: _Term, first: _Matmul) -> _Match | str 
     scale = branch.scale * first.rows.term.scale / (base.scale * dense.rows.term.scale or math.nan)
     has_dropout = first.rows.term.masks != dense.rows.term.masks
     if multiplies_update:
-        if last.matrix.axes != dense.matrix.axes:
+        if last_matmul.matrix.axes != dense.matrix.axes:
             return _OTHER_SHAPES
-        update = last.matrix.term._replace(scale=scale * last.matrix.term.scale)
-        match = _match_update(dense.matrix.weight, update, (dense, last))
+        update = last_matmul.matrix.term._replace(scale=scale * last_matmul.matrix.term.scale)
+        match = _match_update(dense.matrix.weight, update, (dense, last_matmul))
         return match._replace(has_dropout=has_dropout) if isinstance(match, _Match) else match
 
     assert down and up  # noqa: PT018
     # The form (x A) B: the result of x A must reach B with its elements in order.
-    hidden = last.rows.as_rows()
+    hidden = last_matmul.rows.as_rows()
     if not hidden or not _are_equal(hidden, View.whole(hidden.shape)):
         return _OTHER_SHAPES
-    if first.matrix.term.is_scaled or last.matrix.term.is_scaled:
+    if first.matrix.term.is_scaled or last_matmul.matrix.term.is_scaled:
         return _SCALED_FACTOR
-    if math.isnan(scale := scale * last.rows.term.scale):
+    if math.isnan(scale := scale * last_matmul.rows.term.scale):
         return _VARYING_SCALE
-    axes = dense.matrix.axes, first.matrix.axes, last.matrix.axes
-    has_dropout |= bool(last.rows.term.masks)
+    axes = dense.matrix.axes, first.matrix.axes, last_matmul.matrix.axes
+    has_dropout |= bool(last_matmul.rows.term.masks)
     weights = dense.matrix.weight, down, up
-    return _Match(weights, axes, scale, False, (dense, first, last), has_dropout)
+    return _Match(weights, axes, scale, False, (dense, first, last_matmul), has_dropout)
 
 
 def _match_update(
@@ -415,16 +446,16 @@ def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | 
     layouts, positions = [], []
     for weight, axes in zip(match.weights, match.axes, strict=True):
         layout = Layout.of_product(shapes[weight.name], weight.view, axes)
-        if layout is None or (located := layout.find(weight.view, axes)) is None:
+        if layout is None or (indices := layout.find(weight.view, axes)) is None:
             return None
-        # `located` has the matrix, row and column indices. All rows and columns must be used, in
+        # `indices` has the matrix, row and column indices. All rows and columns must be used, in
         # order.
-        for index, role, size in zip(located[1:], axes[1:], layout.matrices[-2:], strict=True):
+        for index, role, size in zip(indices[1:], axes[1:], layout.matrices[-2:], strict=True):
             if not np.array_equal(elements(index, role).ravel(), range(size)):
                 return None
         # Which matrices of the stack are used: static indices, and the form of dynamic ones.
-        static = elements(located[0]._replace(picks=()), axes.stack).ravel().tolist()
-        dynamic = [pick._replace(indices=None) for pick in located[0].picks]
+        static = elements(indices[0]._replace(picks=()), axes.stack).ravel().tolist()
+        dynamic = [pick._replace(indices=None) for pick in indices[0].picks]
         positions.append((layout.matrices[:-2], static, dynamic))
         layouts.append(layout)
     base_layout, down_layout, up_layout = layouts

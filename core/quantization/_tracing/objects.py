@@ -2,6 +2,10 @@
 
 A method may keep its cache in a plain object, and the order of a dictionary may matter to it.
 `jax.tree` sees neither, nor can it change a container in place.
+
+A "node" is any Python object, and its "contents" are a dictionary of its direct children, by key,
+index or attribute name. Instances of the standard library, of JAX and of other array libraries are
+"foreign": their attributes are neither read nor changed.
 """
 
 import collections
@@ -101,12 +105,12 @@ def rebuild(node: Any, contents: Contents) -> Any:
 
 def walk(root: Any) -> list[Any]:
     """Lists an object and everything reachable from it, except numbers and strings."""
-    found, waiting = {}, [root]
-    while waiting:
-        node = waiting.pop()
+    found, to_visit = {}, [root]
+    while to_visit:
+        node = to_visit.pop()
         if type(node) not in _ATOMS and id(node) not in found:
             found[id(node)] = node
-            waiting += reversed(read(node).values())
+            to_visit += reversed(read(node).values())
     return [*found.values()]
 
 
@@ -116,9 +120,10 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
     Mutable containers are edited in place. Tuples and other immutable pytrees are rebuilt.
     """
     visited: dict[int, tuple[Any, Any]] = {}  # each object, so that its id stays, and its result
-    waiting = [root]
+    to_edit = [root]
 
     def replace(node: Any) -> Any:
+        """Returns what stands in a node's place; a mutable node stays, and is queued for edits."""
         if type(node) in _ATOMS:
             return node
         if id(node) in visited:
@@ -128,7 +133,7 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
             result = replacements[id(node)]()
         elif is_mutable(node):
             # It keeps its identity, and the loop below replaces its contents.
-            waiting.append(node)
+            to_edit.append(node)
         else:
             before = read(node)
             after = {key: replace(value) for key, value in before.items()}
@@ -137,8 +142,8 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
         visited[id(node)] = node, result
         return result
 
-    while waiting:
-        node = waiting.pop()
+    while to_edit:
+        node = to_edit.pop()
         write(node, {key: replace(value) for key, value in read(node).items()})
 
 
@@ -153,6 +158,7 @@ def is_made_at_run_time(kind: type) -> bool:
 
 
 def _flatten_one_level(node: Any) -> tuple[list[Any], Any]:
+    """Returns a pytree node's direct children, and the structure that rebuilds it."""
     return jax.tree.flatten(node, lambda child: child is not node)
 
 

@@ -1,4 +1,18 @@
-"""The values that `Reader` passes in place of arrays, from a parameter to its matmul."""
+"""The values that `Reader` passes in place of arrays, from a parameter to its matmul.
+
+Terms:
+
+    reader       `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its
+                 uses
+    view         a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+                 plus static `offsets` for each axis, plus picks
+    pick         a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or
+                 the position of a device
+    stored       a quantized weight with its metadata, as a `Stored`
+    like         an abstract value (shape, dtype and sharding) that an array must match
+    floats       a view's float values; None if the weight is quantized
+    DropConnect  dropout of weights, which first scales a weight and then masks it
+"""
 
 import dataclasses
 import enum
@@ -31,12 +45,12 @@ class WeightView:
     is_frozen: bool = False  # it has passed `stop_gradient`
     # Of a stored weight that has passed a custom derivative: its values, which take its gradients.
     gradient_source: jax.Array | None = None
-    # If set, `floats` or `gradient_source` are the values after it, which no codes stand for.
+    # If set, `floats` or `gradient_source` are the values after it, which have no quantized form.
     dropout: Dropout | None = None
 
     @property
     def values(self) -> Any:
-        """The array of a weight under `dropout`."""
+        """The weight's array after the DropConnect operations that it has passed."""
         return self.gradient_source if self.floats is None else self.floats
 
     def is_whole(self, shape: Sequence[int]) -> bool:
@@ -48,7 +62,7 @@ class WeightView:
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class Concatenation:
-    """Matrices that are concatenated for one product, as the gates of an LSTM may be."""
+    """Matrices that are concatenated for one matmul, as the gates of an LSTM may be."""
 
     parts: tuple["WeightView | Concatenation", ...]
     axis: int
@@ -56,12 +70,12 @@ class Concatenation:
 
 
 def is_tracked(value: Any) -> bool:
-    """Tells whether a value stands for weights, and is no array."""
+    """Whether a value is a `WeightView` or a `Concatenation`, and not an array."""
     return isinstance(value, WeightView | Concatenation)
 
 
 def map_views(change: Callable[[WeightView], Any], values: Sequence[Any]) -> list[Any]:
-    """Changes the views among some values, also within concatenations."""
+    """Applies `change` to each `WeightView` among some values, also within concatenations."""
 
     def visit(value: Any) -> Any:
         if isinstance(value, Concatenation):
@@ -102,15 +116,15 @@ def multiply_parts(options: Any, place: int, axis: int, x: Any, *parts: Any) -> 
         dtype = options["preferred_element_type"]
         return jax.lax.dot_general(left, right, dimensions, options["precision"], dtype)
 
-    paired = [(*contracted[side], *batch[side]) for side in (0, 1)]
-    if axis not in paired[place]:
+    non_free = [(*contracted[side], *batch[side]) for side in (0, 1)]
+    if axis not in non_free[place]:
         # A free axis: concatenate the results, whose axes are (batch, left free, right free).
-        before = x.ndim - len(contracted[0]) if place else len(batch[0])
-        result_axis = before + sum(n not in paired[place] for n in range(axis))
+        num_leading_axes = x.ndim - len(contracted[0]) if place else len(batch[0])
+        result_axis = num_leading_axes + sum(n not in non_free[place] for n in range(axis))
         return jnp.concatenate([multiply(x, part) for part in parts], result_axis)
     # A contracted or batch axis: split `x` to match, then sum or concatenate the results.
     ends = [*itertools.accumulate(part.shape[axis] for part in parts)]
-    x_parts = jnp.split(x, ends[:-1], paired[1 - place][paired[place].index(axis)])
+    x_parts = jnp.split(x, ends[:-1], non_free[1 - place][non_free[place].index(axis)])
     products = [*map(multiply, x_parts, parts)]
     if axis in contracted[place]:
         return sum(products[1:], products[0])

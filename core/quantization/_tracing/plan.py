@@ -2,8 +2,30 @@
 
 A plan belongs to the model, so that the parameters stay plain arrays. Which axes of a weight are
 inputs shows only in a call. So the first call that uses a weight decides, and all later calls and
-`pack_model` keep to that. If it saw only a shard, the whole weight is rounded as its shards were.
+`pack_model` keep to that. If it saw only a shard, the full weight is quantized as its shards were.
 The shards of training overrule those of earlier calls, such as an evaluation on one device.
+
+Terms:
+
+    policy    the user's rules, which assign quantizers to weights and activations by path
+    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
+    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+              shape ``[..., in, out]``
+    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition   the quantization rules of one release, which models trained under it keep
+    site      the named place where a weight's input is quantized, such as "dense/input"
+    clips     clipping thresholds, which calibration sets and training may learn
+    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
+              outliers
+    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+              merging replaces W by W + s A B
+    chooses   `chooses_weights` marks a quantizer that skips all but large matrices and embedding
+              tables, and learns no clipping thresholds
+    decision  a recipe; a `Grid`, the fixed levels of a packed weight that is fine-tuned; or a
+              string with the reason to stay in float
+    packing   converting the trained weights to their compact form for deployment
+    kind      a value, such as the module class, that is equal for models with the same code; such
+              models share their decisions through a process-wide registry
 """
 
 import dataclasses
@@ -56,7 +78,7 @@ _REMEDY = (
 
 
 class _Model(NamedTuple):
-    """The key under which equivalent models share their decisions; see `_DECIDED`."""
+    """The key under which equivalent models share their decisions; see `_DECISIONS_BY_MODEL`."""
 
     kind: Any
     matrices: frozenset[tuple[str, Shape]]
@@ -65,9 +87,9 @@ class _Model(NamedTuple):
 
 
 # What the plans of this process have decided, by their models' kinds and matrices.
-# Only `pack_model` follows it, for a model that has seen no call itself: programs of linen build
+# Only `pack_model` follows it, for a model that has seen no call itself: Linen scripts build
 # their module anew in each function, and `jax.jit` does not trace the second of two equal models.
-_DECIDED: dict[_Model, list[tuple[Policy, Decisions]]] = {}
+_DECISIONS_BY_MODEL: dict[_Model, list[tuple[Policy, Decisions]]] = {}
 _ADAPTED: dict[_Model, set[LoraPlan]] = {}  # the same for their LoRA adapters
 
 
@@ -90,7 +112,7 @@ class Plan(Opaque):
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # complex matrices matching a rule
     _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has read
-    _spoiled: frozenset[str] = frozenset()  # the weights that `examine` has warned of
+    _warned_weights: frozenset[str] = frozenset()  # the weights that `examine` has warned of
 
     def __init__(
         self,
@@ -99,6 +121,7 @@ class Plan(Opaque):
         fixed: Decisions | None = None,
         edition: Edition = CURRENT_EDITION,
     ):
+        """Starts with no decisions but `fixed`; `sites` maps a weight's path to its site's name."""
         self.policy, self.sites, self.edition = policy, sites, edition
         self.kind: Any = None  # equal for models that run the same code
         self.constants: dict[str, str] = {}  # see `find_constants`
@@ -110,6 +133,7 @@ class Plan(Opaque):
         self._has_warned = False
 
     def __eq__(self, other: object) -> bool:
+        """Compares the settings of two plans, and ignores what their calls have decided."""
         if not isinstance(other, Plan):
             return NotImplemented
         if self._lora_argument != other._lora_argument:
@@ -136,7 +160,7 @@ class Plan(Opaque):
 
     @property
     def _model(self) -> _Model:
-        """The key of this plan's model in `_DECIDED` and `_ADAPTED`."""
+        """The key of this plan's model in `_DECISIONS_BY_MODEL` and `_ADAPTED`."""
         matrices = frozenset(self._shapes.items())
         return _Model(self.kind, matrices, self.edition, self._lora_argument)
 
@@ -179,31 +203,35 @@ class Plan(Opaque):
         return lora.merge(adapters, params)
 
     def log_hidden_uses(self, survey: Survey, paths: Mapping[str, str]) -> None:
-        """Names the weights whose matmuls a barrier or a concatenation hides, after `record`."""
+        """Logs the weights whose matmuls a barrier or a concatenation hides, after `record`."""
         decisions = {name: x for (name, _), x in self._decisions.items()}
-        known = {key: name for key, name in paths.items() if name in decisions}
-        recipes.log_hidden_uses(survey, known, decisions)
+        decided_paths = {key: name for key, name in paths.items() if name in decisions}
+        recipes.log_hidden_uses(survey, decided_paths, decisions)
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Raises if the policy does not fit the parameters; only the first call checks."""
         # `_shapes` is set at the end of the first check.
         if self._shapes:
             return
-        # The quantizer of each selected parameter; this raises for a rule that matches none.
-        wanted = weight_paths(self.policy, dict.fromkeys(params, 0))
-        names = [name for name in wanted if recipes.may_round(wanted[name], params[name])]
-        if wanted and not names:
+        # By the path of each selected parameter; this raises for a rule that matches none.
+        quantizers = weight_paths(self.policy, dict.fromkeys(params, 0))
+        eligible = [
+            name for name in quantizers if recipes.may_round(quantizers[name], params[name])
+        ]
+        if quantizers and not eligible:
             raise ValueError(recipes.NOTHING_TO_ROUND)
         # Called only for its error, if an activation rule matches no site.
-        activations.find_sites(self.policy, self.sites, names, {}, {})
-        # A quantizer that chooses its own weights skips complex ones; any other must refuse them.
-        of_complex = [name for name in wanted if jnp.iscomplexobj(params[name])]
-        if named := [name for name in of_complex if not wanted[name].chooses_weights]:
+        activations.find_sites(self.policy, self.sites, eligible, {}, {})
+        # A quantizer that chooses its own weights skips complex ones; for any other, raise.
+        complex_names = [name for name in quantizers if jnp.iscomplexobj(params[name])]
+        if named := [name for name in complex_names if not quantizers[name].chooses_weights]:
             raise ValueError(
                 f"`policy` can quantize only real-valued weights, but {recipes.abridge(named)} is "
                 "complex. Exclude complex weights from the policy's rules."
             )
-        self._complex = {name: params[name].shape for name in of_complex if params[name].ndim > 1}
+        self._complex = {
+            name: params[name].shape for name in complex_names if params[name].ndim > 1
+        }
         self._shapes = find_matrices(params)
 
     def find(self, name: str, shape: Shape) -> Decision | None:
@@ -230,7 +258,7 @@ class Plan(Opaque):
         return is_fixed or recipes.may_round(self.policy.weight(name), parameter)
 
     def tracks(self, name: str, parameter: Any) -> bool:
-        """Tells whether calls must follow a parameter: it is covered, or may be a LoRA matrix."""
+        """Whether the reader must track a parameter: it is selected, or may be a LoRA factor."""
         may_be_factor = self.lora is not None and bool(find_matrices({name: parameter}))
         return may_be_factor or name in self.merged_factors or self.covers(name, parameter)
 
@@ -239,13 +267,13 @@ class Plan(Opaque):
 
         `clip` is a key of `name_clips`, such as "input_clip_low".
         """
-        role, _, key = clip.partition("_")
+        weight_or_input, _, key = clip.partition("_")
         quantizer = self.policy.weight(name)
-        if quantizer is not None and role == "input":
+        if quantizer is not None and weight_or_input == "input":
             quantizer = activations.find_quantizer(self.policy, self.sites, name)
         if quantizer is None:
             return False
-        size = max(quantizer.blocks.size, 1)  # of a matrix that has whole gates or groups
+        size = max(quantizer.blocks.size, 1)  # fits whole LSTM gates or scale groups
         return key in jax.eval_shape(quantizer.init, jax.ShapeDtypeStruct((size, size), "float32"))
 
     def propose(self, name: str, shape: Shape, survey: Survey, key: str) -> Recipe | str:
@@ -256,13 +284,13 @@ class Plan(Opaque):
         """
         quantizer = self.policy.weight(name)
         assert quantizer is not None
-        of_inputs = activations.find_quantizer(self.policy, self.sites, name)
+        input_quantizer = activations.find_quantizer(self.policy, self.sites, name)
         # The place where the weight's inputs are quantized: its name, quantizer and shared name.
-        site = Site(self.sites(name), of_inputs, self.sites(name))
+        site = Site(self.sites(name), input_quantizer, self.sites(name))
         # Whether the weight's values look like a mask, a sinusoid or a sparse filter.
-        kinds = {key: self.constants[name]} if name in self.constants else {}
+        buffer_kinds = {key: self.constants[name]} if name in self.constants else {}
         is_named = self.policy.names(name)
-        return recipes.choose(key, shape, quantizer, site, survey, kinds, is_named=is_named)
+        return recipes.choose(key, shape, quantizer, site, survey, buffer_kinds, is_named=is_named)
 
     def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
         """Stores the decisions for undecided weights, and warns once if many stay in float.
@@ -295,20 +323,20 @@ class Plan(Opaque):
         unless `again`. No weight is reported twice.
         """
         # Skip the weights that were reported; without `again`, all that were examined.
-        done = self._spoiled if again else self._examined
+        skipped = self._warned_weights if again else self._examined
         weights = {
             name: (value, recipe)
             for name, value in params.items()
-            if name not in done and constants.is_at_hand(value)
+            if name not in skipped and constants.is_at_hand(value)
             if isinstance(recipe := self.keep_zeros(name, self.find(name, value.shape)), Recipe)
         }
         self._examined |= {*weights}
         # Shards of the outputs rescale their inputs separately, and so may differ from the full
         # weight.
-        joined = [
+        output_sharded = [
             name for name, (_, recipe) in weights.items() if self._joins_outputs(name, recipe)
         ]
-        self._spoiled |= structure.warn_of_losses(weights, joined)
+        self._warned_weights |= structure.warn_of_losses(weights, output_sharded)
 
     def _joins_outputs(self, name: str, recipe: Recipe) -> bool:
         """Whether `recipe` is for a full weight that was trained in shards of its output axis."""
@@ -356,9 +384,10 @@ class Plan(Opaque):
     def keep_zeros[AnyDecision: Decision | None](
         self, name: str, decision: AnyDecision
     ) -> AnyDecision:
-        """Returns a weight's decision as it is applied: without a rotation, if its zeros need that.
+        """Returns a weight's decision as it is applied: unrotated, if it has structural zeros.
 
-        The plan records decisions without this, since calls on shapes alone cannot know it.
+        The rotation would destroy such zeros, as of a causal matrix. The plan records decisions
+        without this change, since calls on shapes alone cannot see the values.
         """
         if name in self._unrotated and isinstance(decision, Recipe):
             return dataclasses.replace(decision, rotates=False)
@@ -389,8 +418,8 @@ class Plan(Opaque):
             else []
         )
         # Training decides. Until it begins, so does the first call on shards.
-        decides = self._is_training or not (earlier_shard or self._has_trained)
-        overrules = self.is_provisional or (decides and self.edition.follows_training_shards)
+        has_priority = self._is_training or not (earlier_shard or self._has_trained)
+        overrules = self.is_provisional or (has_priority and self.edition.follows_training_shards)
         if overrules or not (earlier_shard or full_keys):
             self._forget([*full_keys, *other_split_keys])
             self._shards = {**self._shards, name: shard}
@@ -410,24 +439,24 @@ class Plan(Opaque):
             return {key: x for key, x in decisions.items() if key not in keys}
 
         self._decisions = without_keys(self._decisions)
-        # Equal models share their decisions through `_DECIDED`. A function has no `kind`, and
-        # shares none.
-        if keys and self.kind is not None and self._model in _DECIDED:
-            _DECIDED[self._model] = [
+        # Equal models share their decisions through `_DECISIONS_BY_MODEL`. A function has no
+        # `kind`, and shares none.
+        if keys and self.kind is not None and self._model in _DECISIONS_BY_MODEL:
+            _DECISIONS_BY_MODEL[self._model] = [
                 (policy, without_keys(decisions) if policy == self.policy else decisions)
-                for policy, decisions in _DECIDED[self._model]
+                for policy, decisions in _DECISIONS_BY_MODEL[self._model]
             ]
 
     def _publish(self) -> None:
-        """Registers the decisions in `_DECIDED`, so that an equal model can be packed uncalled."""
+        """Shares the decisions process-wide, so that an equal model can be packed uncalled."""
         if self.lora is not None and self.lora.merges:
             _ADAPTED.setdefault(self._model, set()).add(self.lora)
-        known = _DECIDED.setdefault(self._model, [])
-        if (self.policy, self._decisions) not in known:
+        registered = _DECISIONS_BY_MODEL.setdefault(self._model, [])
+        if (self.policy, self._decisions) not in registered:
             # Modules of linen share their variables.
             if isinstance(self.kind, type):
-                _warn_of_conflict(self._decisions, [x for of, x in known if of == self.policy])
-            known.append((self.policy, self._decisions))
+                _warn_of_conflict(self._decisions, [x for of, x in registered if of == self.policy])
+            registered.append((self.policy, self._decisions))
 
     def complete(self, shapes: Mapping[str, Shape]) -> None:
         """Prepares for packing: fills in missing decisions from equal models, and checks them.
@@ -444,18 +473,20 @@ class Plan(Opaque):
                     "the `shard_map`, or add this weight to `keep` to leave it in float."
                 )
         # The decisions of other instances of this model, with the same policy, in this process.
-        others = _DECIDED.get(self._model, [])
-        others = [decisions for policy, decisions in others if policy == self.policy]
-        found: Decisions = {}
+        peer_decisions = _DECISIONS_BY_MODEL.get(self._model, [])
+        peer_decisions = [
+            decisions for policy, decisions in peer_decisions if policy == self.policy
+        ]
+        inherited: Decisions = {}
         for key in (key for key in shapes.items() if self.find(*key) is None):
-            choices = [decisions[key] for decisions in others if key in decisions]
+            choices = [decisions[key] for decisions in peer_decisions if key in decisions]
             if any(choice != choices[0] for choice in choices):
                 raise ValueError(
                     f"cannot tell how to quantize {key[0]}: other instances of this model quantize "
                     f"it in different ways. {_REMEDY}"
                 )
-            found |= {key: choices[0]} if choices else {}
-        self._decisions = found | self._decisions
+            inherited |= {key: choices[0]} if choices else {}
+        self._decisions = inherited | self._decisions
         if shapes and not self._decisions:
             raise ValueError(
                 "cannot tell which weights to quantize, because no call has shown yet how the "
@@ -543,11 +574,13 @@ def needs_clips(recipe: Recipe, weight: Any) -> bool:
         return False
 
     def make_clips(weight: jax.Array) -> Any:
+        """Returns the initial thresholds of the weight and of its inputs; either may be empty."""
         matrices = weights.matrices_of(weight, recipe.layout, recipe.quantizer)
-        # A table has no inputs. If it is multiplied too, the product asks for their clips.
+        # An embedding table has no inputs. If it is multiplied too, that matmul asks for their
+        # clips.
         has_inputs = recipe.layout != Layout.of_table(weight.shape)
-        of_inputs = recipe.activation.init(matrices) if recipe.activation and has_inputs else {}
-        return recipe.quantizer.init(matrices), of_inputs
+        input_clips = recipe.activation.init(matrices) if recipe.activation and has_inputs else {}
+        return recipe.quantizer.init(matrices), input_clips
 
     return any(jax.eval_shape(make_clips, jax.ShapeDtypeStruct(weight.shape, jnp.float32)))
 
@@ -575,7 +608,7 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
     """
     found = []
     # Rebuild a plan for each registered model and policy, and keep the distinct plans that fit.
-    for model, known in _DECIDED.items():
+    for model, known in _DECISIONS_BY_MODEL.items():
         if kind not in (None, model.kind):
             continue
         for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
@@ -588,32 +621,34 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
 
 
 def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a `Trainable` for each `Parameter` that its plan quantizes, ready for packing.
+    """Pairs each `Parameter` that its plan quantizes with its decision, ready for packing.
 
-    LoRA adapters are merged into these, so the result also has zeros for each matrix B.
+    The result maps the keys of `by_path` to `Trainable`s: float weights with their clips and their
+    `Recipe` or `Grid`. LoRA adapters are merged into these weights, so the result also has zeros
+    for each matrix B.
     """
     # By key: the values that merging changes, and the recipes that record a merged adapter.
-    merged, packing = {}, {}
+    merged, merged_recipes = {}, {}
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
     # Each plan once, by identity, since plans with different decisions can compare equal.
     for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
-        own = {x.name: x.value for x in parameters.values() if x.plan is plan}
+        plan_params = {x.name: x.value for x in parameters.values() if x.plan is plan}
         # Settle the decisions, check the final values for zeros that matter, and merge the
         # adapters.
-        plan.complete({name: x.shape for name, x in own.items() if plan.covers(name, x)})
-        plan.find_zeros(own, again=True)
-        plan.examine(own, again=True)
+        plan.complete({name: x.shape for name, x in plan_params.items() if plan.covers(name, x)})
+        plan.find_zeros(plan_params, again=True)
+        plan.examine(plan_params, again=True)
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
-        merged |= {keys[name]: value for name, value in plan.merge_adapters(own).items()}
+        merged |= {keys[name]: value for name, value in plan.merge_adapters(plan_params).items()}
         adapters = plan.find_adapters()
         for name in adapters.keys() & keys.keys():
             if isinstance(recipe := parameters[keys[name]].decision, Recipe):
-                packing[keys[name]] = recipe.merging(name, adapters)
+                merged_recipes[keys[name]] = recipe.merging(name, adapters)
     # A decision that is a string is the reason for staying in float. Raise if that holds for all
     # decided weights, and no entry of `by_path` is quantized already.
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
-    is_rounded = (isinstance(x.decision, Recipe | Grid) for x in parameters.values())
-    if reasons and len(parameters) == len(by_path) and not any(is_rounded):
+    is_quantized = (isinstance(x.decision, Recipe | Grid) for x in parameters.values())
+    if reasons and len(parameters) == len(by_path) and not any(is_quantized):
         name, reason = next(iter(reasons.items()))
         raise ValueError(
             "nothing is quantized, because the model's first call left all weights in float: "
@@ -621,7 +656,9 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
             "it `init` or a regular forward pass."
         )
     return merged | {
-        key: x._replace(value=merged.get(key, x.value)).with_rounding(packing.get(key, x.decision))
+        key: x._replace(value=merged.get(key, x.value)).with_rounding(
+            merged_recipes.get(key, x.decision)
+        )
         for key, x in parameters.items()
         if isinstance(x.decision, Recipe | Grid)
     }

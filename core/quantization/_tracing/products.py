@@ -1,4 +1,31 @@
-"""Expresses matmuls, ragged matmuls and convolutions of a jaxpr as ``rows @ matrices``."""
+"""Expresses matmuls, ragged matmuls and convolutions of a jaxpr as ``rows @ matrices``.
+
+`rows` are the activations, flattened to ``[rows, in]``, or to ``[matrices, rows, in]`` if several
+matrices of a stacked weight each have their own.
+
+Terms:
+
+    product    a matmul, ragged matmul or convolution
+    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+               plus static `offsets` for each axis, plus picks
+    pick       a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+               position of a device
+    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+               shape ``[..., in, out]``
+    use        one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+               convolution, and names its stack, input and output axes
+    stored     a quantized weight with its metadata, as a `Stored`
+    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    clips      clipping thresholds, which calibration sets and training may learn
+    rounding   the pair (input quantizer, its clipping thresholds) of one matmul
+    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
+    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+               training
+    edition    the quantization rules of one release, which models trained under it keep
+    fills      the picks that flag the elements of an out-of-bounds gather, with its fill value
+    method     how a quantized convolution runs: "pixels" quantizes each input pixel once, "patches"
+               each patch, and "float" dequantizes the weight
+"""
 
 import functools
 import math
@@ -77,6 +104,7 @@ def arrange(
         product = _ragged(equation.params, x, name, view, dtype, operands[2])
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        """Computes the equation's result from the quantized weight, in the equation's dtype."""
         assert product is not None
         if not x.size:
             return jnp.zeros(getattr(equation.outvars[0].aval, "shape"), dtype)  # noqa: B009
@@ -96,7 +124,7 @@ def _fill_result(
     x, _, *others = operands
     for pick in view.fills:
         is_outside, filled = pick.indices.reshape(()), jnp.asarray(pick.fill_value, y.dtype)
-        if pick.fill_value and math.isfinite(pick.fill_value):  # 0 and NaN are their own products
+        if pick.fill_value and math.isfinite(pick.fill_value):  # for 0 and NaN, y is that value
             (filled,) = bind(equation, [x, jnp.full(view.shape, filled, x.dtype), *others])
         y = jnp.where(is_outside, filled, y)
     return y
@@ -169,9 +197,9 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     if stored.edition.splits_products and (shard := _place_shard_of_outputs(stored.layout, use)):
         # Packed columns cannot be chosen by a traced index, so a device multiplies them all.
         matrices, rows, columns = shard
-        every_column = matrices, rows, np.arange(stored.codes.shape[-1])
-        return multiply(stored, x, every_column, rounding, use.name, dtype)[..., columns]
-    # The codes are laid out for another product of this weight, so this one dequantizes them.
+        all_columns = matrices, rows, np.arange(stored.codes.shape[-1])
+        return multiply(stored, x, all_columns, rounding, use.name, dtype)[..., columns]
+    # The codes are laid out for another matmul of this weight, so this one dequantizes them.
     # Inputs of a smoothed and rotated weight can be quantized only in that basis, so they stay in
     # float here. `rounding[0]` is their quantizer.
     is_shard = any(pick.mesh_axes for pick in use.view.picks)
@@ -220,42 +248,44 @@ def _dot(
 ) -> Product:
     """A `dot_general`, as rows ``[matrices, rows, in]`` times matrices ``[in, out]``.
 
-    Axes have labels, as in an einsum: those of the weight their numbers, the others higher ones.
-    `is_first` tells that the weight is the left operand.
+    Axes have integer labels, as in an einsum: the weight's axes are labeled by their positions, and
+    the free axes of `x` by higher numbers. `is_first` means that the weight is the left operand.
+    `masked` holds the weight's values after DropConnect, if any.
     """
     contracted, batch = dimensions
     # This slice puts a (left, right) pair in the order (x, w).
     order = slice(None, None, -1 if is_first else 1)
     (contracted_x, contracted_w), (batch_x, batch_w) = contracted[order], batch[order]
-    common = dict(zip((*contracted_x, *batch_x), (*contracted_w, *batch_w), strict=True))
-    labels = [common.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
+    weight_axis_of = dict(zip((*contracted_x, *batch_x), (*contracted_w, *batch_w), strict=True))
+    labels = [weight_axis_of.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
     sizes = dict(enumerate(view.shape)) | dict(zip(labels, x.shape, strict=True))
     free_x = [label for label in labels if label >= len(view.shape)]
     free_w = [axis for axis in range(len(view.shape)) if axis not in labels]
-    # Each dynamically indexed matrix has its own product.
+    # Each dynamically indexed matrix has its own matmul.
     stack = (*batch_w, *sorted(view.picked_axes - {*batch_w}))
     inputs, outputs = (tuple(n for n in role if n not in stack) for role in (contracted_w, free_w))
 
-    def count(axes: Sequence[int]) -> int:
+    def total_size(axes: Sequence[int]) -> int:
         return math.prod(sizes[axis] for axis in axes)
 
     # Repeat x along the stack axes that only the weight has, so that each matrix gets its rows.
     missing = [axis for axis in stack if axis not in labels]
     repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
     rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
-    stack_shape = [count(stack)] if stack else []
-    rows = rows.reshape(*stack_shape, count(free_x), count(inputs))
+    stack_shape = [total_size(stack)] if stack else []
+    rows = rows.reshape(*stack_shape, total_size(free_x), total_size(inputs))
     use = Use(
         name, view, Axes(stack, inputs, outputs), rows, lambda: rows, contraction=(x, contracted_x)
     )
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        """Multiplies the rows by the quantized weight, and restores the result's axes."""
         # Start again if the contracted axes are not in the order of the stored rows.
-        if (sequence := _order_as_stored(stored, view, contracted_w)) != [
+        if (stored_order := _order_as_stored(stored, view, contracted_w)) != [
             *range(len(contracted_w))
         ]:
             # Transposing the inputs keeps their sharding, unlike permuting their elements.
-            reordered = [tuple(axes[n] for n in sequence) for axes in contracted]
+            reordered = [tuple(axes[n] for n in stored_order) for axes in contracted]
             product = _dot((reordered, batch), x, name, view, dtype, masked, is_first=is_first)
             return product.run(stored, rounding)
         order_of_y = [*stack, *free_x, *outputs]
@@ -268,11 +298,9 @@ def _dot(
         # one's.
         first, second = (free_x, free_w)[order]
         # A contracted axis that is indexed dynamically has joined the stack, and is summed here.
-        unsummed = [label for label in order_of_y if label in contracted_w]
-        y = y.transpose(
-            [order_of_y.index(label) for label in (*unsummed, *batch_w, *first, *second)]
-        )
-        return y.sum(range(len(unsummed))) if unsummed else y
+        to_sum = [label for label in order_of_y if label in contracted_w]
+        y = y.transpose([order_of_y.index(label) for label in (*to_sum, *batch_w, *first, *second)])
+        return y.sum(range(len(to_sum))) if to_sum else y
 
     return Product(use, run)
 
@@ -294,11 +322,11 @@ def _ragged(
     group. Shapes stay static, and padding adds at most half the rows.
     """
     dimensions = options["ragged_dot_dimension_numbers"]
-    summed, shared = dimensions.dot_dimension_numbers
-    ranks_and_axes = x.ndim, len(view.shape), *summed[0], *dimensions.rhs_group_dimensions
+    contracted, batch = dimensions.dot_dimension_numbers
+    ranks_and_axes = x.ndim, len(view.shape), *contracted[0], *dimensions.rhs_group_dimensions
     # x is [rows, in] and contracts its axis 1; the weight has three axes, with its groups first.
     is_usual = ranks_and_axes == (2, 3, 1, 0)
-    if not is_usual or [*dimensions.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
+    if not is_usual or [*dimensions.lhs_ragged_dimensions, *batch[0]] != [0] or not x.size:
         return None
     # `sizes` has the number of rows of each group. A tile is half as long as the mean group, and
     # each group may need one more tile for its remainder.
@@ -326,7 +354,7 @@ def _ragged(
     if tiled is None or options["group_offset"] is not None:
         return None
     # The weight contracts its axis 1 or 2; the other of the two, `3 - inputs`, has the outputs.
-    (inputs,) = summed[1]
+    (inputs,) = contracted[1]
     use = Use(name, tiled, Axes((0,), (inputs,), (3 - inputs,)), rows, lambda: rows)
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
@@ -352,13 +380,13 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
     window = convolutions.Window.of(options, view.shape[:-2])
     patches = functools.partial(convolutions.gather_patches, x, window)
     # Only an ungrouped convolution is one matmul of patches.
-    has_rows = groups == options["batch_group_count"] == 1
+    is_ungrouped = groups == options["batch_group_count"] == 1
 
     def rows() -> jax.Array:
         return patches().reshape(-1, math.prod(view.shape[:-1]))
 
     axes = Axes((), tuple(range(x.ndim - 1)), (x.ndim - 1,))
-    use = Use(name, view, axes, x, rows if has_rows else None, is_convolved=True)
+    use = Use(name, view, axes, x, rows if is_ungrouped else None, is_convolved=True)
 
     def by_method(stored: Stored, rounding: Rounding) -> jax.Array:
         """Convolves by the weight's method of `convolutions`, or else by `without_method`."""
@@ -370,18 +398,18 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
             )
         if y is not None:
             return y
-        # A weight that names its method takes floats where that does not serve.
-        has_floats = stored.convolution == convolutions.FLOAT or (
+        # If a weight's recorded method cannot run here, its inputs stay in float.
+        has_float_inputs = stored.convolution == convolutions.FLOAT or (
             stored.convolution and is_fused(quantizer)
         )
-        return without_method(stored, (None, {}) if has_floats else rounding)
+        return without_method(stored, (None, {}) if has_float_inputs else rounding)
 
     def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
         """Convolves as a matmul of patches, or by XLA's convolution."""
         quantizer, clips = rounding
         # For activations, `CHANNEL` means one scale for each row, which is a patch here.
         if quantizer is not None and quantizer.blocks == CHANNEL:
-            if not has_rows:
+            if not is_ungrouped:
                 raise ValueError(
                     f"{name} is the kernel of a grouped convolution, which does not support "
                     "`CHANNEL` scales for its input activations. Use an activation quantizer with "
@@ -394,8 +422,8 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) 
             inputs = x if quantizer is None else quantizer.codes(clips, x)
 
             def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
-                in_own_type = options | {"preferred_element_type": None}
-                return depthwise.bind(x.astype(kernel.dtype), kernel, in_own_type)
+                in_kernel_dtype = options | {"preferred_element_type": None}
+                return depthwise.bind(x.astype(kernel.dtype), kernel, in_kernel_dtype)
 
             y = convolve_by(
                 convolve, inputs, _kernel(stored, use), groups=groups, name=name, dtype=dtype
@@ -416,23 +444,27 @@ def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
     # A grouped convolution has no rows of patches, and no method.
     if use.rows is None:
         return ""
-    # The method that was chosen with the weight's recipe needs an input quantizer that the kernel
-    # applies.
+    # The method that was chosen with the weight's recipe needs an input quantizer that the native
+    # kernel applies itself (`is_fused`).
     if stored.convolution:
         return stored.convolution if is_fused(quantizer) else ""
     codes = stored.codes
-    # Otherwise the kernel needs packed values without smoothing, and at most one scale per output.
+    # Otherwise the native kernel needs packed values without smoothing, and at most one scale per
+    # output.
     is_plain = stored.smoothing is None and codes.scale.shape[-2:-1] <= (1,)
     is_packed = isinstance(codes.codes, PackedCodes)
     if not (is_plain and is_packed and convolutions.fits_kernel(codes, quantizer)):
         return ""
     method = convolutions.choose_method(stored.layout, use.view, use.axes)
-    # A policy's row is a whole patch.
+    # `BY_ROW` has one scale for each row of the matmul, which is a whole patch.
     return convolutions.PATCHES if quantizer == BY_ROW and method != convolutions.FLOAT else method
 
 
 def _kernel(stored: Stored, use: Use) -> Tensor:
-    """Returns a kernel ``[..., in, out]``: quantized if each output has one scale, else floats."""
+    """Returns a convolution kernel: quantized if each output has one scale, else floats.
+
+    Its shape is ``[..., in, out]``.
+    """
     codes, submatrix = stored.codes, places(stored.layout, use)
     # Dequantize a weight that is smoothed, that gets its gradients through `numbers`, that has a
     # scale for each group of inputs, or whose stored layout does not fit this use.

@@ -1,4 +1,21 @@
-"""A traced function of named parameters, which the reader runs or surveys."""
+"""A function of named parameters, traced to a jaxpr, which `Reader` evaluates.
+
+Terms:
+
+    reader   `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
+    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+             static `offsets` for each axis, plus picks
+    stored   a quantized weight with its metadata, as a `Stored`
+    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+             convolution, and names its stack, input and output axes
+    survey   the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition  the quantization rules of one release, which models trained under it keep
+    notes    the pytree in which the callback `watch` accumulates what it sees at each use of a
+             weight
+    adapter  a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+             merging replaces W by W + s A B
+    spec     the `PartitionSpec` of a parameter that is one device's shard of a full weight
+"""
 
 import collections
 import dataclasses
@@ -40,14 +57,14 @@ class Program:
         def as_array(leaf: Any) -> Any:
             return sharding.type_of(leaf) if is_stored(leaf) else leaf
 
-        plain = jax.tree.map(as_array, params, is_leaf=is_stored)
-        names = [name for name, _ in named_leaves(plain)]
+        as_arrays = jax.tree.map(as_array, params, is_leaf=is_stored)
+        names = [name for name, _ in named_leaves(as_arrays)]
         if repeated := [name for name, number in collections.Counter(names).items() if number > 1]:
             raise ValueError(
                 f"every leaf of `params` must have a unique path, but {repeated[0]} occurs more "
                 "than once. Rename one of the keys."
             )
-        closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(as_arrays, *inputs)
         return cls(closed, names, shapes)
 
     def run(
@@ -86,11 +103,11 @@ class Program:
         # The branches of these merged LoRA adapters must add zero, so the reader tracks their
         # factors too.
         bypassed = select_bypassed(self.adapters)
-        followed = {*stored, *watched, *list_factors(bypassed)}
+        tracked_names = {*stored, *watched, *list_factors(bypassed)}
         # A tracked parameter becomes a `WeightView`, which has no float values if it is quantized.
         arguments = [
             WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
-            if name in followed
+            if name in tracked_names
             else leaf
             for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
         ]
@@ -133,7 +150,7 @@ class Program:
     def _view(self, name: str, shape: Sequence[int]) -> View:
         """Returns the view of the full weight that a parameter holds: all of it, or a shard."""
         spec = self.specs.get(name)
-        whole = View.whole(all_gathers.whole_shape(shape, spec))
-        view = whole if spec is None else shards.view_shard(whole, spec)
+        full_view = View.whole(all_gathers.whole_shape(shape, spec))
+        view = full_view if spec is None else shards.view_shard(full_view, spec)
         assert view is not None
         return view

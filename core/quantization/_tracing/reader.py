@@ -6,6 +6,28 @@ transposes, reshapes and slices. "Codes" are a weight's quantized integer values
 A `Stored` weight has no float values: its products use its codes. A watched weight is only
 observed. Loops, branches and checkpoints are preserved, and carry the observer's state, `Notes`.
 On request, attention is recognized and computed by a native kernel.
+
+Terms:
+
+    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+               plus static `offsets` for each axis, plus picks
+    pick       a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+               position of a device
+    tracked    represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
+               these, instead of an array
+    use        one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+               convolution, and names its stack, input and output axes
+    product    a matmul, ragged matmul or convolution
+    survey     the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition    the quantization rules of one release, which models trained under it keep
+    clips      clipping thresholds, which calibration sets and training may learn
+    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+               training
+    adapter    a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+               merging replaces W by W + s A B
+    like       an abstract value (shape, dtype and sharding) that an array must match
+    reference  a plain JAX implementation that is marked as equivalent to a kernel or a custom
+               derivative
 """
 
 import dataclasses
@@ -74,7 +96,7 @@ Notes = dict[str, Any]
 
 # A checkpoint is rebuilt around its body; `_run_custom_derivative` handles custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
-_ROUNDING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
+_QUANTIZING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
 # Release 0.5.0 took the values of the weights that enter these, and of those that a loop, a branch
 # or a checkpoint carries or returns.
 _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
@@ -92,7 +114,20 @@ def is_stored(leaf: Any) -> bool:
 
 @dataclasses.dataclass
 class Reader:
-    """Evaluates equations whose operands are arrays or views of weights; see `Program.run`."""
+    """Evaluates equations whose operands are arrays or views of weights; see `Program.run`.
+
+    `stored` has the quantized weights by name; a `WeightView` of one has no `floats`. Its
+    `gradient_source`, if set, is an array that must receive the weight's gradients, such as the
+    output of a custom derivative. If `dropout` is set, `WeightView.values` are the weight's values
+    after DropConnect.
+
+    `rounding` returns a use's input quantizer and clips. `watch` is called at each use, and
+    accumulates what it sees in the pytree `notes`; `merge` combines the notes of several devices.
+    `planner` rewrites attention into calls of the native CPU kernel. `float_weights` are the float
+    originals of stacked weights, from which a scan or checkpoint quantizes one layer at a time.
+    `adapters` are the merged LoRA adapters by base weight. `bind` evaluates an equation unchanged,
+    and an equation's `options` are its params.
+    """
 
     stored: Mapping[str, Stored]
     rounding: Callable[[Use, Stored], Rounding] = lambda *_: (None, {})
@@ -138,10 +173,10 @@ class Reader:
         return self._interpret(closed, arguments)
 
     def _interpret(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
-        """Runs the equations of a jaxpr or of a plan one after the other."""
-        return interpret(closed, arguments, self._run_and_survey)
+        """Runs the equations of a jaxpr in order, without the rewrites of `planner`."""
+        return interpret(closed, arguments, self._run_and_record)
 
-    def _run_and_survey(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
+    def _run_and_record(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
         """Evaluates one equation, and records it in the survey of weight uses, if there is one."""
         # DropConnect first scales a weight and then masks it. A scaled weight is tracked further
         # only if this equation may apply the mask; otherwise it becomes an ordinary array.
@@ -166,25 +201,25 @@ class Reader:
             operands = [x if self._tracks_indirectly(x) else self.as_array(x) for x in operands]
         if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
             return bind(equation, [*map(self.as_array, operands)])
-        has_weights = any(map(is_tracked, operands))
+        has_tracked = any(map(is_tracked, operands))
         if name in _INLINED and self.survey is not None:
             # A survey also follows the rows of a lookup into calls, to see if their table is a
             # mask.
-            has_weights |= any(map(self.survey.find_table, operands))
-        if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
+            has_tracked |= any(map(self.survey.find_table, operands))
+        if not has_tracked and not (self.planner and self.planner.encloses_attention(equation)):
             # A `planner` also permits the faster primitive for depthwise convolutions.
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
         # Training must keep a custom derivative, unless the call is marked as a reference
         # implementation, whose body has the same derivative.
         if name in CUSTOM_DERIVATIVES and self._is_training_any(operands):
-            if custom_derivatives.is_reference(equation) and self._needs_body(operands):
+            if custom_derivatives.is_reference(equation) and self._must_inline_reference(operands):
                 return self.evaluate(called_jaxpr(equation), operands)
             return self._run_custom_derivative(equation, operands)
         # Of a choice between a native kernel and plain JAX, only the latter shows its matmuls.
         if name == KERNEL_CHOICE and self.opens_kernels and self._needs_matmul_inputs(operands):
             return self.evaluate(options["plain"], operands)
         if name in _INLINED:
-            self._warn_of_second_rounding(equation, operands)
+            self._warn_if_quantized_twice(equation, operands)
             return self.evaluate(called_jaxpr(equation), operands)
         control_flow: dict[str, Callable[..., Sequence[Any]]] = {
             "scan": self._scan,
@@ -193,7 +228,7 @@ class Reader:
             "remat2": self._remat,
             "shard_map": self._shard_map,
         }
-        if name == "shard_map" and not has_weights:
+        if name == "shard_map" and not has_tracked:
             return bind(equation, operands)
         if name in control_flow:
             # A weight that the body returns unchanged stays a view, instead of becoming an array.
@@ -213,7 +248,8 @@ class Reader:
         if self.adapters and (result := self._bypass_adapter(equation, operands)) is not None:
             return [result]
         weight = dropconnect.find_operand(equation, operands)
-        # A weight that is quantized already is followed whatever its edition.
+        # DropConnect's scaling or masking. A weight that is quantized already is tracked through
+        # it, whatever its edition.
         if weight and (weight.floats is None or self._edition(weight).follows_dropconnect):
             (values,) = bind(equation, [*map(self.as_array, operands)])
             return [dropconnect.advance(weight, values)]
@@ -270,10 +306,10 @@ class Reader:
         is_followed = any(self._edition(x).follows_custom_vmap for x in list_views(operands))
         return is_followed and _has_product(called_jaxpr(equation))
 
-    def _warn_of_second_rounding(self, call: JaxprEqn, operands: list[Any]) -> None:
+    def _warn_if_quantized_twice(self, call: JaxprEqn, operands: list[Any]) -> None:
         """Warns if an already quantized weight enters a call that would quantize it again."""
         names = [x.name for x in list_views(operands) if x.floats is None]
-        if names and call.params.get("name") in _ROUNDING_CALLS:
+        if names and call.params.get("name") in _QUANTIZING_CALLS:
             user_warnings.warn(
                 f"{names[0]} is quantized already, but the function quantizes it a second time, "
                 "which changes the outputs. Inside `deployed`, call the original float function or "
@@ -303,7 +339,7 @@ class Reader:
             for x in list_views(operands)
         )
 
-    def _needs_body(self, operands: Sequence[Any]) -> bool:
+    def _must_inline_reference(self, operands: Sequence[Any]) -> bool:
         """Whether to inline a reference implementation instead of using its custom derivative.
 
         That is needed if the custom rule would skip quantizing or observing the matmuls' inputs.
@@ -368,13 +404,13 @@ class Reader:
         ):
             self.notes = reader.notes
             evaluate = functools.partial(_evaluate_forward_rule, self.planner, self.opens_kernels)
-            arrays = [*map(self._for_gradients, operands)]
+            arrays = [*map(self._as_array_for_backward_pass, operands)]
             return forward_rules.differentiate_once(
                 equation, operands, arrays, values, stored, body_matmuls, evaluate
             )
         # Otherwise, call the function a second time on dequantized weights, only for its tangents.
         names = [x.name if isinstance(x, WeightView) else None for x in operands]
-        sources = bind_for_gradients(equation, call.arrays, names, self.adapters)
+        rule_outputs = bind_for_gradients(equation, call.arrays, names, self.adapters)
 
         def stays_weight(view: WeightView) -> bool:
             return view.floats is None and self._edition(view).follows_custom_derivatives
@@ -386,7 +422,7 @@ class Reader:
             if not is_tracked(value) or not all(map(stays_weight, list_views([value]))):
                 array = reader.as_array(value)
                 if call.differentiates_body and jnp.issubdtype(jnp.result_type(array), jnp.inexact):
-                    source = source + array  # whose only tangent is that of the clips
+                    source = source + array  # `array` has only the clips' tangent
                 return _with_derivative_of(array, source)
             if isinstance(value, Concatenation):
                 ends = [*itertools.accumulate(x.like.shape[value.axis] for x in value.parts)]
@@ -395,7 +431,7 @@ class Reader:
             # The output is still a weight, so its later matmul takes the gradient from `source`.
             return dataclasses.replace(value, is_frozen=True, gradient_source=source)
 
-        results = [*map(attach, values, sources)]
+        results = [*map(attach, values, rule_outputs)]
         self.notes = reader.notes
         return results
 
@@ -403,7 +439,7 @@ class Reader:
         """Computes attention in the native kernel, unless a query, key or value is a weight."""
         original = functools.partial(self._interpret, step.original)
         if any(map(is_tracked, step.factors(operands))):
-            return original(operands)  # whose products read the weight's codes
+            return original(operands)  # whose matmuls use the quantized weight
         return [step.run([*map(self.as_array, operands)], original)]
 
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
@@ -489,40 +525,55 @@ class Reader:
 
         The use is reported to `watch`. A quantized weight is then multiplied in its quantized form,
         and a float weight by the original equation.
+
+        `products.arrange` restates the equation as ``rows @ matrices``. It returns None for
+        unsupported convolutions and ragged matmuls, which then run on the dequantized weight. It is
+        called twice: first to describe the use, and then to compute the result inside
+        `sharding.like_result`, which calls a function with explicit mesh axes made automatic, and
+        gives its result the sharding of the equation's output.
         """
         weight_index = _find_weight(*operands[:2])
         weight = operands[weight_index]
-        plain = [x if n == weight_index else self.as_array(x) for n, x in enumerate(operands)]
-        if isinstance(weight, WeightView) and jnp.iscomplexobj(plain[1 - weight_index]):
-            return self._multiply_complex(equation, plain, weight_index)
-        product = None
+        # If both operands are weights, the other one becomes a float array.
+        resolved = [x if n == weight_index else self.as_array(x) for n, x in enumerate(operands)]
+        if isinstance(weight, WeightView) and jnp.iscomplexobj(resolved[1 - weight_index]):
+            return self._multiply_complex(equation, resolved, weight_index)
+        arranged = None
         if isinstance(weight, WeightView):
-            # Only a watcher reads these rows, whose reshape explicit sharding might refuse.
-            whole = [x if n == weight_index else sharding.replicate(x) for n, x in enumerate(plain)]
+            # `arrange` reshapes the activations to rows, which explicit sharding might reject. They
+            # can be replicated, since only `watch` reads the rows of this first call.
+            replicated = [
+                x if n == weight_index else sharding.replicate(x) for n, x in enumerate(resolved)
+            ]
             masked = weight.values if weight.dropout else None
-            product = products.arrange(
-                equation, whole, weight_index, weight.name, weight.view, masked
+            arranged = products.arrange(
+                equation, replicated, weight_index, weight.name, weight.view, masked
             )
-        if product is None:
-            return bind(equation, [*map(self.as_array, plain)])[0]
-        if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
+        if arranged is None:
+            return bind(equation, [*map(self.as_array, resolved)])[0]
+        if equation.primitive.name == "dot_general" and (
+            cuts := self._find_split_points(weight, arranged)
+        ):
             # The view joins several separately quantized matrices, so multiply them one by one.
             axis, starts = cuts
 
-            def multiply(x: jax.Array, whole: jax.Array) -> jax.Array:
+            def multiply_each_matrix(x: jax.Array, whole: jax.Array) -> jax.Array:
                 parts = jnp.split(whole, starts, axis)
                 return multiply_parts(equation.params, weight_index, axis, x, *parts)
 
-            return self._call(multiply, plain[1 - weight_index], weight)
-        self.notes = self.watch(product.use, self.notes)
+            return self._call(multiply_each_matrix, resolved[1 - weight_index], weight)
+        self.notes = self.watch(arranged.use, self.notes)
         if weight.floats is not None:
             return bind(
-                equation, [*plain[:weight_index], weight.floats, *plain[weight_index + 1 :]]
+                equation, [*resolved[:weight_index], weight.floats, *resolved[weight_index + 1 :]]
             )[0]
-        quantizer, clips = self.rounding(product.use, self.stored[weight.name])
+        quantizer, clips = self.rounding(arranged.use, self.stored[weight.name])
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
-        def run(view: View, others: list[Any], stored: Stored, clips: Params) -> jax.Array:
+        def multiply_quantized(
+            view: View, others: list[Any], stored: Stored, clips: Params
+        ) -> jax.Array:
+            """Multiplies the activations in `others` by a view of the quantized weight."""
             retraced = products.arrange(
                 equation, others, weight_index, weight.name, view, others[weight_index]
             )
@@ -530,16 +581,18 @@ class Reader:
             return retraced.run(stored, (quantizer, clips))
 
         # The weight's slot holds its values after DropConnect, or else None.
-        others = _replace(plain, {weight_index: weight.values if weight.dropout else None})
+        others = _replace(resolved, {weight_index: weight.values if weight.dropout else None})
         like = equation.outvars[0].aval
-        y = sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
+        y = sharding.like_result(
+            multiply_quantized, like, weight.view, others, self._stored(weight), clips
+        )
         if weight.gradient_source is None or weight.dropout:
             return y
         # Keep the value of y, and add the gradient that must flow to `gradient_source`.
-        factors = [
+        gradient_operands = [
             weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in others
         ]
-        return _with_derivative_of(y, y + bind(equation, factors)[0])
+        return _with_derivative_of(y, y + bind(equation, gradient_operands)[0])
 
     def _multiply_complex(
         self, equation: JaxprEqn, operands: list[Any], weight_index: int
@@ -550,6 +603,7 @@ class Reader:
         real_equation = equation.replace(params=options)
 
         def multiply(*arrays: Any) -> jax.Array:
+            """Runs the real equation on the real and imaginary parts, and joins the results."""
             parts = jnp.real(arrays[1 - weight_index]), jnp.imag(arrays[1 - weight_index])
             real, imaginary = (
                 bind(real_equation, _replace(arrays, {1 - weight_index: x}))[0] for x in parts
@@ -558,11 +612,15 @@ class Reader:
 
         return self._call(multiply, *operands)
 
-    def _find_cuts(self, weight: WeightView, product: Product) -> tuple[int, list[int]] | None:
+    def _find_split_points(
+        self, weight: WeightView, product: Product
+    ) -> tuple[int, list[int]] | None:
         """Returns the axis and indices at which to split a view into its matrices, or None.
 
-        A weight that was trained in shards is stored as one matrix per shard; see
-        `Layout.find_cuts`.
+        A weight that was trained in shards may be stored as a stack with one matrix per shard. A
+        matmul with the full weight must then multiply these one by one; see `Layout.find_cuts`.
+        None means that no split is needed or possible, that the weight is in float, or that its
+        release did not split matmuls.
         """
         if weight.floats is not None or not self._edition(weight).splits_products:
             return None
@@ -600,7 +658,7 @@ class Reader:
         """Like `as_array`, but reports no use, for a weight that is only passed on."""
         return Reader(self.stored).as_array(value)
 
-    def _for_gradients(self, value: Any) -> Any:
+    def _as_array_for_backward_pass(self, value: Any) -> Any:
         """Like `_as_array_unobserved`, for values that only the backward pass multiplies."""
         return Reader(self.stored).as_array(value, for_gradients=True)
 
@@ -619,7 +677,7 @@ class Reader:
         reader = dataclasses.replace(self, notes=notes)
         return reader.arrays_of(closed, arguments), reader.notes
 
-    def _in_loop(self, constants: Sequence[Any]) -> "Reader":
+    def _for_scan_body(self, constants: Sequence[Any]) -> "Reader":
         """Returns the reader for a scan's body, with loop-invariant weights unpacked beforehand.
 
         In training, this avoids unpacking the same weight in every iteration.
@@ -645,9 +703,9 @@ class Reader:
         `unchanged` maps result positions to the weights that the body returns as they came. These
         stay out of the carry.
         """
-        left_out = dict.fromkeys(unchanged)
+        none_for_unchanged = dict.fromkeys(unchanged)
         constants, state, scanned = split_scan(options, operands)
-        state = [*map(self.as_array, _replace(state, left_out))]
+        state = [*map(self.as_array, _replace(state, none_for_unchanged))]
         # A weight whose slices no view can express is dequantized whole.
         scanned = [
             x if _slice_at_step(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned
@@ -655,13 +713,14 @@ class Reader:
         # The types of one step's slices, which are the body's last arguments.
         types = options["jaxpr"].in_avals[len(constants) + len(state) :]
         invariants = [*constants, *unchanged.values()]
-        # Of a weight that each step uses one layer of, the scan slices the floats (`stacks`), and
-        # the step quantizes its layer. `views_of_layer` has the views into that layer, by operand
-        # position.
+        # Of a weight that each step uses one layer of, the scan slices the floats (`stacks`),
+        # and the step quantizes its layer. `views_of_layer` has the views into that layer, by
+        # operand position.
         stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, invariants)
-        in_loop = self._in_loop(invariants)
+        body_reader = self._for_scan_body(invariants)
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
+            """Runs the body for one iteration; returns the next (state, notes) and the outputs."""
             (state, notes), (index, floats, sources, layers) = carry, step
             slices = [
                 dataclasses.replace(
@@ -678,9 +737,9 @@ class Reader:
             for place, view in views_of_layer.items():
                 slices[place] = dataclasses.replace(slices[place], view=view)
             arguments = [*constants, *_replace(state, unchanged), *slices]
-            reader = in_loop._with_layers(layers)
+            reader = body_reader._with_layers(layers)
             outputs, notes = reader._within(options["jaxpr"], arguments, notes)
-            outputs = _replace(outputs, left_out)
+            outputs = _replace(outputs, none_for_unchanged)
             return (outputs[: len(state)], notes), outputs[len(state) :]
 
         # `scan` can slice only arrays, so `advance` rebuilds each view from its arrays and the
@@ -700,7 +759,7 @@ class Reader:
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
         """Rebuilds a `while_loop` with `notes` added to its carry; see `_scan` for `unchanged`."""
-        left_out = dict.fromkeys(unchanged)
+        none_for_unchanged = dict.fromkeys(unchanged)
         condition_constants, body_constants, state = split_while(options, operands)
         # A while loop has no backward pass, so nothing is gained by quantizing inside it.
         reader = dataclasses.replace(self, float_weights={})
@@ -713,9 +772,10 @@ class Reader:
         def advance(carry: Any) -> Any:
             arguments = body_constants + _replace(carry[0], unchanged)
             state, notes = reader._within(options["body_jaxpr"], arguments, carry[1])
-            return _replace(state, left_out), notes
+            return _replace(state, none_for_unchanged), notes
 
-        def advance_unfinished(carry: Any) -> Any:  # `vmap` has left a condition for each row
+        def advance_unfinished(carry: Any) -> Any:
+            """Updates only the examples whose condition holds; `vmap` gives each its own."""
             (state, notes), is_unfinished = advance(carry), condition(carry)
 
             def select(new: jax.Array, old: jax.Array) -> jax.Array:
@@ -724,11 +784,11 @@ class Reader:
 
             return jax.tree.map(select, state, carry[0]), notes
 
-        state = [*map(self.as_array, _replace(state, left_out))]
-        is_mapped = options["cond_jaxpr"].out_avals[0].shape != ()
+        state = [*map(self.as_array, _replace(state, none_for_unchanged))]
+        has_batched_condition = options["cond_jaxpr"].out_avals[0].shape != ()
         state, self.notes = jax.lax.while_loop(
             lambda carry: jnp.any(condition(carry)),
-            advance_unfinished if is_mapped else advance,
+            advance_unfinished if has_batched_condition else advance,
             (state, self.notes),
         )
         return state
@@ -745,8 +805,8 @@ class Reader:
             lambda notes, branch=branch: reader._within(branch, arguments, notes)
             for branch in options["branches"]
         ]
-        if has_reference and self._needs_body(arguments):
-            # The kernel of another platform would hide the products of the default, which is last.
+        if has_reference and self._must_inline_reference(arguments):
+            # The kernel of another platform would hide the matmuls of the default, which is last.
             outputs, self.notes = branches[-1](self.notes)
         elif platforms:
             pairs = zip(platforms, branches, strict=True)
@@ -792,15 +852,16 @@ class Reader:
         stored, stored_specs = {}, {}
         for place, weight in weights.items():
             if weight.floats is None:
-                whole, is_passed_once = self.stored[weight.name], names.count(weight.name) == 1
-                is_split = is_passed_once and shards.splits_stack(weight, whole, specs[place], mesh)
+                full, is_passed_once = (self.stored[weight.name], names.count(weight.name) == 1)
+                is_split = is_passed_once and shards.splits_stack(weight, full, specs[place], mesh)
                 spec = PartitionSpec(specs[place][0]) if is_split else PartitionSpec()
-                stored[weight.name] = shards.place(whole, spec, mesh)
+                stored[weight.name] = shards.place(full, spec, mesh)
                 stored_specs[weight.name] = spec
 
         def run(
             arguments: list[Any], sources: list[Any], stored: dict[str, Stored], notes: Notes
         ) -> Any:
+            """Runs the body on one device's shards; returns its outputs and its notes."""
             for place, weight in weights.items():
                 like = body.invars[place].aval
                 # A device's part of a split stack is a whole weight of its own. Of a replicated
@@ -843,7 +904,7 @@ def _evaluate_forward_rule(
     """Interprets a custom derivative's forward rule; returns its results and residuals."""
     reader = Reader(stored, rounding, planner=planner, opens_kernels=opens_kernels)
     # No result of such a call is a weight, so these are residuals.
-    return [*map(reader._for_gradients, reader.evaluate(closed, arguments))]
+    return [*map(reader._as_array_for_backward_pass, reader.evaluate(closed, arguments))]
 
 
 def _with_unpacked_copy(weight: Stored) -> Stored:

@@ -1,4 +1,29 @@
-"""Decides from its uses how a policy rounds a weight, and tells users what stays in float."""
+"""Decides from its uses how a policy quantizes a weight, and reports what stays in float.
+
+Terms:
+
+    policy     the user's rules, which assign quantizers to weights and activations by path
+    recipe     how one weight is quantized: its quantizer, its layout and its input quantizer
+    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+               shape ``[..., in, out]``
+    use        one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+               convolution, and names its stack, input and output axes
+    survey     the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition    the quantization rules of one release, which models trained under it keep
+    site       the named place where a weight's input is quantized, such as "dense/input"
+    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
+               outliers
+    balance    to rescale, before the rotation, the inputs whose weights are tiny
+    chooses    `chooses_weights` marks a quantizer that skips all but large matrices and embedding
+               tables, and learns no clipping thresholds
+    router     the small matrix whose scores choose the experts of a mixture of experts
+    adapter    a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+               merging replaces W by W + s A B
+    named      matched by a rule of its own, and not only by the policy's catch-all pattern
+    candidate  a parameter that suits quantization, with its layout
+    gain       an elementwise scale, as of a normalization layer
+    packs      whether a recipe's quantized values are bit-packed for the native kernels
+"""
 
 import collections
 import dataclasses
@@ -26,9 +51,9 @@ NOTHING_TO_ROUND = (
     "in a matmul, convolution or embedding lookup. To quantize smaller parameters, pass a `Policy` "
     "with rules for them."
 )
-# With a fifth of the weights in 32 bits, a file of four bits is more than twice its size.
+# With a fifth of the weights in 32 bits, a 4-bit file is more than twice its size.
 _MAX_FLOAT_SHARE = 0.2
-_NO_WEIGHTS = (
+_EXPECTED_FLOAT_REASONS = (
     *(candidates.CONSTANT, candidates.FILTER, candidates.ADAPTER),
     *(candidates.GAIN, candidates.ROUTER),
 )
@@ -42,7 +67,7 @@ _MAX_NAMES = 3  # that a warning lists for each reason
 
 def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
     """Whether a parameter is eligible for a quantizer, judged before its uses are known."""
-    return candidates.is_large(parameter) if _chooses(quantizer) else bool(quantizer)
+    return candidates.is_large(parameter) if _selects_own_weights(quantizer) else bool(quantizer)
 
 
 def judge(
@@ -52,10 +77,13 @@ def judge(
 
     `constants` is the result of `candidates.find_constants`.
     """
-    # A gain's inputs are rows of one element, which the default keeps exact. Other quantizers do
-    # not, and stored models have been trained with their errors and clipping thresholds.
-    are_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
-    return candidates.judge(name, shape, survey, constants.get(name), skips_gains=are_inputs_exact)
+    # A gain's inputs are rows of one element, which the default input quantizer, with one scale per
+    # row, keeps exact. Other quantizers do not, and stored models have been trained with their
+    # errors and clipping thresholds.
+    keeps_gain_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
+    return candidates.judge(
+        name, shape, survey, constants.get(name), skips_gains=keeps_gain_inputs_exact
+    )
 
 
 def choose(
@@ -113,13 +141,13 @@ def choose(
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
         return "not used in a matmul" if uses or is_named else candidates.UNUSED
-    # Convolutions read packed codes in the native kernel, or as products of patches.
+    # Convolutions read packed values in the native kernel, or as matmuls of patches.
     is_native = convolutions.fits_kernel(quantizer, site.quantizer) and (
         quantizer.blocks.kind != "group"
     )
-    is_by_row = site.quantizer is not None and site.quantizer.blocks == CHANNEL
-    packs = is_by_row or all(
-        is_native and _gains_from_kernel(layout, use) for use in uses if use.is_convolved
+    has_row_scales = site.quantizer is not None and site.quantizer.blocks == CHANNEL
+    packs = has_row_scales or all(
+        is_native and _is_faster_in_integers(layout, use) for use in uses if use.is_convolved
     )
     adapted = weights.adapt(quantizer, layout, uses)
     return Recipe(adapted, layout, packs, "", *shared_fields)
@@ -135,7 +163,7 @@ def is_required(policy: Policy, name: str) -> bool:
 
     `low_bits` and `q4_0` choose their weights themselves, and a catch-all rule also matches biases.
     """
-    return not _chooses(policy.weight(name)) and policy.names(name)
+    return not _selects_own_weights(policy.weight(name)) and policy.names(name)
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
@@ -162,12 +190,12 @@ def warn_of_floats(
     sizes = {
         name: math.prod(shape)
         for name, shape in shapes.items()
-        if decisions.get(name) not in _NO_WEIGHTS
+        if decisions.get(name) not in _EXPECTED_FLOAT_REASONS
     }
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):
         is_small = sizes[name] < candidates.MIN_ELEMENTS
-        if _chooses(policy.weight(name)) and is_small:
+        if _selects_own_weights(policy.weight(name)) and is_small:
             by_reason[candidates.SMALL].append(name)
         elif isinstance(decisions.get(name), str):
             by_reason[decisions[name]].append(name)
@@ -215,12 +243,12 @@ def abridge(names: list[str]) -> str:
     return ", ".join(names[:_MAX_NAMES]) + more
 
 
-def _chooses(quantizer: Quantizer | None) -> bool:
+def _selects_own_weights(quantizer: Quantizer | None) -> bool:
     """Whether a quantizer selects its own weights, skipping small arrays and non-matrices."""
     return quantizer is not None and quantizer.chooses_weights
 
 
-def _gains_from_kernel(layout: Layout, use: Use) -> bool:
+def _is_faster_in_integers(layout: Layout, use: Use) -> bool:
     """Whether a convolution has an integer method that is faster than convolving in float."""
     if use.rows is None or use.axes is None:
         return False

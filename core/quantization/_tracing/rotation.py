@@ -1,4 +1,23 @@
-"""The Hadamard rotation of weights before their quantization; `stored` has the equations."""
+"""The Hadamard rotation of weights before their quantization; `stored` has the equations.
+
+Terms:
+
+    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
+               outliers
+    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
+    stored     a quantized weight with its metadata, as a `Stored`
+    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    steps      integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
+               quantizer (that of the `low_bits` policy)
+    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+               training
+    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+               shape ``[..., in, out]``
+    taps       the spatial positions of a convolution kernel
+    edition    the quantization rules of one release, which models trained under it keep
+    balance    to rescale, before the rotation, the inputs whose weights are tiny
+    group      32 consecutive inputs (`GROUP`); the input axis is padded to whole groups
+"""
 
 import dataclasses
 import functools
@@ -20,7 +39,7 @@ from .layouts import Layout
 from .sharding import gather_last_axis
 from .stored import UNUSED_HALVINGS, Stored, basis_blocks, show_non_finite, to_code_basis
 
-_MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
+_MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on validation text
 # Four bits leave an error of a tenth of the typical weight, which the rotation spreads over all
 # inputs. For an input whose weights are this many times smaller, the error exceeds the weights.
 _MAX_UNEVENNESS = 16
@@ -42,7 +61,8 @@ def cut_inputs(layout: Layout, convolution: str) -> Blocks:
     """
     inputs = layout.matrices[-2]
     padding = -inputs % GROUP
-    # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
+    # The "pixels" method quantizes each input pixel once, which works only if all taps smooth and
+    # rotate its channels alike.
     is_by_pixel = convolution == convolutions.PIXELS
     taps = inputs // convolutions.count_channels(layout) if is_by_pixel else 1
     # The rotation is the largest power of two, up to the limit, that divides the inputs of a tap.
@@ -74,20 +94,22 @@ def find_input_factors(
     if outputs < MIN_WIDE_OUTPUTS and not edition.balances_all_inputs:
         return jnp.ones((*stack, inputs), matrices.dtype)
     # The mean square of each input's weights, [..., in / taps], averaged over the taps.
-    energies = gather_last_axis(jnp.square(matrices).mean(-1))
-    energies = energies.reshape(*stack, taps, -1).mean(-2)
+    mean_squares = gather_last_axis(jnp.square(matrices).mean(-1))
+    mean_squares = mean_squares.reshape(*stack, taps, -1).mean(-2)
     # Zeros, as of padding, say nothing about units.
-    smallest = jnp.where(energies > 0, energies, jnp.inf).min(-1, keepdims=True)
-    largest, mean = energies.max(-1, keepdims=True), energies.mean(-1, keepdims=True)
+    smallest = jnp.where(mean_squares > 0, mean_squares, jnp.inf).min(-1, keepdims=True)
+    largest, mean = mean_squares.max(-1, keepdims=True), mean_squares.mean(-1, keepdims=True)
     is_uneven = (smallest * _MAX_UNEVENNESS**2 < mean) & jnp.isfinite(mean)
     # Each input's factor is 2^-halvings: about its RMS weight relative to the largest RMS.
-    halvings = jnp.round(jnp.log2(largest / jnp.maximum(energies, smallest)) / 2)
+    halvings = jnp.round(jnp.log2(largest / jnp.maximum(mean_squares, smallest)) / 2)
     halvings = jnp.where(is_uneven, jnp.minimum(halvings, UNUSED_HALVINGS), 0).astype(jnp.int32)
     if edition.balances_all_inputs:
         # Real inputs with all-zero weights get the smallest factor, unless the whole matrix is
         # zero.
         is_input = np.arange(inputs // taps) < inputs // taps - padding
-        is_unused = (energies == 0) & (largest > 0) & jnp.broadcast_to(is_input, energies.shape)
+        is_unused = (
+            (mean_squares == 0) & (largest > 0) & jnp.broadcast_to(is_input, mean_squares.shape)
+        )
         halvings = jnp.where(is_unused, UNUSED_HALVINGS, halvings)
     return jnp.tile(1 / (1 << halvings).astype(matrices.dtype), taps)
 
@@ -126,8 +148,8 @@ def round_rotated(
     if balances_inputs:
         values = jax.lax.stop_gradient(matrices)
         if not rotates:  # An input with few weights, as at the tip of a triangle, is not tiny.
-            shares = jnp.mean(values != 0, -1, keepdims=True, dtype=values.dtype)
-            values = values * jax.lax.rsqrt(jnp.where(shares > 0, shares, 1))
+            densities = jnp.mean(values != 0, -1, keepdims=True, dtype=values.dtype)
+            values = values * jax.lax.rsqrt(jnp.where(densities > 0, densities, 1))
         factors = find_input_factors(values, taps, padding, edition)
         # Every device needs all factors, for its activations.
         smoothing = gather_last_axis(smoothing * factors)

@@ -13,6 +13,12 @@ A weight with E outputs counts as a router if its scores reach a selection, such
 
 Weights from which the scores were computed do not count as experts. That tells a router from the
 output layer of a model that generates tokens or searches with beams. The result is still a guess.
+
+Each array is described by a `_Flow`, four sets of parameter names: the matrices from which alone it
+is computed (`weights`), those whose matmul outputs it depends on through no further matmul
+(`scores`), those among whose outputs a selection was made (`choices`), and all that it depends on
+(`ancestors`). A "gate" is an array that holds only a choice and its scores, and to "gate" is to
+index, mask or scale by one. An "edition" is the quantization rules of one release.
 """
 
 import collections
@@ -73,6 +79,7 @@ class _Search:
     """Propagates `_Flow` facts through one function's jaxpr, and collects its `routers`."""
 
     def __init__(self, shapes: dict[str, tuple[int, ...]], edition: Edition):
+        """Starts a search; `shapes` are those of the parameters, by name."""
         self.routers: set[str] = set()
         self._shapes, self._edition = shapes, edition
         # All by a weight's name, from its first matmul:
@@ -100,13 +107,13 @@ class _Search:
             return self.follow(options["body_jaxpr"], constants + carry)
         if name == "cond":
             index, *arguments = operands
-            of_branches = [self.follow(branch, arguments) for branch in options["branches"]]
-            outputs = [_merge(alternatives) for alternatives in zip(*of_branches, strict=True)]
+            branch_outputs = [self.follow(branch, arguments) for branch in options["branches"]]
+            outputs = [_merge(alternatives) for alternatives in zip(*branch_outputs, strict=True)]
             # The index chooses among the branches, as a router chooses among experts.
             self._note_gating([index], outputs)
             return outputs
         if name in ("reshape", "slice", "dynamic_slice", "split"):
-            self._note_parts(equation, operands[0])
+            self._record_splits(equation, operands[0])
         if name in _GATING:
             self._note_gating(operands, operands, is_ragged=name == "ragged_dot_general")
         return [self._describe_result(equation, operands)] * len(equation.outvars)
@@ -163,25 +170,25 @@ class _Search:
             if has_all_experts or (is_ragged and experts):
                 self.routers.add(name)
 
-    def _note_parts(self, equation: JaxprEqn, flow: _Flow) -> None:
+    def _record_splits(self, equation: JaxprEqn, flow: _Flow) -> None:
         """Records how a reshape or a slice divides a matrix or its outputs, or repeats a gate."""
         before, after = _shape(equation.invars[0]), _shape(equation.outvars[0])
         if not all(isinstance(size, int) and size for size in (*before, *after)):
             return
-        # `numbers` are the possible numbers of equal parts: for a slice, how often it fits into an
-        # axis.
+        # `part_counts` are the possible numbers of equal parts: for a slice, how often it fits into
+        # an axis.
         if equation.primitive.name != "reshape":
             pairs = zip(before, after, strict=True)
-            numbers = {whole // part for whole, part in pairs if whole % part == 0}
+            part_counts = {whole // part for whole, part in pairs if whole % part == 0}
         elif len(after) > len(before):  # from [experts * width] to [experts, width]
-            numbers = {*after} - {*before}
+            part_counts = {*after} - {*before}
         else:
             # A gate that was repeated for each expert's width is flattened to [experts * width].
             for name in flow.choices if flow.is_gate else ():
                 self._gate_sizes[name] |= {*after} - {*before}
             return
         for name in flow.weights | flow.scores:
-            self._num_parts[name] |= numbers - {1}
+            self._num_parts[name] |= part_counts - {1}
 
     def _joins_experts(self, name: str, router: str) -> bool:
         """Tells whether a matrix holds as many experts as a router has outputs, side by side."""
@@ -191,9 +198,9 @@ class _Search:
 
 def _count_outputs(equation: JaxprEqn, place: int) -> int:
     """Counts the outputs of a `dot_general` whose operand at `place` is a weight."""
-    contracted, shared = equation.params["dimension_numbers"]
-    shape, paired = _shape(equation.invars[place]), {*contracted[place], *shared[place]}
-    return math.prod(size for axis, size in enumerate(shape) if axis not in paired)
+    contracted, batch = equation.params["dimension_numbers"]
+    shape, contracted_or_batch = _shape(equation.invars[place]), {*contracted[place], *batch[place]}
+    return math.prod(size for axis, size in enumerate(shape) if axis not in contracted_or_batch)
 
 
 def _only_transforms_weights(equation: JaxprEqn, operands: Sequence[_Flow]) -> bool:

@@ -1,6 +1,20 @@
 """Quantization under explicit sharding, which rejects the reshapes that packing needs.
 
 These functions run such code under ``auto_axes``, and state the sharding of its result.
+
+Terms:
+
+    stored     a quantized weight with its metadata, as a `Stored`
+    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+               shape ``[..., in, out]``
+    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+               plus static `offsets` for each axis, plus picks
+    pick       a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+               position of a device
+    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
+    like       an abstract value (shape, dtype and sharding) that an array must match
+    role       whether an axis belongs to the stack, the inputs or the outputs of the matrices
 """
 
 import dataclasses
@@ -32,6 +46,7 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
     *stack, inputs, outputs = _find_mesh_axes(parameter.shape, sharding.spec, shapes.layout)
 
     def sharding_for(like: Any, *mesh_axes: tuple[Any, ...]) -> NamedSharding:
+        """Shards each axis of `like` over its mesh axes, if these divide its size."""
         spec = [
             names if size % math.prod(sharding.mesh.shape[name] for name in names) == 0 else ()
             for size, names in zip(like.shape, mesh_axes, strict=False)
@@ -51,8 +66,8 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
         out_shardings = dataclasses.replace(
             out_shardings, smoothing=sharding_for(shapes.smoothing, *stack)
         )
-    automatic: Any = auto_axes(function, out_sharding=out_shardings)
-    return automatic(parameter, *others)
+    with_auto_axes: Any = auto_axes(function, out_sharding=out_shardings)
+    return with_auto_axes(parameter, *others)
 
 
 def _find_mesh_axes(
@@ -60,13 +75,13 @@ def _find_mesh_axes(
 ) -> list[tuple[Any, ...]]:
     """Returns the mesh axes of a parameter for each axis of its matrices ``[..., in, out]``."""
     # The layout may split an axis of the parameter; the outermost part takes its sharding.
-    by_start = {math.prod(shape[:n]): names for n, names in enumerate(spec) if shape[n] > 1}
-    of_layout = [
-        by_start.get(math.prod(layout.shape[:n])) if size > 1 else None
+    by_outer_size = {math.prod(shape[:n]): names for n, names in enumerate(spec) if shape[n] > 1}
+    by_layout_axis = [
+        by_outer_size.get(math.prod(layout.shape[:n])) if size > 1 else None
         for n, size in enumerate(layout.shape)
     ]
     roles = *((axis,) for axis in layout.axes.stack), layout.axes.inputs, layout.axes.outputs
-    return [tuple(jax.tree.leaves([of_layout[axis] for axis in role])) for role in roles]
+    return [tuple(jax.tree.leaves([by_layout_axis[axis] for axis in role])) for role in roles]
 
 
 def is_stack(stored: Stored) -> bool:
@@ -119,9 +134,10 @@ def like_result(
     if mesh is None:
         return function(view, *others)
     if (current := jax.sharding.get_abstract_mesh()).are_all_axes_auto:
-        # The function has made the axes automatic here, as indexing does; its weight follows.
-        anywhere = NamedSharding(current, PartitionSpec())
-        return function(view, *jax.sharding.reshard(others, anywhere))
+        # The function has made the axes automatic here, as indexing does; move the arrays to that
+        # mesh.
+        replicated = NamedSharding(current, PartitionSpec())
+        return function(view, *jax.sharding.reshard(others, replicated))
 
     # A view is not a pytree of arrays, so only its dynamic indices pass through `auto_axes`.
     def run(indices: list[jax.Array], *others: Any) -> jax.Array:
@@ -130,5 +146,5 @@ def like_result(
         )
         return function(view._replace(picks=tuple(picks)), *others)
 
-    automatic: Any = auto_axes(run, out_sharding=NamedSharding(mesh, like.sharding.spec))
-    return automatic([pick.indices for pick in view.picks], *others)
+    with_auto_axes: Any = auto_axes(run, out_sharding=NamedSharding(mesh, like.sharding.spec))
+    return with_auto_axes([pick.indices for pick in view.picks], *others)

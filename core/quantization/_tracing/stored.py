@@ -7,6 +7,25 @@ With smoothing factors s and a block-diagonal Hadamard matrix H, the codes are i
     W = diag(s) H (codes * scale),      x W = ((x * s) H) (codes * scale),
 
 in which neither the weight nor its inputs have outliers.
+
+Terms:
+
+    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+              plus static `offsets` for each axis, plus picks
+    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+              position of a device
+    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+              shape ``[..., in, out]``
+    numbers   `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+              training
+    steps     integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
+              quantizer (that of the `low_bits` policy)
+    edition   the quantization rules of one release, which models trained under it keep
+    rounding  the pair (input quantizer, its clipping thresholds) of one matmul
+    packed    held as `PackedCodes`, the bit-packed form that the native kernels read
+    rows      of a weight, its inputs; of activations, examples or tokens
+    columns   of a weight, its outputs, or the embeddings of a table
+    mark      the name scope that labels a matmul with its bit widths, for `audit`
 """
 
 import dataclasses
@@ -57,7 +76,7 @@ class Stored:
     """A quantized weight, with the metadata needed to multiply it and to restore its shape."""
 
     codes: Quantized
-    """``[..., in, out]`` as its products use them; inputs may be padded to whole groups."""
+    """``[..., in, out]`` as its matmuls use them; inputs may be padded to whole groups."""
     shape: tuple[int, ...] = dataclasses.field(metadata=_STATIC)
     """The shape of the original parameter."""
     dtype: Any = dataclasses.field(metadata=_STATIC)
@@ -76,7 +95,7 @@ class Stored:
     convolution: str = dataclasses.field(default="", metadata=_STATIC)
     """How convolutions take it: "pixels", "patches" or "float"; if empty, XLA gathers patches."""
     edition: Edition = dataclasses.field(default=CURRENT_EDITION.in_files, metadata=_STATIC)
-    """The rules by which it was trained, which tell the products whose inputs are rounded."""
+    """The rules by which it was trained, which determine the matmuls with quantized inputs."""
     adapter: MergedAdapter | None = dataclasses.field(default=None, metadata=_STATIC)
     """The LoRA adapter that was merged into it when it was packed; see `lora_packed`."""
 
@@ -182,9 +201,12 @@ def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: 
 
 
 def find_unused_inputs(smoothing: jax.Array) -> jax.Array:
-    """Tells which inputs ``[..., in]`` are scaled to nothing, because their weights were zero."""
+    """Returns a mask ``[..., in]`` of the inputs whose weights were all zero.
+
+    Such an input's smoothing factor is 2^-`UNUSED_HALVINGS` times the largest one.
+    """
     magnitudes = jnp.abs(smoothing)
-    margin = 4  # halvings, for factors that `trainable` has changed since
+    margin = 4  # powers of two, for factors that fine-tuning has changed since
     return magnitudes < magnitudes.max(-1, keepdims=True) * 2.0 ** (margin - UNUSED_HALVINGS)
 
 
@@ -214,7 +236,11 @@ def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
 
 
 def widen(x: jax.Array, rows: np.ndarray, inputs: int) -> jax.Array:
-    """Scatters inputs ``[..., len(rows)]`` into zeros ``[..., inputs]``."""
+    """Scatters inputs ``[..., len(rows)]`` into zeros ``[..., inputs]``.
+
+    `rows` are the indices of the weight's rows that a matmul uses. With zeros for the others, it
+    can multiply the full matrix.
+    """
     if np.array_equal(rows, np.arange(inputs)):
         return x
     if np.array_equal(rows, rows[0] + np.arange(len(rows))):
@@ -262,19 +288,20 @@ def fake_quantize_inputs(
     padded = widen(x, rows, stored.codes.shape[-2])
     rotated = smooth_and_rotate(padded, smoothing, rotation, dtype)
     if quantizer.blocks == CHANNEL:  # A channel is a row, as in `round_rows`.
-        rounded = quantizer.apply(clips, rotated.mT).mT
+        quantized = quantizer.apply(clips, rotated.mT).mT
     else:
-        rounded = quantizer.apply(clips, rotated)
+        quantized = quantizer.apply(clips, rotated)
     if smoothing is not None:
         # Undo the rotation and the smoothing; H H is `rotation` times the identity. Inputs whose
         # weights were all zero keep their exact values.
-        rounded = rotate(rounded, rotation) / (rotation * smoothing[..., None, :])
-        # Their factors would blow up the rounding errors, and so the gradients of their weights.
-        rounded = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, rounded)
-    if not np.array_equal(rows, np.arange(rounded.shape[-1])):
-        rounded = rounded[..., rows]
+        quantized = rotate(quantized, rotation) / (rotation * smoothing[..., None, :])
+        # Their tiny factors would blow up the quantization errors, and so the gradients of their
+        # weights.
+        quantized = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, quantized)
+    if not np.array_equal(rows, np.arange(quantized.shape[-1])):
+        quantized = quantized[..., rows]
     # As in `multiply`, a quantizer that the kernel applies has straight-through gradients.
-    return with_gradients_of(rounded, x) if is_fused(quantizer) else rounded
+    return with_gradients_of(quantized, x) if is_fused(quantizer) else quantized
 
 
 def read(view: View, stored: Stored, name: str, *, for_gradients: bool = False) -> jax.Array:
@@ -292,22 +319,27 @@ def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -
     view dequantizes the full weight, and indexes it.
     """
     assert stored.layout is not None
-    axes, located = range(len(view.shape)), stored.layout.locate(view)
-    if located is None or not _takes_whole_columns(*located):
+    # `locate` gives three views: the matrix, row and column index of each element. `elements`
+    # evaluates such a view along some axes, and `moving_axes` are those along which it varies.
+    axes, indices = range(len(view.shape)), stored.layout.locate(view)
+    if indices is None or not _takes_whole_columns(*indices):
         with mark(name, stored.codes, None):
             return stored.layout.restore(all_numbers(stored)).ravel()[elements(view, axes)]
-    matrix_index, row_index, column_index = located
-    along = sorted(moving_axes(row_index))  # the view's axes that run along a column
-    across = [axis for axis in axes if axis not in along]
-    matrices, column_numbers = elements(matrix_index, across), elements(column_index, across)
+    matrix_index, row_index, column_index = indices
+    row_axes = sorted(moving_axes(row_index))  # the view's axes that run along a column
+    other_axes = [axis for axis in axes if axis not in row_axes]
+    matrices, column_numbers = (
+        elements(matrix_index, other_axes),
+        elements(column_index, other_axes),
+    )
     if for_gradients and stored.numbers is not None:
         columns = _take(stored.numbers, matrices, column_numbers)
     else:
         columns = _restore_columns(stored, matrices, column_numbers, name)
-    rows = elements(row_index, along)
+    rows = elements(row_index, row_axes)
     is_prefix = np.array_equal(rows, np.arange(np.size(rows)))  # all rows but those of padding
     columns = columns[..., : len(rows)] if is_prefix else columns[..., rows]
-    return columns.transpose(np.argsort([*across, *along]))
+    return columns.transpose(np.argsort([*other_axes, *row_axes]))
 
 
 def all_numbers(stored: Stored) -> jax.Array:
@@ -372,7 +404,7 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
     stack = stored.codes.shape[:-2]
     is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, range(math.prod(stack)))
 
-    def choose(array: jax.Array) -> jax.Array:
+    def select_matrices(array: jax.Array) -> jax.Array:
         if not stack and not jnp.ndim(matrices):
             return array
         array = jnp.asarray(array).reshape(-1, *array.shape[len(stack) :])
@@ -380,10 +412,10 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
 
     codes = stored.codes.codes
     if isinstance(codes, PackedCodes):
-        # The static shape becomes that of one matrix, since `choose` maps only the arrays.
+        # The static shape becomes that of one matrix, since `select_matrices` maps only the arrays.
         codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
     quantized = stored.codes.replace(codes, _full_scale(stored.codes))
-    matrix = jax.tree.map(choose, _Matrix(quantized, stored.smoothing, stored.numbers))
+    matrix = jax.tree.map(select_matrices, _Matrix(quantized, stored.smoothing, stored.numbers))
     if isinstance(codes, PackedCodes) and stack and not jnp.ndim(matrices):
         # For a single matrix, also pass the whole stack and the index: a kernel can read it in
         # place.
@@ -399,18 +431,18 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
     """
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
     # The outputs of one packed block: 16 at 8 bits, and 32 at 4 bits.
-    width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
-    blocks = slice(int(columns.min()) // width, int(columns.max()) // width + 1)
-    kept = slice(blocks.start * width, min(blocks.stop * width, outputs))
-    if kept == slice(0, outputs):
+    block_width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
+    blocks = slice(int(columns.min()) // block_width, int(columns.max()) // block_width + 1)
+    output_range = slice(blocks.start * block_width, min(blocks.stop * block_width, outputs))
+    if output_range == slice(0, outputs):
         return matrix, columns
     if isinstance(codes, PackedCodes):
-        codes = cast(jax.Array, codes.take_blocks(blocks, kept))
+        codes = cast(jax.Array, codes.take_blocks(blocks, output_range))
     else:
-        codes = codes[..., kept]
-    numbers = None if matrix.numbers is None else matrix.numbers[..., kept]
-    narrow = matrix.codes.replace(codes, matrix.codes.scale[..., kept])
-    return _Matrix(narrow, matrix.smoothing, numbers), columns - kept.start
+        codes = codes[..., output_range]
+    numbers = None if matrix.numbers is None else matrix.numbers[..., output_range]
+    narrow = matrix.codes.replace(codes, matrix.codes.scale[..., output_range])
+    return _Matrix(narrow, matrix.smoothing, numbers), columns - output_range.start
 
 
 @functools.partial(jax.jit, static_argnums=(3, 4, 5))  # layers of one shape are traced once
@@ -429,7 +461,7 @@ def _multiply(
     has_groups = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
     if is_packed and (quantizer is None or (is_fused(quantizer) and has_groups)):
         # The native kernel prepares the inputs itself.
-        product, inputs = functools.partial(_deployed, quantizer, rotation, dtype), x
+        matmul, inputs = functools.partial(_deployed, quantizer, rotation, dtype), x
     else:
         # Prepare the inputs here, and move the gradients' floats to the same rotated basis.
         inputs = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
@@ -439,13 +471,13 @@ def _multiply(
             matrix = matrix._replace(numbers=numbers)
         matrix = matrix._replace(smoothing=None)
         multiply_codes = functools.partial(_deployed, None, 1) if is_packed else _unpacked
-        product = functools.partial(multiply_codes, dtype)
+        matmul = functools.partial(multiply_codes, dtype)
     if x.ndim == 2:
-        return product(inputs, matrix)
+        return matmul(inputs, matrix)
     if isinstance(inputs, Quantized):
         # `vmap` maps the scales too, so each matrix and row needs its own.
         inputs = inputs.replace(inputs.codes, jnp.broadcast_to(inputs.scale, (*x.shape[:2], 1)))
-    return jax.vmap(product)(inputs, matrix)
+    return jax.vmap(matmul)(inputs, matrix)
 
 
 def smooth_and_rotate(
@@ -465,7 +497,7 @@ def smooth_and_rotate(
 
     fast = on_tensor_cores if rotation > 1 else in_full_precision
     transform = choose_by_dtype(dtype, precise=in_full_precision, fast=fast)
-    with mark("", x, x):  # no product of the weight
+    with mark("", x, x):  # no matmul with the weight
         return transform(x.astype(smoothing.dtype), smoothing)
 
 
@@ -473,9 +505,9 @@ def round_inputs(
     x: jax.Array, smoothing: jax.Array | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
     """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
-    evened = smooth_and_rotate(x, smoothing, rotation)
-    rounded = round_rows(BY_ROW, {}, evened.reshape(-1, x.shape[-1]))
-    return rounded.codes.reshape(x.shape), rounded.scale.reshape(*x.shape[:-1], 1)
+    rotated = smooth_and_rotate(x, smoothing, rotation)
+    quantized = round_rows(BY_ROW, {}, rotated.reshape(-1, x.shape[-1]))
+    return quantized.codes.reshape(x.shape), quantized.scale.reshape(*x.shape[:-1], 1)
 
 
 def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
@@ -489,20 +521,22 @@ def _deployed(
 ) -> jax.Array:
     """Smooths, rotates and quantizes inputs, and multiplies them by a packed matrix.
 
-    A native kernel does all of this in one call where it can; `plain` is the XLA fallback.
+    A native kernel does all of this in one call where it can; `matmul_in_xla` is the XLA fallback.
     """
     weight = matrix.codes
     if quantizer is None:
         rotated = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
         return unmarked_matmul(rotated, weight, dtype)
 
-    def plain(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
+    def matmul_in_xla(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
+        """Does the kernel's work in plain JAX: unpacks, rotates, quantizes and multiplies."""
         unpacked = cast(PackedCodes, weight.codes).unpack_for_product(x)
         x = x.astype(weight.scale.dtype)
         by_matmul = functools.partial(smooth_and_rotate, x, smoothing, rotation, dtype)
         if smoothing is not None and x.size and jax.typeof(x).sharding.mesh.size > 1:
-            # Several CPUs must round as one does in the kernel. Rows of a quantized embedding
-            # often lie exactly between two codes, where the order of the additions decides.
+            # Several CPU devices must quantize as a single one does in the kernel. Rows of a
+            # quantized embedding often lie exactly between two codes, where the order of the
+            # additions decides.
             as_kernel = functools.partial(rotate_as_kernel, x, smoothing, rotation)
             rotated = jax.lax.platform_dependent(cpu=as_kernel, default=by_matmul)
         else:
@@ -516,9 +550,9 @@ def _deployed(
         # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
         branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
     # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself, with these.
-    rounding = smoothing, rotation, count_stepped_bits(quantizer)
-    in_xla = Partial(plain, weight, smoothing)
-    return codes.project(x, scale, library.ROUNDED_INPUTS, in_xla, *rounding, **branches)
+    input_options = smoothing, rotation, count_stepped_bits(quantizer)
+    fallback = Partial(matmul_in_xla, weight, smoothing)
+    return codes.project(x, scale, library.ROUNDED_INPUTS, fallback, *input_options, **branches)
 
 
 @_deployed.defjvp
@@ -526,23 +560,24 @@ def _deployed_jvp(
     quantizer: Quantizer | None, rotation: int, dtype: Any, primals: Any, tangents: Any
 ) -> tuple[jax.Array, jax.Array]:
     """Differentiates `_deployed` as the float matmul with the dequantized weight."""
-    # Straight-through estimator for every rounding.
+    # Straight-through estimator for every quantizer.
     y, weight = _deployed(quantizer, rotation, dtype, *primals), primals[1].codes
-    # The gradient of a scale for each output needs no product of its own.
+    # The gradient of a scale for each output needs no matmul of its own.
     has_output_scales = primals[1].numbers is None and len(weight.scale) == 1
-    product = in_model_dtype(jnp.matmul, dtype)
+    matmul = in_model_dtype(jnp.matmul, dtype)
 
-    def in_floats(x: Tensor, matrix: _Matrix) -> jax.Array:
+    def float_matmul(x: Tensor, matrix: _Matrix) -> jax.Array:
+        """The unquantized matmul whose tangent stands in for that of the packed one."""
         if matrix.numbers is not None:
             # In training, `numbers` are in the basis of the inputs, which then need no rotation.
-            return product(dequantize(x), matrix.numbers).astype(y.dtype)
+            return matmul(dequantize(x), matrix.numbers).astype(y.dtype)
         rotated = smooth_and_rotate(dequantize(x), matrix.smoothing, rotation, dtype)
         if has_output_scales:
-            return product(rotated, weight.codes.astype(y.dtype)) * weight.scale
-        return product(rotated, dequantize(matrix.codes)).astype(y.dtype)
+            return matmul(rotated, weight.codes.astype(y.dtype)) * weight.scale
+        return matmul(rotated, dequantize(matrix.codes)).astype(y.dtype)
 
-    tangent = jax.jvp(in_floats, primals, tangents)[1]
+    tangent = jax.jvp(float_matmul, primals, tangents)[1]
     if has_output_scales:
-        # `in_floats` held the weight constant. y is proportional to the scale s: dy = y ds / s.
+        # `float_matmul` held the weight constant. y is proportional to the scale s: dy = y ds / s.
         tangent += y * (tangents[1].codes.scale / weight.scale)
     return y, tangent

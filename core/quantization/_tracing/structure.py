@@ -1,10 +1,18 @@
 """Warns of weights whose values have a structure that the rotation does not keep.
 
-The rotation mixes up to 128 inputs of a weight before it is rounded, so each of them gets the same
-error. That suits dense weights. But zeros become as large as the error.
+The Hadamard rotation mixes up to 128 inputs of a weight before it is quantized, so each of them
+gets the same error. That suits dense weights. But zeros become as large as the error.
 
 `zeros` exempts the patterns that have a meaning, if it sees them before training. Other weights
-with many zeros are rotated like dense ones, and named.
+with many zeros are rotated like dense ones, and named in a warning.
+
+Terms:
+
+    recipe   how one weight is quantized: its quantizer, its layout and its input quantizer
+    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
+             ``[..., in, out]``
+    balance  to rescale, before the rotation, the inputs whose weights are tiny
+    at hand  readable by this process: no tracer, and with only local shards
 """
 
 from collections.abc import Collection, Mapping

@@ -1,11 +1,26 @@
-"""The rounding of a whole weight whose shards were trained, each on a device of its own.
+"""Quantizes a full weight exactly as its shards were quantized in training, one per device.
 
-A model that is called within `jax.shard_map` or `jax.pmap` sees one shard of a weight, and rounds
-that. Whatever later takes the whole weight, such as `pack_model`, must find the same codes:
+A model that is called within `jax.shard_map` or `jax.pmap` sees one shard of a weight, and
+quantizes that shard. Whatever later uses the full weight, such as `pack_model`, must find the same
+values:
 
-    split along   [in, out] in two    the whole is rounded as
+    split along   [in, out] in two    the full weight is quantized as
     outputs       [in, out / 2]       [in, out], since each output has scales of its own
     inputs        [in / 2, out]       the stack [2, in / 2, out], whose products are summed
+
+Terms:
+
+    recipe   how one weight is quantized: its quantizer, its layout and its input quantizer
+    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
+             ``[..., in, out]``
+    clips    clipping thresholds, which calibration sets and training may learn
+    balance  to rescale, before the rotation, the inputs whose weights are tiny
+    edition  the quantization rules of one release, which models trained under it keep
+    chooses  `chooses_weights` marks a quantizer that skips all but large matrices and embedding
+             tables, and learns no clipping thresholds
+    whole    the shape of the full, unsharded weight
+    parts    `independent_parts`, the unit that a quantizer treats independently of the others, such
+             as "matrix", "channel" or "group"
 """
 
 import dataclasses
@@ -27,7 +42,7 @@ class Shard(NamedTuple):
     """A weight as one device saw it, which may be a part of a larger one."""
 
     shape: Shape
-    decision: Recipe | str  # how it is rounded, or why it is not
+    decision: Recipe | str  # how it is quantized, or why it is not
     mesh_sizes: Shape  # of the axes over which the call was mapped
 
     def is_part_of(self, whole: Shape) -> bool:
@@ -88,30 +103,31 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
     An axis whose slices are quantized independently just grows. Otherwise the shards form a new
     stack axis. Returns None if neither reproduces the shards' quantized values.
     """
-    layout, blocks = recipe.layout, recipe.quantizer.independent_parts
-    # The layout splits the parameter's axes further; `place` is where this one begins.
-    starts = [math.prod(layout.shape[:place]) for place in range(len(layout.shape) + 1)]
-    if math.prod(shape[:axis]) not in starts or blocks not in ("matrix", "channel", "group"):
+    layout, parts = recipe.layout, recipe.quantizer.independent_parts
+    # The layout splits the parameter's axes further; `layout_axis` is where this one begins.
+    starts = [math.prod(layout.shape[:layout_axis]) for layout_axis in range(len(layout.shape) + 1)]
+    if math.prod(shape[:axis]) not in starts or parts not in ("matrix", "channel", "group"):
         return None
-    place = starts.index(math.prod(shape[:axis]))
-    before, after = layout.shape[:place], layout.shape[place:]
+    layout_axis = starts.index(math.prod(shape[:axis]))
+    before, after = layout.shape[:layout_axis], layout.shape[layout_axis:]
 
-    # An axis of which a device has one element, such as one head, shows no role in its products.
-    shares_scales = blocks == "matrix" or _is_balanced_by_chance(recipe)
+    # An axis of which a device has one element, such as one head, shows no role (stack, input or
+    # output) in its matmuls.
+    shares_scales = parts == "matrix" or _may_rescale_differently(recipe)
     independent_axes = (*layout.axes.stack, *(() if shares_scales else layout.axes.outputs))
-    if shape[axis] > 1 and place in independent_axes:
+    if shape[axis] > 1 and layout_axis in independent_axes:
         return Layout((*before, shards * after[0], *after[1:]), layout.axes)
 
     # Each shard stays a matrix of its own. Learned clips fit these only if they come in order.
-    is_in_order = place == 0 and not layout.axes.stack
+    is_in_order = layout_axis == 0 and not layout.axes.stack
     if recipe.convolution or (_learns_clips(recipe) and not is_in_order):
         return None
-    # The new axis at `place` shifts the later ones by one.
-    stack, inputs, outputs = (tuple(n + (n >= place) for n in role) for role in layout.axes)
-    return Layout((*before, shards, *after), Axes((*stack, place), inputs, outputs))
+    # The new axis at `layout_axis` shifts the later ones by one.
+    stack, inputs, outputs = (tuple(n + (n >= layout_axis) for n in role) for role in layout.axes)
+    return Layout((*before, shards, *after), Axes((*stack, layout_axis), inputs, outputs))
 
 
-def _is_balanced_by_chance(recipe: Recipe) -> bool:
+def _may_rescale_differently(recipe: Recipe) -> bool:
     """Tells whether a shard has so few outputs that it may rescale its inputs unlike the others."""
     is_narrow = recipe.layout.matrices[-1] < MIN_WIDE_OUTPUTS
     return is_narrow and recipe.balances_inputs and recipe.edition.balances_all_inputs

@@ -1,4 +1,30 @@
-"""One traced call of a model, with the decision of how to quantize each of its weights."""
+"""One traced call of a model, with the decision of how to quantize each of its weights.
+
+Terms:
+
+    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
+    program   a function traced to a jaxpr, whose first arguments are the named parameters
+    policy    the user's rules, which assign quantizers to weights and activations by path
+    plan      a policy, with the decision made so far for each weight: a recipe, or a string with
+              the reason to stay in float
+    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
+    stored    a quantized weight with its metadata, as a `Stored`
+    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+              shape ``[..., in, out]``
+    use       one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+              convolution, and names its stack, input and output axes
+    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    edition   the quantization rules of one release, which models trained under it keep
+    site      the named place where a weight's input is quantized, such as "dense/input"
+    clips     clipping thresholds, which calibration sets and training may learn
+    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
+              outliers
+    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+              merging replaces W by W + s A B
+    chooses   `chooses_weights` marks a quantizer that skips all but large matrices and embedding
+              tables, and learns no clipping thresholds
+    round     to quantize
+"""
 
 import contextlib
 import dataclasses
@@ -112,7 +138,8 @@ class Traced:
             x for x in jax.tree.leaves(arguments) if is_array(x) and not isinstance(x, Tracer)
         ]
 
-        def of_arrays(params: Any, *arrays: Any) -> Any:
+        def call_with_arrays(params: Any, *arrays: Any) -> Any:
+            """Calls the function on traced inputs; returns the tracers it returned or stored."""
             traced = dict(zip(map(id, self._inputs), arrays, strict=True))
             inputs, keywords = effects.replace_leaves(arguments, lambda x: traced.get(id(x), x))
             return effects.capture(
@@ -124,7 +151,9 @@ class Traced:
         try:
             with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
                 # The program's outputs are all tracers that the function returns or stores.
-                self._program = Program.of(of_arrays, self._tree.unflatten(leaves), self._inputs)
+                self._program = Program.of(
+                    call_with_arrays, self._tree.unflatten(leaves), self._inputs
+                )
         finally:
             effects.undo()
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
@@ -132,19 +161,21 @@ class Traced:
         # Raises if a packed weight has a merged LoRA adapter that this call does not apply as
         # trained.
         lora_packed.check_call(self._program.jaxpr, self._program.names, self._leaves)
-        # The weights that the policy names, but for those that are quantized already.
-        wanted = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
-        wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
+        # The weights that the policy selects, except those that are quantized already.
+        selected = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
+        selected = {name: quantizer for name, quantizer in selected.items() if name not in stored}
         if gathers_shards and plan.edition.follows_all_gather:
-            self._find_shards([*wanted])
+            self._find_shards([*selected])
         specs = self._program.specs
         self.types = {
             name: jax.ShapeDtypeStruct(all_gathers.whole_shape(x.shape, specs.get(name)), x.dtype)
             for name, x in self._leaves.items()
             if name not in stored
         }
-        """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
-        eligible = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
+        """The shapes and dtypes of the float parameters; the full shape, if all-gathered."""
+        eligible = [
+            name for name in selected if recipes.may_round(selected[name], self.types[name])
+        ]
         self._watched = [*stored, *eligible]
         # While some weight is undecided, a jaxpr that seems to have a LoRA adapter turns merging
         # on.
@@ -157,20 +188,22 @@ class Traced:
         """If the plan merges them, the LoRA adapters of all weights, quantized or not."""
         factors = list_factors(self.adapters)
 
-        # Only weights that are rounded have sites, so the others must be known first.
-        optional = [x for x in eligible if x in factors or not recipes.is_required(plan.policy, x)]
+        # Only quantized weights have sites, so those that stay in float must be known first.
+        may_stay_float = [
+            x for x in eligible if x in factors or not recipes.is_required(plan.policy, x)
+        ]
         # Under the rules of earlier releases, each call decides for itself, unless it quantizes
         # nothing.
         self._follows_plan = plan.edition.keeps_first_decision
-        reasons = self._find_reasons(optional)
-        if len(reasons) == len(eligible) and not stored and not self._follows_plan:
+        float_reasons = self._find_float_reasons(may_stay_float)
+        if len(float_reasons) == len(eligible) and not stored and not self._follows_plan:
             self._follows_plan = True  # for a call that multiplies no weight, such as a penalty
-            reasons = self._find_reasons(optional)
-        if wanted and len(reasons) == len(eligible) and not stored:
-            explanations = [f" {name} is {reason}." for name, reason in reasons.items()]
+            float_reasons = self._find_float_reasons(may_stay_float)
+        if selected and len(float_reasons) == len(eligible) and not stored:
+            explanations = [f" {name} is {reason}." for name, reason in float_reasons.items()]
             raise ValueError(recipes.NOTHING_TO_ROUND + "".join(explanations[:1]))
-        rounded = [name for name in eligible if name not in reasons]
-        names = [name for name in self._leaves if name in rounded or name in stored]
+        to_quantize = [name for name in eligible if name not in float_reasons]
+        names = [name for name in self._leaves if name in to_quantize or name in stored]
         self._sites = activations.find_sites(plan.policy, plan.sites, names, stored, clips or {})
 
         self._layouts: dict[str, Any] = {name: leaf.layout for name, leaf in stored.items()}
@@ -179,7 +212,7 @@ class Traced:
                 self._leaves[name] = weights.with_layout(leaf, self.survey.uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
         # Choose the recipes with their final sites. Weights with structural zeros get no rotation.
-        chosen = {name: self._choose(name, self._sites[name]) for name in rounded}
+        chosen = {name: self._choose(name, self._sites[name]) for name in to_quantize}
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {
             name: plan.keep_zeros(name, x) for name, x in chosen.items() if isinstance(x, Recipe)
@@ -190,7 +223,7 @@ class Traced:
             self._program = dataclasses.replace(self._program, adapters=merged)
         self.decisions: Decisions = {
             (name, self.types[name].shape): decision
-            for name, decision in (reasons | chosen).items()
+            for name, decision in (float_reasons | chosen).items()
             if decision != candidates.UNUSED
         }
         """For the weights that this call uses, or that the plan knew."""
@@ -219,37 +252,38 @@ class Traced:
         """Returns initial clipping thresholds of weights and activations, from this batch."""
         clips = {}
         for name, recipe in self.recipes.items():
-            with _named(name):
-                whole = sharding.replicate(self._whole(name))
-                matrices = weights.matrices_of(whole, recipe.layout, recipe.quantizer)
-                if of_weight := recipe.quantizer.init(matrices):
-                    clips[name] = of_weight
+            with _prefix_errors(name):
+                full_weight = sharding.replicate(self._gather_full(name))
+                matrices = weights.matrices_of(full_weight, recipe.layout, recipe.quantizer)
+                if weight_clips := recipe.quantizer.init(matrices):
+                    clips[name] = weight_clips
         # The parameters with quantized weights, computed only if needed. The activations are
         # calibrated on these. Quantizers that choose their weights have no thresholds to warn of.
-        rounded = functools.cache(lambda: [*self._rounded(clips).values()])
+        quantized_params = functools.cache(lambda: [*self._quantize_params(clips).values()])
         if not all(recipe.quantizer.chooses_weights for recipe in self.recipes.values()):
-            rounded()  # now, since it warns of clips that ruin a weight
+            quantized_params()  # warns if clipping removes much of a weight
 
         def run(**options: Any) -> Any:
-            return self._program.run(rounded(), self._inputs, **options)
+            return self._program.run(quantized_params(), self._inputs, **options)
 
         return clips | activations.calibrate(run, self._sites, self._layouts, self.survey.uses)
 
     def apply(self, clips: Clips, *, native_attention: bool = True) -> Any:
         """Evaluates the traced call with quantized matmuls, and applies its side effects."""
         clips = clips or {}
-        leaves = self._rounded(clips)
+        leaves = self._quantize_params(clips)
         for name, site in self._sites.items():
-            # Clips that a weight carries go before those of the caller, which are under the name
-            # of the weight's own site, or of a site that it shares with other weights.
-            own = input_clips(leaves[name]) or clips.get(site.name) or clips.get(site.shared)
-            leaves[name] = attach_clips(leaves[name], own or {})
+            # Clips that a weight carries take precedence over those of the caller, which are under
+            # the name of the weight's own site, or of a site that it shares with other weights.
+            site_clips = input_clips(leaves[name]) or clips.get(site.name) or clips.get(site.shared)
+            leaves[name] = attach_clips(leaves[name], site_clips or {})
 
         def rounding(use: Use, weight: Stored) -> tuple[Quantizer | None, Params]:
+            """Returns the input quantizer and its clipping thresholds for one matmul."""
             site = self._sites[use.name]
             # `clips_of` checks the thresholds, and selects this use's layer if they are stacked.
-            known = {site.name: input_clips(weight)}
-            return site.quantizer, activations.clips_of(site, known, weight.layout, use)
+            clips_by_site = {site.name: input_clips(weight)}
+            return site.quantizer, activations.clips_of(site, clips_by_site, weight.layout, use)
 
         # From these floats, the reader quantizes single layers inside scans and checkpoints. Only a
         # compiler can drop the quantization of the whole stacks that these layers replace.
@@ -272,13 +306,15 @@ class Traced:
     def deploy(self, clips: Clips) -> Any:
         """Returns the parameters with packed weights; the B of each merged LoRA adapter is zero."""
         adapters = self._program.adapters
-        rounded = {
+        quantized = {
             name: self._round(name, recipe.merging(name, adapters), clips)
             for name, recipe in self.recipes.items()
         }
-        packed = {name: weights.for_inference(x, name) for name, x in rounded.items()}
-        merged = (adapter.up for adapter in adapters.values())
-        return self._replace(packed | {name: jnp.zeros_like(self._leaves[name]) for name in merged})
+        packed = {name: weights.for_inference(x, name) for name, x in quantized.items()}
+        up_factors = (adapter.up for adapter in adapters.values())
+        return self._replace(
+            packed | {name: jnp.zeros_like(self._leaves[name]) for name in up_factors}
+        )
 
     @functools.cached_property
     def survey(self) -> Survey:
@@ -300,25 +336,25 @@ class Traced:
         # A `Recipe`, a string with the reason to stay in float, or None if no call has decided.
         decision = self._plan.find(name, shape)
         if not isinstance(decision, Recipe | str) or not self._follows_plan:
-            known, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
-            proposal = recipes.choose(name, shape, quantizer, site, *known, is_named=is_named)
+            evidence, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
+            proposal = recipes.choose(name, shape, quantizer, site, *evidence, is_named=is_named)
             # A weight that the policy requires need not be multiplied in every call.
-            is_missed = isinstance(proposal, str) and not quantizer.chooses_weights
-            if not (is_missed and isinstance(decision, Recipe)):
+            lacks_matmul = isinstance(proposal, str) and not quantizer.chooses_weights
+            if not (lacks_matmul and isinstance(decision, Recipe)):
                 return proposal
         if isinstance(decision, str):
             return decision
         # Which weights share a site, and so its name, depends on the call.
         return dataclasses.replace(decision, site=site.name)
 
-    def _find_reasons(self, names: Sequence[str]) -> dict[str, str]:
+    def _find_float_reasons(self, names: Sequence[str]) -> dict[str, str]:
         """Returns the reason for each of the named weights that stays in float."""
         choices = {}
         for name in names:
-            of_inputs = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
+            input_quantizer = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
             # Only the site's quantizer affects the reason, so the weight's name stands in for its
             # names.
-            choices[name] = self._choose(name, Site(name, of_inputs, name))
+            choices[name] = self._choose(name, Site(name, input_quantizer, name))
         return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
     def _find_shards(self, names: Sequence[str]) -> None:
@@ -339,14 +375,20 @@ class Traced:
             self._program = dataclasses.replace(self._program, specs=specs)
 
     def _find_adapters(self) -> Adapters:
-        """Finds the LoRA adapters of this call, if the plan merges them."""
+        """Returns this call's LoRA adapters by base weight; none unless the plan merges them.
+
+        It evaluates the jaxpr abstractly while tracking all float matrices, which reveals the
+        adapters by what they compute. Adapter-like branches that this search misses are reported.
+        """
         if self._plan.lora is None or not self._plan.lora.merges:
             return {}
-        shapes = find_matrices(self.types)
-        survey = self._program.survey([*self._leaves.values()], self._inputs, shapes, self._edition)
+        matrix_shapes = find_matrices(self.types)
+        survey = self._program.survey(
+            [*self._leaves.values()], self._inputs, matrix_shapes, self._edition
+        )
         # The program is the whole model, so the survey's keys are the model's paths already.
-        paths = {name: name for name in shapes}
-        adapters = self._plan.lora.find(survey, shapes, paths)
+        paths = {name: name for name in matrix_shapes}
+        adapters = self._plan.lora.find(survey, matrix_shapes, paths)
         self._plan.lora.warn_if_missed(self._program.jaxpr, self._program.names, adapters, paths)
         return adapters
 
@@ -354,10 +396,12 @@ class Traced:
         """Returns a full float weight with its recipe and its LoRA update, if it has one."""
         adapter, update = self._program.adapters.get(name), None
         if adapter is not None:
-            update = adapter.make_update(self._whole(adapter.down), self._whole(adapter.up))
-        return FloatWeight(self._whole(name), update, self.recipes[name])
+            update = adapter.make_update(
+                self._gather_full(adapter.down), self._gather_full(adapter.up)
+            )
+        return FloatWeight(self._gather_full(name), update, self.recipes[name])
 
-    def _whole(self, name: str) -> Any:
+    def _gather_full(self, name: str) -> Any:
         """Returns the full parameter, all-gathered if this device holds only a shard."""
         return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
 
@@ -365,7 +409,7 @@ class Traced:
         """Rebuilds the parameter pytree, with the leaves of some names replaced."""
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))
 
-    def _rounded(self, clips: Clips) -> dict[str, Any]:
+    def _quantize_params(self, clips: Clips) -> dict[str, Any]:
         """Returns all parameters by name, with the selected weights quantized for training."""
         return self._leaves | {
             name: self._float_weight(name).for_training(self._round(name, recipe, clips))
@@ -374,17 +418,17 @@ class Traced:
 
     def _round(self, name: str, recipe: Recipe, clips: Clips) -> Stored:
         """Quantizes one weight, with its adapter merged."""
-        whole = self._float_weight(name).merge()
-        with _named(name):
-            stored = recipe.round(whole, clips.get(name, {}))
+        merged_weight = self._float_weight(name).merge()
+        with _prefix_errors(name):
+            stored = recipe.round(merged_weight, clips.get(name, {}))
         # Warn if clipping has removed much of the weight; a rotated one is in another basis.
         if stored.smoothing is None:
-            weights.warn_of_ruin(stored, whole, name)
+            weights.warn_of_ruin(stored, merged_weight, name)
         return stored
 
 
 @contextlib.contextmanager
-def _named(name: str) -> Iterator[None]:
+def _prefix_errors(name: str) -> Iterator[None]:
     """Prefixes a quantizer's ValueError with the name of the weight."""
     try:
         yield

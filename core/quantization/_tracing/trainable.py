@@ -1,10 +1,29 @@
 """Weights in quantization-aware training: floats that each forward pass quantizes.
 
 A `Trainable` stands in a tree where a float parameter stood. Its leaves are floats that any
-optimizer may change. Its static part is one of two ways to round them:
+optimizer may change. Its static part is one of two ways to quantize them:
 
     Recipe    by a quantizer of a policy, whose scales follow the weight or are learned
-    Grid      to the levels of a weight that was rounded already, so that it starts at those codes
+    Grid      to the levels of a weight that was quantized already, so that it starts at its values
+
+Terms:
+
+    stored     a quantized weight with its metadata, as a `Stored`
+    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    clips      clipping thresholds, which calibration sets and training may learn
+    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
+               shape ``[..., in, out]``
+    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
+    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
+               outliers
+    steps      integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
+               quantizer (that of the `low_bits` policy)
+    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+               training
+    edition    the quantization rules of one release, which models trained under it keep
+    gains      learned logarithms of factors on a `Grid`'s scales and smoothing; zero changes
+               nothing
+    packed     bit-packed for the native kernels; such codes carry no gradients
 """
 
 import dataclasses
@@ -50,13 +69,13 @@ class Recipe:
 
     quantizer: Quantizer
     layout: Layout
-    packs: bool  # whether its products take packed codes
+    packs: bool  # whether its matmuls use bit-packed values
     convolution: str  # see `Stored`, as for the next three
     activation: Quantizer | None
     site: str
     edition: Edition = CURRENT_EDITION
     balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
-    rotates: bool = True  # if its quantizer has steps; see `zeros`
+    rotates: bool = True  # for `Stepped` quantizers only; see `zeros`
     adapter: MergedAdapter | None = None  # only while a model is packed
 
     def merging(self, name: str, adapters: Adapters) -> "Recipe":
@@ -67,11 +86,12 @@ class Recipe:
     def round(self, weight: jax.Array, clips: Params, *, for_products: bool = True) -> Stored:
         """Quantizes a weight, differentiably with respect to it and its clipping thresholds.
 
-        Codes that are not `for_products` are only dequantized, so they are never packed.
+        Without `for_products`, the result is only dequantized and never multiplied, so it is not
+        packed.
         """
         # Only the `Stepped` quantizers of `low_bits` rotate the weight; they have no thresholds.
         if isinstance(self.quantizer, Stepped):
-            rounder = functools.partial(
+            quantize = functools.partial(
                 rotation.round_rotated,
                 quantizer=self.quantizer,
                 layout=self.layout,
@@ -81,7 +101,7 @@ class Recipe:
                 edition=self.edition,
                 packs=for_products,
             )
-            stored = sharding.like_weight(rounder, weight)
+            stored = sharding.like_weight(quantize, weight)
         else:
             packs = self.packs and for_products
             stored = weights.round_weight(weight, clips, self.quantizer, self.layout, packs)
@@ -95,7 +115,7 @@ class Recipe:
 
 
 class _FixedRows(NamedTuple):
-    """The rows of a rounded weight that hold only rounding errors, and are not trained."""
+    """The rows of a quantized weight that hold only quantization errors, and are not trained."""
 
     padding: jax.Array  # [..., padding, out], which fill the last group
     # Those of unused inputs, ``[number, out]``, and their indices. Their factors are so small that
@@ -112,6 +132,7 @@ class Grid:
     """
 
     def __init__(self, stored: Stored, fixed_rows: _FixedRows):
+        """Copies a weight's scales, steps and untrained rows to the host, and hashes them."""
         codes = stored.codes.codes
         self._is_packed = isinstance(codes, PackedCodes)
         steps = codes.unpack_steps() if isinstance(codes, PackedCodes) else None
@@ -138,19 +159,19 @@ class Grid:
         """Rounds a weight to the nearest levels, and rescales it by `gains`; both get gradients."""
         # Behind the barrier, XLA does not expand constant steps while it compiles.
         arrays = jax.lax.optimization_barrier(self._arrays)
-        rounder = functools.partial(_round_to_grid, packs=self._is_packed)
-        return sharding.like_weight(rounder, weight, gains, *arrays)
+        quantize = functools.partial(_round_to_grid, packs=self._is_packed)
+        return sharding.like_weight(quantize, weight, gains, *arrays)
 
 
 @jax.tree_util.register_dataclass
 @dataclasses.dataclass(frozen=True)
 class Trainable:
-    """A weight that is rounded in each forward pass."""
+    """A float weight that is quantized in each forward pass."""
 
     weight: jax.Array
     """Floats, in the shape of the original parameter."""
     weight_clips: Params
-    """What the weight's rounding learns: the clips of a `Recipe`, or the gains of a `Grid`."""
+    """What the weight's quantizer learns: the clips of a `Recipe`, or the gains of a `Grid`."""
     input_clips: Params
     """The learned clips of the activations that multiply it."""
     rounding: Recipe | Grid = dataclasses.field(metadata={"static": True}, repr=False)
@@ -183,12 +204,12 @@ def of_stored(stored: Stored, name: str) -> Trainable:
             f"cannot make {name} trainable, because it was quantized with a zero point or stored "
             "in an older format. Quantize the original float weights again."
         )
-    # Those of the inputs whose weights were all zero; their rows are not trained.
-    indices = ()
+    # The indices of the inputs whose weights were all zero; their rows are not trained.
+    unused_inputs = ()
     if stored.smoothing is not None:
         is_unused = np.asarray(find_unused_inputs(stored.smoothing))
-        indices = is_unused.nonzero() if is_unused.any() else ()
-    weight, fixed_rows = _dequantize(stored, indices)
+        unused_inputs = is_unused.nonzero() if is_unused.any() else ()
+    weight, fixed_rows = _dequantize(stored, unused_inputs)
     grid = Grid(stored, fixed_rows)
     # Flat, so that no mask for weight decay takes them for matrices.
     gains = {key: x.ravel() for key, x in no_gains(stored).items()}
@@ -204,15 +225,17 @@ def no_gains(stored: Stored) -> Params:
 def apply_gains(stored: Stored, gains: Params) -> Stored:
     """Multiplies scales and smoothing factors by exp(gain), so that one learning rate suits all."""
     codes, smoothing, numbers = stored.codes, stored.smoothing, stored.numbers
-    of_scales = jnp.exp(gains["scale"]).reshape(codes.scale.shape)
+    scale_factors = jnp.exp(gains["scale"]).reshape(codes.scale.shape)
     if numbers is not None:
         # The floats that carry the gradients get the same factors; `dequantize` broadcasts them.
-        numbers = dequantize(Quantized(numbers, of_scales))
+        numbers = dequantize(Quantized(numbers, scale_factors))
     if smoothing is not None:
-        of_inputs = jnp.exp(_tie_taps(gains["smoothing"].reshape(smoothing.shape), stored))
-        smoothing = smoothing * of_inputs
-        numbers = None if numbers is None else numbers * of_inputs[..., None]
-    scale = codes.scale * of_scales
+        input_factors = jnp.exp(
+            _average_over_taps(gains["smoothing"].reshape(smoothing.shape), stored)
+        )
+        smoothing = smoothing * input_factors
+        numbers = None if numbers is None else numbers * input_factors[..., None]
+    scale = codes.scale * scale_factors
     if isinstance(stored, StoredInFormat):  # The runtime must be able to store the trained scales.
         scale = with_gradients_of(stored.quantizer.nearest_scales(scale), scale)
     codes = codes.replace(codes.codes, scale)
@@ -220,7 +243,7 @@ def apply_gains(stored: Stored, gains: Params) -> Stored:
 
 
 def register_with_flax() -> None:
-    """Lets `flax.serialization` save and restore trainable weights, if the program uses flax."""
+    """Lets `flax.serialization` save and restore trainable weights, if Flax is imported."""
     if serialization := sys.modules.get("flax.serialization"):
 
         def take_apart(node: Trainable) -> dict[str, Any]:
@@ -233,7 +256,7 @@ def register_with_flax() -> None:
         serialization.register_serialization_state(Trainable, take_apart, restore, override=True)
 
 
-def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
+def _average_over_taps(gains: jax.Array, stored: Stored) -> jax.Array:
     """Averages gains ``[..., in]`` over the spatial positions (taps) of a convolution kernel.
 
     The "pixels" method quantizes each input pixel once for all taps, so their gains must agree.
@@ -245,7 +268,7 @@ def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
     return jnp.broadcast_to(by_tap.mean(-2, keepdims=True), by_tap.shape).reshape(gains.shape)
 
 
-def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) -> jax.Array:
+def _grow_scales(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) -> jax.Array:
     """Grows the scales ``[..., 1, out]`` of outputs whose weights have outgrown their range.
 
     This happens to weights that start at or near zero, as in adapters.
@@ -254,7 +277,8 @@ def _follow_growth(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) 
     """
     # The scale at which each output's highest level would just reach its largest weight.
     covering = jnp.abs(weights).max(-2, keepdims=True) / jnp.abs(top_levels).max(-2, keepdims=True)
-    # Begins at the limit without a jump, and covers all weights from twice the limit on.
+    # Stretching begins, without a jump, once `covering / scale` reaches `_MAX_OUTGROWTH`, and
+    # covers all weights from twice that ratio on.
     stretched = jnp.minimum(covering, covering * (covering / scale) / _MAX_OUTGROWTH**2)
     return jnp.maximum(scale, stretched)
 
@@ -267,9 +291,9 @@ def _dequantize(stored: Stored, unused: tuple[np.ndarray, ...]) -> tuple[jax.Arr
     """
     assert stored.layout is not None
     matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
-    own_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
+    weight_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
     fixed_rows = _FixedRows(padding_rows, matrices[unused] if unused else None, unused)
-    return stored.layout.restore(own_rows).reshape(stored.shape), fixed_rows
+    return stored.layout.restore(weight_rows).reshape(stored.shape), fixed_rows
 
 
 @functools.partial(jax.jit, static_argnames="packs")
@@ -283,13 +307,14 @@ def _round_to_grid(
 ) -> Stored:
     """Rounds float weights to the levels of `start`, the packed weight that training began from."""
     assert start.layout is not None
-    own_rows = mark_matrices(start.layout.arrange(weight))
+    weight_rows = mark_matrices(start.layout.arrange(weight))
     # Restore the rows that are not trained: the padding, and those of unused inputs.
-    matrices = jnp.concatenate([own_rows, fixed_rows.padding], axis=-2)
+    matrices = jnp.concatenate([weight_rows, fixed_rows.padding], axis=-2)
     if fixed_rows.unused is not None:
         matrices = matrices.at[fixed_rows.indices].set(fixed_rows.unused)
-    # The distance of two levels at each element, [..., in, out]: its group's step times its scale.
-    units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
+    # The distance of two levels at each element, [..., in, out], is its group's step times its
+    # scale.
+    step_sizes = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
     # The range of quantized values: that of the bit width, or the weight's own if it is narrower.
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)
     low, high = -min(magnitude, half), min(magnitude, half - 1)
@@ -298,16 +323,16 @@ def _round_to_grid(
     source = jax.lax.stop_gradient(matrices) if packs else matrices
     rotated = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
-    # Without smoothing, a policy has chosen the clips.
+    # A weight without smoothing keeps its range, which a policy's clips have set.
     if start.smoothing is not None and start.edition.widens_levels:
-        scale = _follow_growth(scale, jax.lax.stop_gradient(rotated), high * units)
-    spacings = dequantize(start.codes.replace(units, scale))
+        scale = _grow_scales(scale, jax.lax.stop_gradient(rotated), high * step_sizes)
+    spacings = dequantize(start.codes.replace(step_sizes, scale))
     # The flags: clipped elements get gradients too, and rounding errors give the scale none.
     codes = round_clip(rotated, spacings, low, high, True, False)
     if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.
         codes = with_gradients_of(start.quantizer.nearest_codes(rotated / spacings), codes)
-    rounded = show_non_finite(start.codes.replace(codes, scale), rotated)
-    stored = dataclasses.replace(start, codes=rounded)
+    quantized = show_non_finite(start.codes.replace(codes, scale), rotated)
+    stored = dataclasses.replace(start, codes=quantized)
     if packs:
         stored = rotation.pack_for_training(stored, steps, matrices)
     return apply_gains(stored, gains)

@@ -9,6 +9,9 @@ as the layer of a scan or the tokens of a lookup, are dynamic indices.
 
 A gather may return a fill value for an index that is out of bounds. The view then has the clipped
 index, and a further pick of stride 0 that marks the elements to replace.
+
+A `View` holds only these indices, not values. It lets the jaxpr interpreter tell which elements of
+a quantized weight an operation reads.
 """
 
 import itertools
@@ -83,26 +86,28 @@ class View(NamedTuple):
     def cut(self, parts: Sequence[slice]) -> "View | None":
         """The view sliced along each axis; None if that leaves no element."""
         # The first offset of each slice moves into `start`. Picks are sliced only where they vary.
-        chosen = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
-        if not all(map(len, chosen)):
+        sliced_offsets = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
+        if not all(map(len, sliced_offsets)):
             return None
         picks = self._map_picks(
             lambda indices: indices[
                 *(part if n > 1 else slice(1) for part, n in zip(parts, indices.shape, strict=True))
             ]
         )
-        start = self.start + sum(int(offsets[0]) for offsets in chosen)
-        return View(tuple(offsets - offsets[0] for offsets in chosen), start, picks)
+        start = self.start + sum(int(offsets[0]) for offsets in sliced_offsets)
+        return View(tuple(offsets - offsets[0] for offsets in sliced_offsets), start, picks)
 
     def reshape(self, shape: Sequence[int]) -> "View | None":
         """The view in another shape; None if offsets for each axis cannot express that."""
         picked = sorted(self.picked_axes)
-        # Picked axes must stay whole; each is identified by the size of the axes before it.
-        places = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
-        kept = {
-            places.get((math.prod(self.shape[:axis]), self.shape[axis])): axis for axis in picked
+        # Picked axes must not be split or merged; each is identified by the size of the axes before
+        # it.
+        new_axis_by_position = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
+        old_axis_by_new = {
+            new_axis_by_position.get((math.prod(self.shape[:axis]), self.shape[axis])): axis
+            for axis in picked
         }
-        if None in kept or 0 in shape:
+        if None in old_axis_by_new or 0 in shape:
             return None
         # Old axes are merged until a new one can be split off. That works if the merged offsets
         # are a sum of one term for the new axis and one for the rest.
@@ -117,17 +122,22 @@ class View(NamedTuple):
             merged = table[0]
         picks = self._map_picks(
             lambda indices: indices.reshape(
-                [indices.shape[kept[axis]] if axis in kept else 1 for axis in range(len(shape))]
+                [
+                    indices.shape[old_axis_by_new[axis]] if axis in old_axis_by_new else 1
+                    for axis in range(len(shape))
+                ]
             )
         )
         return View(tuple(new_axes), self.start, picks)
 
     def broadcast(self, shape: Sequence[int], places: Sequence[int]) -> "View":
         """The view repeated to `shape`, in which its own axes lie at `places`."""
-        kept = dict(zip(places, self.offsets, strict=True))
-        offsets = (np.broadcast_to(kept.get(axis, 0), size) for axis, size in enumerate(shape))
-        new = [axis for axis in range(len(shape)) if axis not in kept]
-        picks = self._map_picks(lambda indices: jnp.expand_dims(indices, new))
+        offsets_by_axis = dict(zip(places, self.offsets, strict=True))
+        offsets = (
+            np.broadcast_to(offsets_by_axis.get(axis, 0), size) for axis, size in enumerate(shape)
+        )
+        new_axes = [axis for axis in range(len(shape)) if axis not in offsets_by_axis]
+        picks = self._map_picks(lambda indices: jnp.expand_dims(indices, new_axes))
         return View(tuple(offsets), self.start, picks)
 
     def pick(
@@ -162,21 +172,21 @@ class View(NamedTuple):
         # A gather is a dynamic slice for each index: put the indices' axes in front, and slice.
         batch, axes = indices.shape[:-1], range(len(sizes))
         with_batch = (*batch, *self.shape)
-        spread = self.broadcast(with_batch, range(len(batch), len(with_batch)))
+        repeated = self.broadcast(with_batch, range(len(batch), len(with_batch)))
         starts = {
             len(batch) + axis: indices[..., n].reshape(*batch, *[1] * len(axes))
             for n, axis in enumerate(dimensions.start_index_map)
         }
-        picked = spread.pick(starts, (*batch, *sizes))
+        picked = repeated.pick(starts, (*batch, *sizes))
         # Drop the collapsed axes, and move the slices' axes to the gather's `offset_dims`.
-        kept = [sizes[axis] for axis in axes if axis not in dimensions.collapsed_slice_dims]
-        picked = picked and picked.reshape((*batch, *kept))
-        total = len(batch) + len(kept)
-        places = [
-            *(n for n in range(total) if n not in dimensions.offset_dims),
+        slice_shape = [sizes[axis] for axis in axes if axis not in dimensions.collapsed_slice_dims]
+        picked = picked and picked.reshape((*batch, *slice_shape))
+        rank = len(batch) + len(slice_shape)
+        result_axes = [
+            *(n for n in range(rank) if n not in dimensions.offset_dims),
             *dimensions.offset_dims,
         ]
-        return picked and picked.transpose(np.argsort(places).tolist())
+        return picked and picked.transpose(np.argsort(result_axes).tolist())
 
     def _map_picks(self, change: Any) -> tuple[Pick, ...]:
         """The picks with `change` applied to those indices that are arrays."""
@@ -193,7 +203,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     select elements, or that no view can express its result.
     """
     name, options = equation.primitive.name, equation.params
-    whole_axes = [slice(None)] * len(view.shape)
+    full_slices = [slice(None)] * len(view.shape)
     if name in IDENTITIES and len(equation.outvars) == 1:
         return [view]
     if name == "convert_element_type" and jnp.issubdtype(options["new_dtype"], jnp.floating):
@@ -209,10 +219,12 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     if name == "rev":
         flipped = options["dimensions"]
         return [
-            view.cut([slice(None, None, -1 if n in flipped else 1) for n in range(len(whole_axes))])
+            view.cut(
+                [slice(None, None, -1 if n in flipped else 1) for n in range(len(full_slices))]
+            )
         ]
     if name == "slice":
-        strides = options["strides"] or [1] * len(whole_axes)
+        strides = options["strides"] or [1] * len(full_slices)
         return [
             view.cut([*map(slice, options["start_indices"], options["limit_indices"], strides)])
         ]
@@ -221,7 +233,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
         axis, results = options["axis"], [variable.aval.shape for variable in equation.outvars]
         ends = itertools.pairwise(np.cumsum([0, *options.get("sizes", [1] * len(results))]))
         parts = (
-            view.cut([*whole_axes[:axis], slice(*end), *whole_axes[axis + 1 :]]) for end in ends
+            view.cut([*full_slices[:axis], slice(*end), *full_slices[axis + 1 :]]) for end in ends
         )
         return [part and part.reshape(shape) for part, shape in zip(parts, results, strict=True)]
     if name == "dynamic_slice":
@@ -250,16 +262,18 @@ def mark_fill(gathered: View, shape: Sequence[int], indices: Any, options: dict[
         return gathered
     dimensions, sizes = options["dimension_numbers"], options["slice_sizes"]
     # The highest valid start along each indexed axis.
-    last = np.array([shape[axis] - sizes[axis] for axis in dimensions.start_index_map])
-    inside = jnp.all((indices >= 0) & (indices <= np.broadcast_to(last, indices.shape)), axis=-1)
+    last_start = np.array([shape[axis] - sizes[axis] for axis in dimensions.start_index_map])
+    inside = jnp.all(
+        (indices >= 0) & (indices <= np.broadcast_to(last_start, indices.shape)), axis=-1
+    )
     is_outside = jnp.expand_dims(~inside, dimensions.offset_dims) if inside.ndim else ~inside
     # With stride 0 it moves no element, and its two choices are inside (0) and outside (1).
-    mark = Pick(is_outside.astype(jnp.int32), 0, 2, fill_value=float(options["fill_value"]))
-    return gathered._replace(picks=(*gathered.picks, mark))
+    flag = Pick(is_outside.astype(jnp.int32), 0, 2, fill_value=float(options["fill_value"]))
+    return gathered._replace(picks=(*gathered.picks, flag))
 
 
 def fill(values: jax.Array, view: View) -> jax.Array:
     """Writes the fill values of a view into an array of its shape."""
-    for mark in view.fills:
-        values = jnp.where(mark.indices, jnp.asarray(mark.fill_value, values.dtype), values)
+    for flag in view.fills:
+        values = jnp.where(flag.indices, jnp.asarray(flag.fill_value, values.dtype), values)
     return values

@@ -1,4 +1,24 @@
-"""Quantizes a parameter to a `Stored` weight, in the layout that its uses need."""
+"""Quantizes a parameter to a `Stored` weight, in the layout that its uses need.
+
+Terms:
+
+    stored   a quantized weight with its metadata, as a `Stored`
+    codes    quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
+    clips    clipping thresholds, which calibration sets and training may learn
+    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
+             ``[..., in, out]``
+    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+             convolution, and names its stack, input and output axes
+    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
+             static `offsets` for each axis, plus picks
+    pick     a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+             position of a device
+    numbers  `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+             training
+    round    to quantize
+    blocks   a quantizer's granularity: the elements that share a scale
+    packed   bit-packed for the native kernels
+"""
 
 import dataclasses
 import functools
@@ -96,24 +116,29 @@ def _round_weight(
     """Quantizes a parameter in its layout; with `packs`, also bit-packs the result."""
     matrices = widen_float16(matrices_of(parameter, layout, quantizer))
 
-    def fit(clip: jax.Array, like: Any) -> jax.Array:  # broadcasts a clip that layers share
+    def broadcast_clip(clip: jax.Array, like: Any) -> jax.Array:
+        """Gives a threshold the shape of `like`, by repeating one that stacked layers share."""
         return (
             clip.reshape(like.shape)
             if clip.size == like.size
             else jnp.broadcast_to(clip, like.shape)
         )
 
-    clips = jax.tree.map(fit, clips, jax.eval_shape(quantizer.init, matrices)) if clips else clips
+    clips = (
+        jax.tree.map(broadcast_clip, clips, jax.eval_shape(quantizer.init, matrices))
+        if clips
+        else clips
+    )
     codes = show_non_finite(quantizer.codes(clips, matrices), matrices)
     packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
     # Packed values carry no gradients, so the floats `numbers` do. Unpacked values carry their own.
     numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
-    kept = codes if numbers is None else packed
-    return Stored(kept, parameter.shape, parameter.dtype, layout, numbers=numbers)
+    final_codes = codes if numbers is None else packed
+    return Stored(final_codes, parameter.shape, parameter.dtype, layout, numbers=numbers)
 
 
 def for_inference(stored: Stored, name: str) -> Stored:
-    """Drops the float values of a training weight."""
+    """Returns a weight for deployment: integer values, without the floats for gradients."""
     if stored.codes.max_abs_code > 128:
         raise ValueError(
             f"cannot deploy {name}: its quantized values must be in the int8 range -128 to 127, "
@@ -133,13 +158,13 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
         or stored.codes.shape[-2] < _MIN_INPUTS_FOR_OUTLIERS
     ):
         return
-    numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
-    if isinstance(numbers, Tracer):
+    dequantized = dequantize(stored.codes) if stored.numbers is None else stored.numbers
+    if isinstance(dequantized, Tracer):
         return
     exact = stored.layout.arrange(np.asarray(parameter, np.float32))
     # How far each weight exceeds the largest quantized magnitude of its output, if positive.
-    lost = np.abs(exact) - np.abs(np.asarray(numbers)).max(-2, keepdims=True)
-    share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
+    excess = np.abs(exact) - np.abs(np.asarray(dequantized)).max(-2, keepdims=True)
+    share = np.linalg.norm(np.maximum(excess, 0)) / max(np.linalg.norm(exact), 1e-30)
     if share > _MAX_CLIPPED_SHARE:
         user_warnings.warn(
             f"The clip of {name} cuts off {share:.0%} of its norm, because this weight has "
@@ -155,9 +180,9 @@ def of_codes(codes: Quantized) -> Stored:
 
 
 def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
-    """Infers a missing layout from the first product; a table keeps its axes."""
-    products = [use for use in uses if use.axes]
-    if not products or (layout := layout_of(stored.shape, products)) is None:
+    """Infers a missing layout from the first matmul; an embedding table keeps its axes."""
+    matmul_uses = [use for use in uses if use.axes]
+    if not matmul_uses or (layout := layout_of(stored.shape, matmul_uses)) is None:
         return dataclasses.replace(stored, layout=Layout.of_matrices(stored.shape))
     codes, shape = stored.codes, layout.matrices
     # Reshape the values to the layout's matrices, and the scales to [..., groups, out].

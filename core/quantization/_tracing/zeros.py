@@ -1,7 +1,8 @@
 """Recognizes matrices whose zeros have a meaning, as those of a causal matrix do.
 
-A rotation would turn these zeros into small weights, through which the past sees the future. So
-such a matrix is quantized without one. Its pattern is one of
+The Hadamard rotation that precedes quantization mixes a weight's inputs. It would turn these zeros
+into small weights, through which a position sees later ones. So such a matrix is quantized without
+the rotation. Its pattern is one of
 
     bands     the nonzeros of each row or column are adjacent: triangles, bands, diagonal blocks;
     chains    each column's nonzeros include those of all sparser columns: permuted triangles;
@@ -9,6 +10,9 @@ such a matrix is quantized without one. Its pattern is one of
 
 Scattered zeros, as of pruning or of a sparse initializer, do not count. Training often fills them,
 and a checkpoint would then be restored with another quantization than it was trained with.
+
+A matrix's "support" is its mask of nonzeros. An array is "at hand" if this process can read its
+values: it is no tracer, and all its shards are local.
 """
 
 import itertools
@@ -53,7 +57,7 @@ def _is_pattern(support: np.ndarray) -> bool:
     support = support[support.any(1)][:, support.any(0)]
     if not support.size or 1 - support.mean() < MIN_SHARE_OF_ZEROS:
         return False
-    if support.sum(0).max() == 1 or support.sum(1).max() == 1:  # as an identity's, it will fill up
+    if support.sum(0).max() == 1 or support.sum(1).max() == 1:  # training fills an identity's zeros
         return False
     by_density = support[:, np.argsort(support.sum(0))]
     is_chain = (by_density[:, :-1] <= by_density[:, 1:]).all()

@@ -4,6 +4,17 @@ The kernel computes ``softmax(where(visible, scale * query @ key.T + bias, fill)
 which any sequence of scales, biases and masks folds. Since hidden keys keep the score that the
 function gave them, a query that sees no key gets the function's result too. Derivatives, and
 platforms other than the CPU, take the function's own equations.
+
+Terms:
+
+    label       the name of an axis, or of a factor of one, as a letter is in an einsum; `finest`
+                expands the labels that reshapes have split, and `labels.count` multiplies their
+                sizes
+    layout      the labels of each axis of an array
+    operand     a jaxpr variable that enters attention, with its layout
+    adjustment  a scale, bias or mask applied to the scores before the softmax
+    hidden      masked out; `fill` is the score of such a key
+    plan        a jaxpr in which one `AttentionStep` replaces the equations of each attention
 """
 
 import dataclasses
@@ -70,8 +81,10 @@ class Planner:
         program = gelu.replace_erfc(program)  # of the feed-forward networks beside attention
         # A step takes the place of its last equation, before which all its operands are computed.
         steps = {id(attention.equations[-1]): AttentionStep(attention) for attention in attentions}
-        inner = {id(equation) for attention in attentions for equation in attention.equations[:-1]}
-        kept = [equation for equation in program.eqns if id(equation) not in inner]
+        replaced = {
+            id(equation) for attention in attentions for equation in attention.equations[:-1]
+        }
+        kept = [equation for equation in program.eqns if id(equation) not in replaced]
         equations = [steps.get(id(equation), equation) for equation in kept]
         return program._replace(eqns=equations)
 
@@ -80,6 +93,7 @@ class AttentionStep:
     """One recognized attention, which replaces its equations and has `invars` and `outvars`."""
 
     def __init__(self, attention: Attention):
+        """Derives the step's inputs and outputs from the equations that it replaces."""
         self._attention = attention
         equations = attention.equations
         results = {equation.outvars[0] for equation in equations}
@@ -185,9 +199,11 @@ class _KernelCall:
         if attention.zeroes_nan:
             # Weights of NaN spoil a whole row, so its first element shows them, at little cost.
             # NaN that comes from the values must stay.
-            has_values = jnp.isfinite(value[..., :1]).all(value_axis)
-            is_guarded = jnp.isnan(output[..., :1]) & jnp.expand_dims(has_values, query_axis)
-            output = jnp.where(is_guarded, 0, output)
+            has_finite_values = jnp.isfinite(value[..., :1]).all(value_axis)
+            has_nan_weights = jnp.isnan(output[..., :1]) & jnp.expand_dims(
+                has_finite_values, query_axis
+            )
+            output = jnp.where(has_nan_weights, 0, output)
         return labels.rearrange(output, layout, finest(*layout), attention.layout)
 
     def _axes_of_queries(self) -> tuple[list[Labels], Labels]:
@@ -199,16 +215,20 @@ class _KernelCall:
         attention = self.attention
         value_labels = finest(attention.value_labels)
         # Labels name axes, as in an einsum. These are the result's, but for those along one value.
-        wanted = [label for label in finest(*attention.layout) if label not in value_labels]
+        leading_labels = [label for label in finest(*attention.layout) if label not in value_labels]
         in_memory = self._memory_order(attention.query)
-        order = [label for label in wanted if label not in in_memory]
-        order += [label for label in in_memory if label in wanted]
+        order = [label for label in leading_labels if label not in in_memory]
+        order += [label for label in in_memory if label in leading_labels]
         axes: list[Labels] = [(label,) for label in order]
         # Rows share their keys and values. In a step of decoding they are the heads of a group.
         head_labels = {*self._varying(attention.key), *self._varying(attention.value)}
-        sharing = [(label,) for label in order if label not in head_labels]
+        axes_sharing_keys = [(label,) for label in order if label not in head_labels]
         # Without such an axis, one of size 1, which has no labels, is appended.
-        return (axes, max(sharing, key=labels.count)) if sharing else ([*axes, ()], ())
+        return (
+            (axes, max(axes_sharing_keys, key=labels.count))
+            if axes_sharing_keys
+            else ([*axes, ()], ())
+        )
 
     def _arrange_sequence(
         self, operand: Operand, head_axes: list[Labels], size_labels: Labels
@@ -274,13 +294,15 @@ class _KernelCall:
 
 def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequence[Any]) -> Any:
     """Like `jax.jvp`, but skips symbolic zero tangents: zero times an infinite mask is NaN."""
-    moving = [n for n, tangent in enumerate(tangents) if not isinstance(tangent, SymbolicZero)]
+    perturbed = [n for n, tangent in enumerate(tangents) if not isinstance(tangent, SymbolicZero)]
 
-    def of_moving(*arrays: Any) -> Any:
-        changed = dict(zip(moving, arrays, strict=True))
+    def call_with_perturbed(*arrays: Any) -> Any:
+        changed = dict(zip(perturbed, arrays, strict=True))
         return function(*(changed.get(n, primal) for n, primal in enumerate(primals)))
 
-    return jax.jvp(of_moving, [primals[n] for n in moving], [tangents[n] for n in moving])
+    return jax.jvp(
+        call_with_perturbed, [primals[n] for n in perturbed], [tangents[n] for n in perturbed]
+    )
 
 
 def _bodies(equation: JaxprEqn) -> Sequence[Any]:

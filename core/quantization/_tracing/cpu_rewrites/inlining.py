@@ -1,4 +1,9 @@
-"""A jaxpr as one list of equations, in which a pattern can be followed across calls of `jit`."""
+"""A jaxpr as one list of equations, in which a pattern can be followed across calls of `jit`.
+
+A "plain call" is one that can be inlined without losing a sharding or a needed custom derivative.
+`interpret` walks a jaxpr, with one callback for each equation and one for each constant; here its
+values are the variables of the flat list.
+"""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,6 +1,10 @@
 """Labels of axes, as in an einsum, which follow an array through transposes and reshapes.
 
 An axis has a tuple of labels: several where a reshape has merged axes, none where it has size 1.
+
+An array's "layout" is the labels of each of its axes. A reshape may split a label into `parts`, and
+the "finest" labels are those with every split label replaced by its parts. `producers` maps each
+variable of a jaxpr to the equation that computes it.
 """
 
 import dataclasses
@@ -63,20 +67,20 @@ def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
 
     Returns None if an axis would end inside a label without dividing its size.
     """
-    waiting, axes = list(finest(*layout)), []
-    if count(waiting) != math.prod(shape):
+    unassigned, axes = list(finest(*layout)), []
+    if count(unassigned) != math.prod(shape):
         return None
     for size in shape:
         axis: list[Label] = []
-        while (missing := size // count(axis)) > 1:
-            label = waiting.pop(0)
-            if missing % label.size == 0:
+        while (remaining_size := size // count(axis)) > 1:
+            label = unassigned.pop(0)
+            if remaining_size % label.size == 0:
                 axis.append(label)
-            elif label.size % missing == 0:
+            elif label.size % remaining_size == 0:
                 # The label ends beyond this axis. It is split in place, so in all layouts that have
                 # it.
-                label.parts = Label(missing), Label(label.size // missing)
-                waiting[:0] = label.parts
+                label.parts = Label(remaining_size), Label(label.size // remaining_size)
+                unassigned[:0] = label.parts
             else:
                 return None
         axes.append(tuple(axis))
@@ -130,17 +134,19 @@ def find_varying(
     if equation.primitive.name in _ELEMENTWISE:
         varying: list[Label] = []
         for operand in equation.invars:
-            of_operand = layout_of_operand(operand, layout)
-            varying += find_varying(operand, of_operand, producers, depth - 1)
+            operand_layout = layout_of_operand(operand, layout)
+            varying += find_varying(operand, operand_layout, producers, depth - 1)
             # Once all labels vary, the other operands can add none.
             if set(finest(varying)) == set(finest(labels)):
                 break
         return tuple(varying)
     if equation.primitive.name == "reshape" and equation.params["dimensions"] is None:
         operand = equation.invars[0]
-        before = _producer(operand, producers)
+        operand_producer = _producer(operand, producers)
         # `jnp.repeat` is a broadcast and then a reshape that merges the new axis.
-        is_repeat = before is not None and before.primitive.name == "broadcast_in_dim"
+        is_repeat = (
+            operand_producer is not None and operand_producer.primitive.name == "broadcast_in_dim"
+        )
         if is_repeat and (unmerged := regroup(layout, shape_of(operand))):
             return find_varying(operand, unmerged, producers, depth - 1)
     return labels

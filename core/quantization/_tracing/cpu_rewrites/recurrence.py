@@ -1,9 +1,11 @@
 """Runs the small LSTM layers of a deployed ONNX graph in the native kernel of the recurrence.
 
-As a scan, a layer calls the native product of codes and several loops for each frame. The kernel of
+As a scan, a layer calls the native quantized matmul and several loops for each frame. The kernel of
 the recurrence takes all frames in one call, but multiplies floats: the recurrent matrix is
-dequantized once a call, and the hidden state is not rounded. That pays where the calls cost more
-than the products. The projection of the inputs is a product of codes either way.
+dequantized once a call, and the hidden state is not quantized. That pays where the calls cost more
+than the matmuls. The projection of the inputs is a quantized matmul either way.
+
+`plain_lstm_frames` is the jitted scan that the ONNX importer uses for an LSTM layer.
 """
 
 from collections.abc import Sequence
@@ -60,15 +62,15 @@ def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequ
     projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]  # [batch, time, 1, 4 size]
     weights = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
     # The kernel's scales and its quantizer of the hidden state are empty, since all is in float.
-    lengths, unused = jnp.full(batch, frames, jnp.int32), jnp.zeros(0, jnp.float32)
+    lengths, empty = jnp.full(batch, frames, jnp.int32), jnp.zeros(0, jnp.float32)
     # The kernel returns four arrays over all frames, of which the first has the hidden states and
     # the third the cells, and then the last hidden state and cell.
-    of_frames, of_state = (batch, frames, 1, size), (1, batch, size)
-    shapes = of_frames, of_frames, of_frames, projected.shape, of_state, of_state
+    per_frame, final = (batch, frames, 1, size), (1, batch, size)
+    shapes = (per_frame, per_frame, per_frame, projected.shape, final, final)
     results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
     kernel = jax.ffi.ffi_call(calls.LSTM_FORWARD, results, vmap_method="broadcast_all")
     hiddens, _, cells, *_ = kernel(
-        lengths, projected, weights, unused, unused, hidden[None], cell[None]
+        lengths, projected, weights, empty, empty, hidden[None], cell[None]
     )
     return hiddens[:, :, 0].swapaxes(0, 1), cells[:, :, 0].swapaxes(0, 1)
 
