@@ -1,12 +1,14 @@
 """Calibration: clipping ranges of quantizers from data.
 
-A clip a bounds the values that a quantizer represents. Three ways to choose it from a sample x:
+A clipping threshold a, or "clip", bounds the values that a quantizer represents. There are three
+ways to choose it from a sample x:
 
     max         a = max |x|                                   nothing saturates, outliers dominate
     percentile  a = quantile of |x|, or of x at both ends     a few values saturate
     mse         a minimizes mean (x - x_hat(a))^2             by search over a grid of clips
 
-All reduce over the given axes with ``keepdims``, so each block of a tensor has its own clip.
+All reduce over the given axes with ``keepdims``, so each block (the elements of a tensor that share
+a scale) has its own clip.
 """
 
 import jax
@@ -54,18 +56,18 @@ def percentile_range(
 
 def mse_clip(x: jax.Array, axes: Axes = None, *, bits: int) -> jax.Array:
     """The symmetric clip of least mean squared error among 64 fractions of the maximum."""
-    levels = 2 ** (bits - 1) - 1
-    top = max_clip(x, axes)
+    max_quantized = 2 ** (bits - 1) - 1
+    max_magnitude = max_clip(x, axes)
 
-    def error(fraction):
+    def mse_at(fraction):
         # `positive` floors the scale, so that an all-zero block causes no division by zero.
-        scale = positive(fraction * top * (1 / levels))
-        restored = jnp.clip(jnp.round(x * (1 / scale)), -levels, levels) * scale
-        return jnp.mean(jnp.square(x - restored), axis=axes, keepdims=axes is not None)
+        scale = positive(fraction * max_magnitude * (1 / max_quantized))
+        dequantized = jnp.clip(jnp.round(x * (1 / scale)), -max_quantized, max_quantized) * scale
+        return jnp.mean(jnp.square(x - dequantized), axis=axes, keepdims=axes is not None)
 
     fractions = jnp.arange(1, _NUM_CLIPS + 1, dtype=x.dtype) / _NUM_CLIPS
-    errors = jax.lax.map(error, fractions)  # one clip at a time: the tensor may be large
-    return fractions[jnp.argmin(errors, axis=0)] * top
+    errors = jax.lax.map(mse_at, fractions)  # one clip at a time: the tensor may be large
+    return fractions[jnp.argmin(errors, axis=0)] * max_magnitude
 
 
 def _check_percentile(percentile: float) -> None:

@@ -1,4 +1,11 @@
-"""A quantized weight as the floats that its codes stand for."""
+"""Dequantizes packed and trainable weights to float arrays.
+
+A packed weight (`Stored`) holds quantized values ("codes") and scales. A trainable weight
+(`Trainable`) holds floats that each forward pass quantizes. Its `rounding` says how: by a `Recipe`,
+which is a quantizer and a layout, or on fixed levels. A layout reshapes a parameter to a stack of
+matrices, and lists its stack, input and output axes. `q4_0` is llama.cpp's 4-bit format, with one
+scale per group of 32 inputs.
+"""
 
 import math
 from typing import Any
@@ -23,8 +30,10 @@ def as_floats(weight: Any) -> jax.Array:
         return _dequantize(weight)
     # Unpacking needs reshapes that explicit axes refuse. Codes do not know the weight's sharding.
     spec = sharding.spec if is_trainable(weight) else PartitionSpec()
-    automatic: Any = auto_axes(_dequantize, out_sharding=NamedSharding(sharding.mesh, spec))
-    return automatic(weight)
+    dequantize_on_auto_axes: Any = auto_axes(
+        _dequantize, out_sharding=NamedSharding(sharding.mesh, spec)
+    )
+    return dequantize_on_auto_axes(weight)
 
 
 def warn_of_split_groups(params: Any) -> None:
@@ -49,13 +58,13 @@ def _splits_group(recipe: Recipe) -> bool:
     if not isinstance(recipe.quantizer, Q4Zero):
         return False
     shape, axes = recipe.layout.shape, recipe.layout.axes
-    # Each shard of the inputs is a matrix of the stack. The axes after it lie in one piece.
-    runs = [
-        math.prod(shape[axis] for axis in axes.inputs if axis > part)
-        for part in axes.stack
-        if shape[part] > 1
+    # Each shard of the inputs is a matrix of the stack. The axes after it are contiguous.
+    slice_lengths = [
+        math.prod(shape[axis] for axis in axes.inputs if axis > stack_axis)
+        for stack_axis in axes.stack
+        if shape[stack_axis] > 1
     ]
-    return any(run > 1 and run % recipe.quantizer.blocks.size for run in runs)
+    return any(length > 1 and length % recipe.quantizer.blocks.size for length in slice_lengths)
 
 
 def _dequantize(weight: Any) -> jax.Array:
@@ -70,4 +79,5 @@ def _dequantize(weight: Any) -> jax.Array:
             "cannot dequantize weights from a file written by gossamer 0.2.0, because that format "
             "does not record their axis layout. Quantize the original float weights again."
         )
+    # `all_numbers` dequantizes to [..., in, out], and `restore` undoes the layout.
     return stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)

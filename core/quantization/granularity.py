@@ -7,8 +7,9 @@
     group       each run of `size` inputs of each output: [..., in / size, out]
     filter      each output of a kernel [height, width, in, out]: [1, 1, 1, out]
 
-Scales are constant along the inputs of a block because a product sums over them: it can then be
-computed in integers and scaled once.
+A "block" is one such part. Scales are constant along the inputs of a block because a matmul sums
+over them: it can then be computed in integers and scaled once. A "split" tensor is the result of
+`Granularity.split`.
 """
 
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ class Granularity:
     """Number of gates, or inputs of a group; 0 for the other kinds."""
 
     def __post_init__(self):
+        """Raises for an unknown `kind`, or a `size` that does not suit it."""
         if self.kind not in get_args(Kind):
             raise ValueError(f"`kind` must be one of {get_args(Kind)}, got {self.kind!r}.")
         if self.size < 0 or (self.size > 0) != (self.kind in ("gate", "group")):
@@ -80,18 +82,19 @@ class Granularity:
         """Reshapes a split tensor's scales for `Quantized`: [] or [..., 1 or groups, 1 or out]."""
         if scale.size == 1 and self.kind == "tensor":
             return scale.reshape(())
-        if scale.ndim == 0:  # a constant clip is the same for all blocks
+        if scale.ndim == 0:  # a constant clipping threshold is the same for all blocks
             return scale
         if self.kind == "gate":
             # Repeat each gate's scale for all outputs of that gate.
             *leading, inputs, gates, _ = scale.shape
-            wide = jnp.broadcast_to(scale, (*leading, inputs, gates, shape[-1] // gates))
-            return wide.reshape(*leading, inputs, shape[-1])
+            per_output = jnp.broadcast_to(scale, (*leading, inputs, gates, shape[-1] // gates))
+            return per_output.reshape(*leading, inputs, shape[-1])
         if self.kind == "group":
             return jnp.squeeze(scale, -2)
         return scale
 
     def _check_divides(self, what: str, number: int) -> None:
+        """Raises unless `size` divides `number`, the count of inputs or outputs (`what`)."""
         if number % self.size:
             raise ValueError(
                 f"`blocks` of kind {self.kind!r} and size {self.size} must divide the {number} "

@@ -11,6 +11,11 @@ So only saturated values move the threshold. PACT+ lets the other values move it
 rounding errors: dx_hat/da = (x_hat - x) / a where |x| < a. The asymmetric forms learn a lower and
 an upper threshold. The classes here compute the scale s, and `quantizer.round_clip` the gradients.
 
+A threshold is also called a "clip", and "codes" are the quantized integers. A block is the set of
+elements that share a scale; `blocked` is an array reshaped by `Quantizer._split`, so that `_axes`
+are the axes within a block. Parameters have one element per block: `blocks.squeeze` drops those
+axes, and `blocks.unsqueeze` restores them with size 1.
+
 References:
     J. Choi et al., "PACT: Parameterized Clipping Activation for Quantized Neural Networks", 2018,
         arXiv:1805.06085.
@@ -90,6 +95,7 @@ class Clipped(RangeFromData):
     kind = "clipped"
 
     def __post_init__(self):
+        """Raises for an invalid `bits`, `clip`, `method` or `gradient`."""
         super().__post_init__()
         if self.clip is not None and not self.clip > 0:
             raise ValueError(f"`clip` must be positive or None, got {self.clip}.")
@@ -101,7 +107,7 @@ class Clipped(RangeFromData):
             )
 
     def measure(self, x):
-        """See `Quantizer.measure`."""
+        """Returns each block's initial threshold: `clip` if given, else calibrated on `x`."""
         blocked = self._split(x)
         axes = self._axes(blocked)
         if self.clip is not None:
@@ -116,14 +122,14 @@ class Clipped(RangeFromData):
         return {"clip": self.blocks.squeeze(clip)}
 
     def widen_empty(self, params: Params, limit: float) -> Params:
-        """See `Quantizer.widen_empty`."""
+        """Replaces each zero threshold, which an all-zero block gives, with `limit`."""
         return {"clip": jnp.where(params["clip"] == 0, limit, params["clip"])}
 
     def _residual(self):
         return self.gradient == "residual"
 
     def threshold(self, params, x, axes):
-        """See `Quantizer.threshold`."""
+        """Returns the stored threshold, broadcastable to `x`; see `Quantizer.threshold`."""
         clip = self.blocks.unsqueeze(params["clip"], x.ndim)
         return clip if self.gradient != "none" else jax.lax.stop_gradient(clip)
 
@@ -146,13 +152,13 @@ class AsymmetricClipped(RangeFromData):
         return 2**self.bits - 1
 
     def measure(self, x):
-        """See `Quantizer.measure`: percentiles at both ends."""
+        """Returns each block's initial thresholds: the percentiles at both ends of `x`."""
         blocked = self._split(x)
         low, high = calibration.percentile_range(blocked, self._axes(blocked))
         return {"clip_low": self.blocks.squeeze(low), "clip_high": self.blocks.squeeze(high)}
 
     def widen_empty(self, params: Params, limit: float) -> Params:
-        """See `Quantizer.widen_empty`. One end at zero is a valid range, as after a ReLU."""
+        """Replaces empty ranges with [-limit, limit]. One end at zero is valid, as after a ReLU."""
         low, high = params["clip_low"], params["clip_high"]
         is_empty = low == high
         return {
@@ -164,9 +170,16 @@ class AsymmetricClipped(RangeFromData):
         return self.residual
 
     def _range(self, params, blocked):
-        number = 2**self.bits - 1
+        """Returns each block's scale, and its lowest and highest quantized value.
+
+        The learned thresholds are first widened to include zero. `blocked`, the array to quantize,
+        supplies only the rank. `positive` floors the scale above zero, and `round_through` rounds
+        with a derivative of 1, so that gradients reach both thresholds.
+        """
+        num_intervals = 2**self.bits - 1
         low = jnp.minimum(self.blocks.unsqueeze(params["clip_low"], blocked.ndim), 0)
         high = jnp.maximum(self.blocks.unsqueeze(params["clip_high"], blocked.ndim), 0)
-        scale = positive((high - low) * (1 / number))
-        lowest = round_through(low * (1 / scale))
-        return scale, lowest, lowest + number
+        # XLA rewrites a / b to a * (1 / b) only sometimes; writing it out makes ties round alike.
+        scale = positive((high - low) * (1 / num_intervals))
+        lowest_code = round_through(low * (1 / scale))
+        return scale, lowest_code, lowest_code + num_intervals

@@ -1,4 +1,4 @@
-"""Float products of a quantized model, in the precision that the model asked for.
+"""Float matmuls of a quantized model, in the precision that the model asked for.
 
 Scales are float32, and so is whatever is dequantized. An accelerator multiplies that at half the
 rate of bfloat16, so a model in bfloat16 gets its own dtype back there. A CPU gains nothing by it,
@@ -24,8 +24,8 @@ def choose_by_dtype(dtype: Any, *, precise: Bilinear, fast: Bilinear) -> Bilinea
 def in_model_dtype(product: Bilinear, dtype: Any) -> Bilinear:
     """Casts a matmul's operands to `dtype` where that is faster; the result keeps its dtype."""
 
-    def narrow(x: jax.Array, weight: jax.Array) -> jax.Array:
+    def multiply_in_dtype(x: jax.Array, weight: jax.Array) -> jax.Array:
         y = product(x.astype(dtype), weight.astype(dtype))
         return y.astype(jnp.result_type(x, weight))
 
-    return choose_by_dtype(dtype, precise=product, fast=narrow)
+    return choose_by_dtype(dtype, precise=product, fast=multiply_in_dtype)

@@ -14,6 +14,14 @@ A policy that learns clipping thresholds ("clips") needs explicit state instead:
     clips = network.init(params, inputs)               # calibrates the thresholds on a batch
     outputs = network.apply(params, clips, inputs)     # differentiable, for training
     weights = network.deploy(params, clips, inputs)    # packed weights, which `apply` also accepts
+
+A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. The first
+call that uses a weight makes this "decision": a `Recipe` (quantizers and axis layout), or a reason
+to stay in float. A "site" names the input activation of a weight. An "edition" is the set of
+quantization rules of a release. `Traced` is the jaxpr of one call, with its decisions; its `types`
+are the parameters' shapes and dtypes. A `Stored` weight is packed, and a `Trainable` wraps a float
+weight with its recipe (its "rounding"). `is_weight` and `has_weights` test for quantized weights,
+not for plain float arrays.
 """
 
 import dataclasses
@@ -188,20 +196,20 @@ def quantize(
         (2, 32)
     """
     options = {"weight_bits": weight_bits, "activation_bits": activation_bits, "keep": keep}
-    given: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
+    passed: dict[str, Any] = {name: x for name, x in options.items() if x is not None}
     # Three cases follow: a model whose own layers apply the policy, any other module, a function.
-    if (module := named_policies.quantize(function, policy, **given)) is not None:
+    if (module := named_policies.quantize(function, policy, **passed)) is not None:
         return module
     if policy is None:
-        policy = low_bits(**given)
+        policy = low_bits(**passed)
     elif not isinstance(policy, Policy):
         raise TypeError(
             f"`policy` must be a `Policy`, got {policy!r}. To set the bit width, use the keyword "
             "argument `weight_bits=`. Only gossamer's speech and image models have named policies."
         )
-    elif given:
+    elif passed:
         raise ValueError(
-            f"cannot pass both `policy` and `{next(iter(given))}`, which only configures the "
+            f"cannot pass both `policy` and `{next(iter(passed))}`, which only configures the "
             "default policy and the named ones. Remove one of the two arguments."
         )
     edition = find_edition(release)
@@ -271,7 +279,7 @@ class QuantizedFunction:
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
         """See `QuantizedNetwork.init`."""
         # Note the parameters whose values look like masks, sinusoids or sparse filters.
-        self.plan.constants = candidates.find_constants(_name_arrays(params))
+        self.plan.constants = candidates.find_constants(_arrays_by_path(params))
         traced = self._trace(params, None, inputs, keywords, is_init=True)
         # `pack_model` reports these for `straight_through`, since they may be stale batch
         # statistics.
@@ -300,29 +308,31 @@ class QuantizedFunction:
                 "the policy learns clipping thresholds, but `clips` was not passed. Use "
                 "`pack_model(network, params, clips)`."
             )
-        known = clips or {}
+        clips_by_name = clips or {}
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
-            # Settle the decisions, and check the final values for zeros that a rotation would fill.
+            # Finalize the decisions, and check the trained weights for structural zeros, which the
+            # Hadamard rotation before quantization would fill with errors.
             self.plan.complete(shapes)
-            self.plan.find_zeros(_name_arrays(params), again=True)
-            self.plan.examine(_name_arrays(params), again=True)
-        merged = self.plan.merge_adapters(_name_arrays(params))
+            self.plan.find_zeros(_arrays_by_path(params), again=True)
+            self.plan.examine(_arrays_by_path(params), again=True)
+        with_lora = self.plan.merge_adapters(_arrays_by_path(params))
         adapters = self.plan.find_adapters()
 
         def attach(path: Any, leaf: Any) -> Any:
+            """Wraps a selected float weight in a `Trainable`; gives a packed one its thresholds."""
             if isinstance(leaf, Stored):
-                return attach_clips(leaf, known.get(leaf.site, {}))
+                return attach_clips(leaf, clips_by_name.get(leaf.site, {}))
             name = join(path)
-            leaf = merged.get(name, leaf)
+            leaf = with_lora.get(name, leaf)
             recipe = self.plan.find(name, shapes[name]) if name in shapes else None
             if not isinstance(recipe, Recipe):
                 return leaf
             # A call that used more weights may have stored the thresholds under a per-weight name.
-            sites = recipe.site, activations.own_site(name), self.sites(name)
-            of_inputs = next(filter(None, map(known.get, sites)), {})
+            candidate_sites = recipe.site, activations.own_site(name), self.sites(name)
+            input_clips = next(filter(None, map(clips_by_name.get, candidate_sites)), {})
             recipe = self.plan.keep_zeros(name, recipe).merging(name, adapters)
-            return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
+            return Trainable(leaf, clips_by_name.get(name, {}), input_clips, recipe)
 
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
@@ -331,7 +341,7 @@ class QuantizedFunction:
     ) -> Traced:
         """Traces a call, and records in the plan how that call quantizes each weight."""
         plan = self.plan
-        plan.note_call(_name_arrays(params))
+        plan.note_call(_arrays_by_path(params))
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         # Decisions that only `init` has made may be overruled by a later call on shards.
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
@@ -344,10 +354,12 @@ class QuantizedFunction:
         if is_first_call:
             traced.warn_of_closure()
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
-        if is_first_call:  # The survey is an abstract evaluation, too slow for every call.
+        # The survey, an abstract evaluation that finds the uses of each weight, is too slow for
+        # every call.
+        if is_first_call:
             plan.log_hidden_uses(traced.survey, {name: name for name in traced.types})
-        # Warns of weights whose zeros the rotation destroys.
-        plan.examine(_name_arrays(params))
+        # Warns of weights whose zeros the Hadamard rotation destroys.
+        plan.examine(_arrays_by_path(params))
         plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
         return traced
@@ -356,23 +368,25 @@ class QuantizedFunction:
         """Runs a function that cannot be traced, because its Python code reads array values."""
         quantized = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
         if not quantized:
-            self.plan.check(_name_arrays(params))
+            self.plan.check(_arrays_by_path(params))
         # This is a real call, so the decisions are no longer those of `init` alone.
         self.plan.is_provisional = False
 
         def run(_: Any, arrays: Mapping[str, Any]) -> Any:
-            given = jax.tree.map_with_path(
+            substituted = jax.tree.map_with_path(
                 lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
             )
-            return self.function(given, *inputs, **keywords)
+            return self.function(substituted, *inputs, **keywords)
 
         return run_call(quantized | self._find_parameters(params), (inputs, keywords), run)
 
     def _find_parameters(self, params: Any) -> dict[str, Parameter]:
         """Returns, by path, the float weights that the policy selects for quantization."""
-        covered = {name: x for name, x in _name_arrays(params).items() if self.plan.covers(name, x)}
-        return {name: Parameter(x, self.plan, name, {}) for name, x in covered.items()}
+        selected = {
+            name: x for name, x in _arrays_by_path(params).items() if self.plan.covers(name, x)
+        }
+        return {name: Parameter(x, self.plan, name, {}) for name, x in selected.items()}
 
 
-def _name_arrays(params: Any) -> dict[str, Any]:
+def _arrays_by_path(params: Any) -> dict[str, Any]:
     return {name: leaf for name, leaf in named_leaves(params, is_weight) if is_array(leaf)}

@@ -9,6 +9,11 @@ estimator applies g to w:
 `_Transform.update` implements these equations. Everything that the wrapped optimizer does, such as
 weight decay or gossip, acts on w. Q is the same quantization as in `quantize`; see `quantizer`.
 
+To "round" a weight is to fake-quantize it, and "floats" are the full-precision weights w. A
+`Trainable` wraps a float `weight` with its `rounding`, the rule by which it is quantized: a
+`Recipe` (quantizer and axis layout) or a `Grid` (fixed levels). `as_floats` computes its Q(w). The
+"plan" records these rules by parameter path.
+
 References:
     M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
         binary weights during propagations", 2015, arXiv:1511.00363.
@@ -41,11 +46,11 @@ from .quantizer import with_gradients_of
 
 # Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
 # from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
-_SAME_ROUNDING = 1e-5
-# Weights that `_choose_quantized` rounds in one branch, or on a GPU in every step without one.
+_REQUANTIZATION_RTOL = 1e-5
+# Weights that `_merge_quantized` rounds in one branch, or on a GPU in every step without one.
 # They take 0.5 GB, and rounding them takes an H100 a few milliseconds at its peak rates.
 _MOST_AT_ONCE = 2**27
-_MAP_THE_FUNCTION = (
+_SHARD_MAP_REMEDY = (
     "pass `jax.shard_map(function, ...)` to `straight_through`, and call the optimizer's `init` "
     "and `update` outside `shard_map`"
 )
@@ -162,6 +167,7 @@ class Rounding:
         lora: bool | None,
         release: str | None,
     ):
+        """Stores the arguments of `straight_through`; nothing is traced until `attach`."""
         self.function, self._inputs = function, inputs
         # Without the lambda, `quantize` would treat a callable module as a model to copy.
         network = quantize(lambda *inputs: function(*inputs), policy, lora=lora, release=release)
@@ -193,11 +199,11 @@ class Rounding:
         merged = values | merge_adapters(adapters, values)
 
         names = [name for name, weight in by_name.items() if is_trainable(weight)]
-        sums = [dataclasses.replace(by_name[name], weight=merged[name]) for name in names]
-        for name, rounded in zip(names, _map_weights(as_floats, sums), strict=True):
+        merged_weights = [dataclasses.replace(by_name[name], weight=merged[name]) for name in names]
+        for name, quantized in zip(names, _map_weights(as_floats, merged_weights), strict=True):
             if name in adapters:  # The model adds the adapter's term again.
-                rounded -= merged[name] - values[name]
-            by_name[name] = rounded
+                quantized -= merged[name] - values[name]
+            by_name[name] = quantized
         return structure.unflatten(by_name.values())
 
     def read_state(self, opt_state: optax.OptState) -> Any:
@@ -278,7 +284,7 @@ class Rounding:
             raise ValueError(
                 "`function`, the model or loss passed to `straight_through`, needs a named axis "
                 "that is not bound where the optimizer traces it. Pass a version without "
-                f"collectives. Alternatively, {_MAP_THE_FUNCTION}."
+                f"collectives. Alternatively, {_SHARD_MAP_REMEDY}."
             ) from error
         if clips:
             raise ValueError(
@@ -290,7 +296,7 @@ class Rounding:
         except ValueError as error:  # The function used larger weights than those in `params`.
             raise ValueError(
                 "`function` gathers its weights from shards, but the optimizer needs the full "
-                f"weights to quantize them. To fix this, {_MAP_THE_FUNCTION}."
+                f"weights to quantize them. To fix this, {_SHARD_MAP_REMEDY}."
             ) from error
         # Settle how each weight is quantized, so that later values do not change that choice.
         self._quantized.plan.begin_training()
@@ -353,15 +359,15 @@ class _Transform(NamedTuple):
                 "`tx.update(grads, opt_state, params)`."
             )
         _check_is_last()
-        params = _take_trained(params, updates)
+        params = _drop_leaves_without_gradient(params, updates)
         self.rounding.attach(params)  # traces the model, if this process has not called `init`
         map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
 
         state = self._widen_state(state)
         weights = self.rounding.attach(state.float_params)
         # The state's float weights, except where the user has since replaced one in `params`.
-        floats = _choose_floats(state.step == 0, weights, params, updates)
-        gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
+        floats = _merge_user_changes(state.step == 0, weights, params, updates)
+        gradients = map_weights(_straight_through_gradient, self.rounding.attach(floats), updates)
         changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
         floats = optax.apply_updates(floats, changes)
 
@@ -392,7 +398,7 @@ def find_rounding(model: Any) -> Rounding | None:
     return transform.rounding
 
 
-def _take_trained(params: optax.Params, gradients: optax.Updates) -> optax.Params:
+def _drop_leaves_without_gradient(params: optax.Params, gradients: optax.Updates) -> optax.Params:
     """Drops the leaves that have no gradient, such as an Equinox module's functions and sizes."""
 
     def take(gradient: Any, parameter: Any) -> jax.Array | None:
@@ -422,14 +428,14 @@ def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others
     return stacks.map_alike(function, [without_name(weight) for weight in weights], *others)
 
 
-def _choose_floats(
+def _merge_user_changes(
     is_first_step: jax.Array, weights: Any, params: optax.Params, gradients: optax.Updates
 ) -> optax.Params:
     """Returns the state's floats, except for those that the user has replaced in `params`."""
     leaves, structure = jax.tree.flatten(weights, is_trainable)
     given, leaf_gradients = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
     quantized_indices = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
-    chosen = _choose_quantized(
+    chosen = _merge_quantized(
         is_first_step,
         [leaves[i] for i in quantized_indices],
         [given[i] for i in quantized_indices],
@@ -437,12 +443,12 @@ def _choose_floats(
     )
     chosen_by_index = dict(zip(quantized_indices, chosen, strict=True))
     return structure.unflatten(
-        chosen_by_index[i] if i in chosen_by_index else _choose_unquantized(leaf, given[i])
+        chosen_by_index[i] if i in chosen_by_index else _merge_unquantized(leaf, given[i])
         for i, leaf in enumerate(leaves)
     )
 
 
-def _choose_quantized(
+def _merge_quantized(
     is_first_step: jax.Array,
     weights: list[Trainable],
     params: list[jax.Array],
@@ -451,34 +457,42 @@ def _choose_quantized(
     """Returns the state's float weights, unless the user has replaced them before the first step.
 
     After `init`, the user may have loaded pretrained weights, or just quantized the weights. Only
-    rounding the state's floats tells these cases apart.
+    quantizing the state's floats tells these cases apart.
     """
-    # The choice below is made without gradients. `sources` supply the result's derivatives at the
-    # end, and vary over the same `shard_map` axes as the result.
+    # The choice below is made without gradients. `gradient_sources` supply the result's derivatives
+    # at the end, and vary over the same `shard_map` axes as the result.
     pairs = zip(weights, params, strict=True)
-    sources = [jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs]
-    stored, given = jax.lax.stop_gradient(([x.weight for x in weights], params))
-    stored = branches.vary_like(stored, sources)
+    gradient_sources = [
+        jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs
+    ]
+    state_floats, user_params = jax.lax.stop_gradient(([x.weight for x in weights], params))
+    state_floats = branches.vary_like(state_floats, gradient_sources)
 
     def choose(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
         pairs = zip(weights[part], floats, strict=True)
         current = [dataclasses.replace(weight, weight=array) for weight, array in pairs]
-        # `_adopt` takes each element of `given` that is not the quantized stored weight.
-        return _map_weights(functools.partial(_adopt, is_first_step), current, given[part])
+        # `_adopt` takes each element of `user_params` that is not the quantized stored weight.
+        return _map_weights(functools.partial(_adopt, is_first_step), current, user_params[part])
 
     # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
     # So a small, unsharded model is checked in every step there, without a branch.
-    is_small = sum(x.size for x in stored) <= _MOST_AT_ONCE and all(map(stacks.is_whole, stored))
+    is_small = sum(x.size for x in state_floats) <= _MOST_AT_ONCE and all(
+        map(stacks.is_whole, state_floats)
+    )
     if is_small and accelerators.find_platform() == "gpu":
-        chosen = choose(slice(None), stored)
+        chosen = choose(slice(None), state_floats)
     else:
         # Before the backward pass, the branches would add a copy of the floats to its peak memory.
-        stored, given = _wait_for(jax.lax.stop_gradient(gradients), (stored, given))
+        state_floats, user_params = _wait_for(
+            jax.lax.stop_gradient(gradients), (state_floats, user_params)
+        )
         # A branch needs all its operands in memory at once, so a large model takes several.
         chosen = []
-        for part in _divide([x.size for x in stored], _MOST_AT_ONCE):
-            chosen += in_place.only_if(is_first_step, functools.partial(choose, part), stored[part])
-    return list(map(with_gradients_of, chosen, sources))
+        for part in _divide([x.size for x in state_floats], _MOST_AT_ONCE):
+            chosen += in_place.only_if(
+                is_first_step, functools.partial(choose, part), state_floats[part]
+            )
+    return list(map(with_gradients_of, chosen, gradient_sources))
 
 
 def _wait_for(gradients: list[jax.Array], arrays: Any) -> Any:
@@ -489,7 +503,7 @@ def _wait_for(gradients: list[jax.Array], arrays: Any) -> Any:
 
 
 def _divide(sizes: list[int], limit: int) -> Iterator[slice]:
-    """Divides sizes into runs whose sum is at most `limit`; a larger size is a run of its own."""
+    """Splits indices into slices whose sizes sum to at most `limit`; a larger one stays alone."""
     start, total = 0, 0
     for index, size in enumerate(sizes):
         if index > start and total + size > limit:
@@ -507,12 +521,12 @@ def _adopt(is_first_step: jax.Array, kept: Trainable, parameter: jax.Array) -> j
     Such elements were set by the user after `init`, for example by loading pretrained weights.
     """
     given = parameter.astype(kept.weight.dtype)
-    rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
-    is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
-    return jnp.where(is_first_step & ~is_rounded, given, kept.weight)
+    quantized = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
+    is_unchanged = jnp.abs(given - quantized) <= _REQUANTIZATION_RTOL * jnp.abs(quantized).max()
+    return jnp.where(is_first_step & ~is_unchanged, given, kept.weight)
 
 
-def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
+def _merge_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
     """Returns the float32 master copy of an unquantized parameter.
 
     A half-precision parameter keeps the state's extra digits, unless it differs by more than its
@@ -520,11 +534,11 @@ def _choose_unquantized(kept: jax.Array, parameter: jax.Array) -> jax.Array:
     """
     if not _is_narrow(parameter):
         return parameter
-    given, last_place = _widen(parameter), float(jnp.finfo(parameter.dtype).eps) * jnp.abs(kept)
-    return jnp.where(jnp.abs(given - kept) <= last_place, kept, given)
+    given, tolerance = _widen(parameter), float(jnp.finfo(parameter.dtype).eps) * jnp.abs(kept)
+    return jnp.where(jnp.abs(given - kept) <= tolerance, kept, given)
 
 
-def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
+def _straight_through_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
     """Converts the quantized weight's gradient to the float weight's: zero where it is clipped."""
     if not is_trainable(weight):
         return _widen(gradient)

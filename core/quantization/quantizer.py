@@ -13,6 +13,10 @@ Rounding has no useful derivative, so the straight-through estimator defines the
 `round_clip` implements these equations. If `low` or `high` is learned, clipped values contribute to
 its gradient, as x_hat = s low or s high.
 
+The integers q are also called "codes". A block is the set of elements that share one scale, and
+`blocked` is an array reshaped so that blocks have their own axes. `lasting_jvp` is `jax.custom_jvp`
+with a rule that also holds in second derivatives through a scan.
+
 References:
     Y. Bengio, N. Leonard, A. Courville, "Estimating or Propagating Gradients Through Stochastic
         Neurons for Conditional Computation", 2013, arXiv:1308.3432.
@@ -61,16 +65,15 @@ def _round_clip_jvp(passes, residual, primals, tangents):
     dx, dscale, dlow, dhigh = map(_dense, tangents)
     u = _quotient(x, scale)
     codes = round_clip(x, scale, low, high, passes, residual)
-    # Each `by_...` is the part of the tangent of q that comes from that argument.
-    by_x = _quotient(dx, scale)
+    dq_from_x = _quotient(dx, scale)
     if passes:
-        return codes, by_x
-    by_x = jnp.where((u >= low) & (u <= high), by_x, 0)
+        return codes, dq_from_x
+    dq_from_x = jnp.where((u >= low) & (u <= high), dq_from_x, 0)
     inside = (u > low) & (u < high)
     # Since x_hat = s q, dq/ds = -u / s gives dx_hat/ds = q - u, and dq/ds = -q / s gives 0.
-    by_scale = jnp.where(inside, -(u if residual else codes) / scale, 0) * dscale
-    by_bounds = jnp.where(u >= high, dhigh, jnp.where(u <= low, dlow, 0))
-    return codes, by_x + by_scale + by_bounds
+    dq_from_scale = jnp.where(inside, -(u if residual else codes) / scale, 0) * dscale
+    dq_from_bounds = jnp.where(u >= high, dhigh, jnp.where(u <= low, dlow, 0))
+    return codes, dq_from_x + dq_from_scale + dq_from_bounds
 
 
 @lasting_jvp
@@ -187,6 +190,7 @@ class Quantizer:
     embedding tables."""
 
     def __post_init__(self):
+        """Raises unless `bits` is 2 to 8."""
         if not 2 <= self.bits <= 8:
             raise ValueError(
                 f"`bits` must be 2 to 8, got {self.bits}; leave the tensor in float if it needs "
@@ -205,7 +209,7 @@ class Quantizer:
 
     @property
     def independent_parts(self) -> Kind:
-        """The smallest pieces of a tensor that can be quantized independently."""
+        """The smallest parts of a tensor that can be quantized independently."""
         return self.blocks.kind
 
     @property
@@ -250,6 +254,7 @@ class Quantizer:
         )
         scale = self.blocks.expand(scale, x.shape)
         # When fusing, XLA's GPU compiler mistakes a scale of shape [1, 1] for a scalar.
+        # `unfused` is an identity that prevents the fusion.
         scale = unfused(scale) if scale.shape == (1, 1) else scale
         codes = codes.reshape(x.shape).astype(x.dtype)
         return Quantized(codes, scale, self.bits, self.max_abs_code)

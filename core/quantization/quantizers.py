@@ -20,6 +20,10 @@ ends and 0 outside ("mask") or 1 everywhere ("pass").
 
 Parameters of a quantizer are a small dictionary; an optimizer sees them like any others.
 
+A "clip" is a clipping threshold. A block is the set of elements that share one scale, and `blocked`
+is an array reshaped so that blocks have their own axes. `levels` is 2^(bits - 1) - 1. "With
+residual" means that rounding errors contribute to the gradient too.
+
 References:
     J. Choi et al., "Accurate and Efficient 2-bit Quantized Neural Networks", 2019 (SAWB, PACT).
     S. Esser et al., "Learned Step Size Quantization", 2020, arXiv:1902.08153.
@@ -63,6 +67,7 @@ class Sawb(Quantizer):
     kind = "sawb"
 
     def __post_init__(self):
+        """Raises for a bit width that has no SAWB coefficients."""
         super().__post_init__()
         if self.bits not in SAWB_COEFFICIENTS:
             raise ValueError(
@@ -74,13 +79,13 @@ class Sawb(Quantizer):
         return self.straight_through
 
     def threshold(self, params, x, axes):
-        """See `Quantizer.threshold`."""
+        """Estimates each block's clipping threshold as c1 sqrt(mean x^2) + c2 mean |x|."""
         c1, c2 = SAWB_COEFFICIENTS[self.bits]
         root_mean_square = jnp.sqrt(jnp.mean(jnp.square(x), axis=axes, keepdims=True))
         clip = c1 * root_mean_square + c2 * jnp.mean(jnp.abs(x), axis=axes, keepdims=True)
         # On heavy tails the difference can leave the range of the data, at either end.
-        top = calibration.max_clip(x, axes)  # each block's largest magnitude
-        return jnp.where((clip <= 0) | (clip > top), top, clip)
+        max_magnitude = calibration.max_clip(x, axes)
+        return jnp.where((clip <= 0) | (clip > max_magnitude), max_magnitude, clip)
 
 
 @dataclass(frozen=True)
@@ -123,13 +128,13 @@ class LearnedStepSize(RangeFromData):
         return self.levels + 1
 
     def measure(self, x):
-        """See `Quantizer.measure`: 2 mean |x| / sqrt(highest code)."""
+        """Returns each block's initial step size, 2 mean |x| / sqrt(highest code)."""
         blocked = self._split(x)
         mean = jnp.mean(jnp.abs(blocked), axis=self._axes(blocked), keepdims=True)
         return {"step_size": self.blocks.squeeze(2 * mean / math.sqrt(self.levels))}
 
     def widen_empty(self, params: Params, limit: float) -> Params:
-        """See `Quantizer.widen_empty`."""
+        """Replaces each zero step size with the one whose range is [-limit, limit]."""
         step_size = params["step_size"]
         return {"step_size": jnp.where(step_size == 0, limit / self.levels, step_size)}
 

@@ -7,6 +7,12 @@ evaluation and integer deployment agree bit for bit on one back end (with groups
 of the sum over them, which compilers may fuse). If only one operand is quantized, it is dequantized
 first. Gradients are those of the float product. Each product carries a named scope with the name of
 its weight and the bits of both operands, which `audit` finds in the jaxpr.
+
+"Codes" are quantized integer values. A "product" is a matmul, its "rows" are the examples or
+tokens, and "numbers" are dequantized floats. `PackedCodes` are codes in the layout of the native
+(C++) CPU kernel, which `PackedCodes.project` calls. `lasting_jvp` and `lasting_vjp` are
+`jax.custom_jvp` and `jax.custom_vjp` with rules that also hold in second derivatives through a
+scan.
 """
 
 import functools
@@ -87,13 +93,13 @@ def dequantize(tensor: Tensor) -> jax.Array:
     if scale.ndim == 0:
         return codes * scale
     if scale.ndim == 1:  # groups along the last axis of an activation
-        wide = jnp.repeat(scale, codes.shape[-1] // len(scale))
-        return codes * wide.reshape((1,) * (codes.ndim - 1) + (-1,))
+        per_input = jnp.repeat(scale, codes.shape[-1] // len(scale))
+        return codes * per_input.reshape((1,) * (codes.ndim - 1) + (-1,))
     groups = scale.shape[-2]
     # A weight [..., in, out] with one scale per group of inputs: repeat it for each input.
     if groups not in (1, codes.shape[-2]):
         scale = jnp.repeat(scale, codes.shape[-2] // groups, axis=-2)
-    return codes * _per_output(scale, codes.ndim)
+    return codes * _expand_to_rank(scale, codes.ndim)
 
 
 def map_codes(function: Callable[[jax.Array], jax.Array], tensor: Tensor) -> Tensor:
@@ -173,7 +179,7 @@ def product_of_numbers(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Arra
 def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
     """Multiplies float arrays, choosing the variant with the fastest gradient."""
     if weight.dtype == jnp.bfloat16 and x.dtype == jnp.float32:
-        return _half_product(x, weight)
+        return _bfloat16_matmul(x, weight)
     if x.ndim == weight.ndim == 2:
         return _matrix_product(x, weight)
     return jnp.matmul(x, weight)
@@ -187,14 +193,15 @@ def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 @_matrix_product.defjvp
 def _matrix_product_jvp(primals, tangents):
+    """Returns x W and dx W + x dW, written so that the backward pass is fast on a CPU."""
     # The weight's gradient sums over rows, which a CPU does twice as fast along a contiguous axis.
     # So the narrower of x and the output gradient is transposed.
     (x, weight), (dx, dweight) = primals, tangents
     if weight.shape[0] <= weight.shape[1]:
-        change = jnp.tensordot(_cpu_barrier(x.T), dweight, (0, 0))
+        x_dweight = jnp.tensordot(_cpu_barrier(x.T), dweight, (0, 0))
     else:
-        change = _cpu_barrier(_cpu_barrier(dweight.T) @ x.T).T
-    return x @ weight, dx @ weight + change
+        x_dweight = _cpu_barrier(_cpu_barrier(dweight.T) @ x.T).T
+    return x @ weight, dx @ weight + x_dweight
 
 
 def _cpu_barrier(x: jax.Array) -> jax.Array:
@@ -210,16 +217,16 @@ def _is_packed_matrix(weight: Quantized) -> bool:
 def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
     """Multiplies float inputs by a packed weight, in the native kernel where it can run."""
 
-    def plain(weight: Quantized, x: jax.Array) -> jax.Array:
+    def fallback(weight: Quantized, x: jax.Array) -> jax.Array:
+        """Computes the same matmul in JAX, wherever the native kernel cannot run."""
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
             return product_of_numbers(x, weight, dtype)
         # Codes of 8 bits are exact in bfloat16, their dequantized values are not.
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
-        return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
+        return sums * _expand_to_rank(weight.scale.reshape(-1), sums.ndim)
 
     codes = cast(PackedCodes, weight.codes)
-    # `plain` is the fallback in JAX, wherever the native kernel cannot run.
-    return codes.project(x, weight.scale, library.FLOAT_INPUTS, Partial(plain, weight))
+    return codes.project(x, weight.scale, library.FLOAT_INPUTS, Partial(fallback, weight))
 
 
 @_packed_product.defjvp
@@ -230,20 +237,20 @@ def _packed_product_jvp(dtype, primals, tangents):
 
 
 @jax.custom_vjp
-def _half_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+def _bfloat16_matmul(x: jax.Array, weight: jax.Array) -> jax.Array:
     """Multiplies in bfloat16 with float32 accumulation; the backward pass also uses bfloat16."""
     return jnp.matmul(x.astype(weight.dtype), weight, preferred_element_type=jnp.float32)
 
 
-def _half_product_backward(operands, gradient: jax.Array):
+def _bfloat16_matmul_backward(operands, gradient: jax.Array):
     # Plain autodiff would compute these products in float32.
     dx, dweight = jax.vjp(jnp.matmul, *operands)[1](gradient.astype(jnp.bfloat16))
     return dx.astype(jnp.float32), dweight
 
 
-_half_product.defvjp(
-    lambda x, weight: (_half_product(x, weight), (x.astype(weight.dtype), weight)),
-    _half_product_backward,
+_bfloat16_matmul.defvjp(
+    lambda x, weight: (_bfloat16_matmul(x, weight), (x.astype(weight.dtype), weight)),
+    _bfloat16_matmul_backward,
 )
 
 
@@ -262,23 +269,25 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
             f"scales of shape {x.scale.shape} for values of shape {x.shape}. Quantize `x` per "
             "tensor, or quantize its transpose per channel."
         )
-    product = functools.partial(_sums, max_abs_x=x.max_abs_code, max_abs_w=weight.max_abs_code)
+    integer_matmul = functools.partial(
+        _sums, max_abs_x=x.max_abs_code, max_abs_w=weight.max_abs_code
+    )
     if groups == 1:
-        sums = product(x.codes, weight.codes)
+        sums = integer_matmul(x.codes, weight.codes)
         # If `x` is a vector, the sums have no axis of rows, so the scale must lose its own.
         scale_w = weight.scale[..., 0, :] if x.ndim == 1 < weight.scale.ndim else weight.scale
-        return sums * (_per_output(x.scale, sums.ndim) * _per_output(scale_w, sums.ndim))
+        return sums * (_expand_to_rank(x.scale, sums.ndim) * _expand_to_rank(scale_w, sums.ndim))
     # The native kernel needs a packed weight, and applies only the weight's group-wise scales.
     if not _is_packed_matrix(weight) or x.scale.shape[-1:] not in ((), (1,)):
-        return _grouped(x, weight, groups, product)
+        return _groupwise_matmul(x, weight, groups, integer_matmul)
 
-    def plain(weight: Quantized, codes_x: jax.Array) -> jax.Array:
+    def fallback(weight: Quantized, codes_x: jax.Array) -> jax.Array:
         # The fallback where the kernel cannot run. As there, the scale of `x` is applied last.
-        return _grouped(Quantized(codes_x, jnp.ones(())), weight, groups, product)
+        return _groupwise_matmul(Quantized(codes_x, jnp.ones(())), weight, groups, integer_matmul)
 
     codes = cast(PackedCodes, weight.codes)
-    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, Partial(plain, weight))
-    return sums * _per_output(x.scale, sums.ndim)
+    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, Partial(fallback, weight))
+    return sums * _expand_to_rank(x.scale, sums.ndim)
 
 
 def _exact_product_backward(dtype: Any, operands: Any, gradient: jax.Array):
@@ -292,7 +301,7 @@ _exact_product.defvjp(
 
 
 def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
-    """The product of codes: exact, and rounded once where 8-bit codes make sums beyond 2^24."""
+    """Multiplies quantized values exactly; 8-bit sums beyond 2^24 are rounded once."""
     if isinstance(w, PackedCodes):
         return w.exact_sums(x, max_abs_x, max_abs_w)
     return exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
@@ -302,7 +311,7 @@ def _groups(weight: Quantized) -> int:
     return weight.scale.shape[-2] if weight.scale.ndim >= 2 else 1
 
 
-def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array:
+def _groupwise_matmul(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array:
     """Multiplies with group-wise scales: sums one exact, scaled matmul per group of inputs."""
     if weight.ndim != 2:
         raise ValueError(
@@ -332,7 +341,7 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
     return total.reshape(*rows, outputs)
 
 
-def _per_output(scale: jax.Array, ndim: int) -> jax.Array:
+def _expand_to_rank(scale: jax.Array, ndim: int) -> jax.Array:
     """Prepends axes of size 1 until a scale has `ndim` axes, for explicit broadcasting."""
     return scale.reshape((1,) * (ndim - scale.ndim) + scale.shape)
 

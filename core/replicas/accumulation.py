@@ -9,6 +9,11 @@
 
 A transform cannot ask optax what wraps it, so this module finds ``MultiSteps`` on the call stack,
 and replaces two functions of that one object. Runs without a bad gradient keep their results.
+
+A replica is one data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node,
+a group of devices, one replica. A "guard" is an enclosing transform that replaces non-finite
+gradients with zeros. `diagnostics.optional(default)` makes a function return `default` if reading
+the call stack fails.
 """
 
 from collections.abc import Callable, Sequence
@@ -60,9 +65,12 @@ class _Together:
         self.axis_names: dict[str, None] = {}  # a set, in a fixed order
 
     def __call__(self, *arguments: Any) -> tuple[jax.Array, Any]:
+        """Returns whether to skip, agreed across replicas if needed, and the local report."""
         skips, report = self.should_skip(*arguments)  # of (gradients, step, params)
         # If the replicas may decide differently, the maximum makes all skip when one does.
-        if self._may_differ(self.should_skip) and _decides_alone(self.should_skip, *arguments):
+        if self._may_differ(self.should_skip) and _skips_by_local_gradient(
+            self.should_skip, *arguments
+        ):
             for axis_name in filter(_is_bound, self.axis_names):  # In `init`, none need be.
                 skips = jax.lax.pmax(skips.astype(jnp.int32), axis_name) > 0
         return skips, report
@@ -108,7 +116,7 @@ def may_skip_alone(unguarded: Sequence[FrameType], counts_agreement: bool) -> bo
         if should_skip is optax.skip_not_finite and call not in unguarded:
             continue
         step = variables["state"].gradient_step
-        if _decides_alone(should_skip, variables["updates"], step, variables["params"]):
+        if _skips_by_local_gradient(should_skip, variables["updates"], step, variables["params"]):
             return True
     return False
 
@@ -118,7 +126,9 @@ def find_calls() -> list[FrameType]:
     return [x for x in chain_order.callers() if x.f_code is optax.MultiSteps.update.__code__]
 
 
-def _decides_alone(should_skip: ShouldSkip, gradients: Any, step: Any, params: Any) -> bool:
+def _skips_by_local_gradient(
+    should_skip: ShouldSkip, gradients: Any, step: Any, params: Any
+) -> bool:
     """Tells whether the decision to skip reads the gradient, and consults no other replica."""
     jaxpr = jax.make_jaxpr(lambda x: should_skip(x, step, params)[0])(gradients).jaxpr
     # Dead code elimination leaves what the decision needs, and tells which gradients it reads.

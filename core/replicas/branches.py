@@ -3,6 +3,10 @@
 There, each array's type lists the mesh axes over which it may vary, and both branches of a
 ``jax.lax.cond`` must return the same types. A mean over an axis no longer varies over it. That lets
 replicated parameters stay replicated, so means are marked as varying only where a branch needs it.
+
+"Means" are gradients averaged over the replicas. `chain_order` finds the enclosing optax wrappers
+on the call stack; `list_later_links` gives the (update function, state) of each later transform in
+a chain.
 """
 
 from typing import Any

@@ -1,4 +1,10 @@
-"""Joins arrays into one vector per dtype, so that they travel as one message."""
+"""Joins arrays into one vector per dtype, so that they travel as one message.
+
+A message is one collective, and `move` is the function that performs it. A replica is one
+data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node, a group of
+devices, one replica. Its "inner axes" are the mesh axes within a node, and to "divide" an array is
+to shard it over them.
+"""
 
 import functools
 import math
@@ -13,8 +19,8 @@ from . import shards, stacks, surroundings
 from .surroundings import have_devices
 
 # Elements. Copying as many floats into a vector and back takes less time than starting a message.
-_LARGEST_PACKED = 2**14
-_FEWEST_REPEATS = 6  # of shapes, from which sharing their kernels saves compile time; see `split`
+_MAX_PACKED_ELEMENTS = 2**14
+_MIN_REPEATED_SHAPES = 6  # from which sharing kernels saves compile time; see `split`
 
 
 def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) -> Any:
@@ -30,8 +36,8 @@ def map_once(move: Callable[[jax.Array], jax.Array], tree: Any, axis_name: str) 
         return jax.tree.map(move, tree)
     leaves, structure = jax.tree.flatten(tree)
     # None hides an array that is sharded by itself from `map_vectors`; it is moved alone below.
-    undivided = [None if shards.is_divided_alone(x, axes) else x for x in leaves]
-    moved = map_vectors(lambda vector: shards.map_divided(move, vector, axis_name), undivided)
+    replicated = [None if shards.is_divided_alone(x, axes) else x for x in leaves]
+    moved = map_vectors(lambda vector: shards.map_divided(move, vector, axis_name), replicated)
     return structure.unflatten(
         move(x) if result is None else result for x, result in zip(leaves, moved, strict=True)
     )
@@ -66,7 +72,7 @@ def map_small_packed(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
     groups = stacks.Groups(leaves)  # On accelerators, arrays of equal type are stacked into one.
     arrays = groups.stack(leaves)
     # None hides a large array from `map_vectors`; it gets a message of its own below.
-    packed = map_vectors(move, [x if x.size <= _LARGEST_PACKED else None for x in arrays])
+    packed = map_vectors(move, [x if x.size <= _MAX_PACKED_ELEMENTS else None for x in arrays])
     moved = [
         move(x) if result is None else result for x, result in zip(arrays, packed, strict=True)
     ]
@@ -97,7 +103,7 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
 
     # The offsets below have 32 bits, and their branch costs as much as a few kernels.
     num_repeats = len(shapes) - len(set(shapes))
-    if sum(sizes) > np.iinfo(np.int32).max or num_repeats < _FEWEST_REPEATS:
+    if sum(sizes) > np.iinfo(np.int32).max or num_repeats < _MIN_REPEATED_SHAPES:
         return list(map(_unpack, at_known_offsets(vector), shapes))
     starts = starts.astype(np.uint32)
 
@@ -105,6 +111,7 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
     # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
     def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
+        """Splits like `at_known_offsets`, but hides the offsets from XLA behind a `cond`."""
         is_nonzero = (vector != 0).any()  # `vector.any()` would ignore imaginary parts
         vector, offsets = jax.lax.cond(
             is_nonzero, lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector

@@ -4,6 +4,11 @@ A transform that may well leave the average intact, or only slows it down, gets 
 
 A transform cannot ask optax what surrounds it, so this module reads optax's stack frames and
 closures while JAX traces the step. If a version of optax looks different, the check is skipped.
+
+A "link" is one transform of an optax chain, as its update function and state. A "rule" is an optax
+transform that changes the updates. Parameters are averaged by gossip between neighboring replicas,
+or by the "outer step" that follows several local steps. `diagnostics.optional(default)` makes a
+function return `default` if such an inspection fails.
 """
 
 import dataclasses
@@ -66,14 +71,14 @@ def check_average(params: Any, averaging: Averaging = GOSSIP) -> Any:
             "`params` must be given to `update`, because this optimizer averages parameters across "
             "replicas. Call `optimizer.update(grads, opt_state, params)`."
         )
-    averaged = _list_paths(params)
+    averaged_paths = _list_paths(params)
     # The call stack shows which optax wrappers and chains enclose the running transform.
     for frame in callers():
         for wrapper in _RESCALING_WRAPPERS:
             if is_in(frame, wrapper):
                 _check_rescaling(wrapper, averaging)
-        for name in _list_later_rules(frame, averaged):
-            _check_rule(name, averaging)
+        for name in _name_later_transforms(frame, averaged_paths):
+            _check_later_transform(name, averaging)
     return params
 
 
@@ -95,7 +100,7 @@ def _check_rescaling(wrapper: str, averaging: Averaging) -> None:
         )
 
 
-def _check_rule(name: str, averaging: Averaging) -> None:
+def _check_later_transform(name: str, averaging: Averaging) -> None:
     """Raises if the optax transform `name` may not follow the averaging; logs if tolerated."""
     # `MultiSteps` applies the mean of several gossip steps from the same weights, which is one too.
     if name == "MultiSteps" and not averaging.is_exact:
@@ -119,6 +124,7 @@ def log_once(message: str) -> None:
 
 
 def _describe_remedy(name: str) -> str:
+    """Returns the advice on where to move the optax transform `name`, for a message."""
     if name == "contrib.reduce_on_plateau":  # Before Adam or Muon, its factor would have no effect.
         return (
             "Take it out of the chain, and scale the learning rate by its `state.scale` through "
@@ -147,11 +153,11 @@ def is_in(frame: FrameType, transform: str) -> bool:
 
 
 @diagnostics.optional(())
-def _list_later_rules(frame: FrameType, averaged: set[Any]) -> Sequence[str]:
+def _name_later_transforms(frame: FrameType, averaged: set[Any]) -> Sequence[str]:
     """Names the update-changing transforms after the running one, in a frame's optax chain."""
     names = []
     for link in list_later_links(frame):
-        names.extend(_find_rules(*link, frame.f_locals["updates"], averaged))
+        names.extend(_find_changing_transforms(*link, frame.f_locals["updates"], averaged))
     return names
 
 
@@ -184,21 +190,23 @@ def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
     # The strings name local variables of optax's update functions: all transforms, the one that the
     # loop has reached, and their states.
     if is_in(frame, "chain") and frame.f_code.co_name != "init_fn":
-        updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
-        return list(zip(updates, states, strict=True)), updates.index(running)
+        update_fns, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
+        return list(zip(update_fns, states, strict=True)), update_fns.index(running)
     if is_in(frame, "named_chain") and frame.f_code.co_name != "init_fn":
         transforms, running, states = (frame.f_locals[x] for x in ("transforms", "name", "state"))
         position = [name for name, _ in transforms].index(running)
-        return _name_links(transforms, states), position
+        return _pair_with_states(transforms, states), position
     return (), 0
 
 
-def _name_links(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
+def _pair_with_states(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
     """Pairs the update function of each transform in a ``named_chain`` with its state."""
     return [(transform.update, states[name]) for name, transform in transforms]
 
 
-def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> Iterator[str]:
+def _find_changing_transforms(
+    update: Any, state: Any, updates: Any, averaged: set[Any]
+) -> Iterator[str]:
     """Yields the names of the update-changing optax transforms nested in an update function.
 
     Args:
@@ -209,7 +217,9 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
     """
     if isinstance(wrapper := getattr(update, "__self__", None), optax.MultiSteps):
         yield "MultiSteps"
-        yield from _find_rules(wrapper.inner_opt.update, state.inner_opt_state, updates, averaged)
+        yield from _find_changing_transforms(
+            wrapper.inner_opt.update, state.inner_opt_state, updates, averaged
+        )
     if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
         return
     # An update function is defined inside its factory, such as `chain.<locals>.update_fn`, and has
@@ -221,7 +231,7 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
     elif name == "chain":
         children = list(zip(closure["update_fns"], state, strict=True))
     elif name == "named_chain":
-        children = _name_links(closure["transforms"], state)
+        children = _pair_with_states(closure["transforms"], state)
     elif name == "inject_hyperparams":  # which builds its transform anew in every update
         inner = closure["inner_factory"](**closure["other_hps"], **state.hyperparams)
         children = [(inner.update, state.inner_state)]
@@ -244,7 +254,7 @@ def _find_rules(update: Any, state: Any, updates: Any, averaged: set[Any]) -> It
         yield f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
         return
     for child in children:
-        yield from _find_rules(*child, updates, averaged)
+        yield from _find_changing_transforms(*child, updates, averaged)
 
 
 def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:

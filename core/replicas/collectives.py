@@ -1,16 +1,19 @@
-"""Sums, gathers and permutations over the learners, in few round trips between CPU processes.
+"""Sums, gathers and permutations over the replicas, in few round trips between CPU processes.
 
 JAX connects CPU processes by gloo, which sends an all-reduce around a ring: 2 (n - 1) round trips,
-however small the array. Its all-to-all reaches all learners in one. So small arrays take
+however small the array. Its all-to-all reaches all replicas in one. So small arrays take
 
-    one round     every learner sends its array to all others, and sums what it receives
-    two rounds    learner j receives and sums the j-th n-th of all arrays, and sends that to all
+    one round     every replica sends its array to all others, and sums what it receives
+    two rounds    replica j receives and sums the j-th n-th of all arrays, and sends that to all
 
 The second sends the bytes of a ring. Large arrays stay on the ring, because gloo uses a connection
-in both directions at once only in an all-reduce: elsewhere, the notice that a learner is ready to
+in both directions at once only in an all-reduce: elsewhere, the notice that a replica is ready to
 receive waits behind what it is sending. For the same reason two peers swap arrays by an all-reduce.
 
-Simulated learners, devices of one process, GPUs and TPUs get the collectives of JAX unchanged.
+Simulated replicas, devices of one process, GPUs and TPUs get the collectives of JAX unchanged.
+
+A replica is one data-parallel worker. Simulated replicas are those of ``jax.vmap``.
+`shared_devices` runs several replicas on each device, along its `LOCAL_AXIS`.
 """
 
 import jax
@@ -36,21 +39,21 @@ def psum(x: jax.Array, axis_name: str) -> jax.Array:
     num_bytes = x.size * x.dtype.itemsize
     if not _may_replace_collectives(axis_name) or not num_bytes:
         return jax.lax.psum(x, axis_name)
-    # Outside an all-reduce two learners may send in turn, so bytes count twice.
+    # Outside an all-reduce two replicas may send in turn, so bytes count twice.
     if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
         return jnp.sum(_send_to_all(x, axis_name), axis=0, dtype=x.dtype)
     round_trips_saved = 2 * (n - 1) - 2  # those of a ring, less the two rounds below
     # Two rounds pay only while they save more time than their bytes cost.
     if 2 * num_bytes > round_trips_saved * ROUND_TRIP_BYTES:
         return jax.lax.psum(x, axis_name)
-    # [n, size / n]; learner j sums row j
-    parts = jnp.pad(x.ravel(), (0, -x.size % n)).reshape(n, -1)
-    own_part = jnp.sum(jax.lax.all_to_all(parts, axis_name, 0, 0), axis=0, dtype=x.dtype)
-    return _send_to_all(own_part, axis_name).ravel()[: x.size].reshape(x.shape)
+    # [n, size / n]; replica j sums row j
+    chunks = jnp.pad(x.ravel(), (0, -x.size % n)).reshape(n, -1)
+    local_sum = jnp.sum(jax.lax.all_to_all(chunks, axis_name, 0, 0), axis=0, dtype=x.dtype)
+    return _send_to_all(local_sum, axis_name).ravel()[: x.size].reshape(x.shape)
 
 
 def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
-    """Gathers the arrays of all learners, [num_learners, ...], as ``jax.lax.all_gather`` does."""
+    """Gathers the arrays of all replicas, [num_replicas, ...], as ``jax.lax.all_gather`` does."""
     if not use_gloo(axis_name):
         return jax.lax.all_gather(x, axis_name)
     if jax.lax.axis_size(axis_name) == 2:  # One swap is enough; then order the arrays by replica.

@@ -38,8 +38,8 @@ def _average_leaf(leaf: Any) -> Any:
         return leaf
     copies = collections.defaultdict(list)  # of each shard, by its position
     for shard in leaf.addressable_shards:
-        copies[_name_position(shard.index)].append(shard.data)
-    if not any(map(_differ, copies.values())):
+        copies[_shard_offsets(shard.index)].append(shard.data)
+    if not any(map(_copies_differ, copies.values())):
         return leaf
     # Other processes hold further copies, which cannot be averaged without communication.
     if not leaf.is_fully_addressable:
@@ -49,16 +49,16 @@ def _average_leaf(leaf: Any) -> Any:
         )
     means = {index: _compute_mean(arrays) for index, arrays in copies.items()}
     return jax.make_array_from_callback(
-        leaf.shape, leaf.sharding, lambda index: means[_name_position(index)]
+        leaf.shape, leaf.sharding, lambda index: means[_shard_offsets(index)]
     )
 
 
-def _name_position(index: Any) -> tuple[int, ...]:
-    """Returns where a shard starts."""
+def _shard_offsets(index: Any) -> tuple[int, ...]:
+    """Returns a shard's start along each axis, as a key that all its copies share."""
     return tuple(part.start or 0 for part in index)
 
 
-def _differ(copies: list[jax.Array]) -> bool:
+def _copies_differ(copies: list[jax.Array]) -> bool:
     """Whether any copy differs from the first beyond rounding error; NaN counts as equal."""
     if len(copies) < 2:
         return False

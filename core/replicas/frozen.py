@@ -2,6 +2,10 @@
 
 A mask around a transform hides them from it anyway. For a mask before, after or inside it,
 `across_nodes` names them here while it traces the update.
+
+A frozen array is a parameter that the optimizer does not train, and an exchange is the
+communication between replicas. `across_nodes` is the optimizer wrapper that makes each node, a
+group of devices, one replica.
 """
 
 import contextlib
@@ -35,7 +39,7 @@ def list_names(tree: Any) -> list[str]:
 
 
 def find(tree: Any) -> list[bool]:
-    """Tells for each leaf of a tree like the parameters whether it is frozen."""
+    """Returns, for each leaf of a tree like the parameters, whether `declare` has frozen it."""
     return [name in _NAMES.get() for name in list_names(tree)]
 
 

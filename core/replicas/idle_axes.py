@@ -6,6 +6,10 @@ a mistake if a transform was forgotten, so it merits a log message and no warnin
 A transform runs while the step is still being traced. The collectives before it are read from the
 unfinished jaxpr, and the transforms after it from the closures of the optimizer. Both come from
 the call stack; under a version of JAX whose frames look different, nothing is logged.
+
+Such an axis is "idle". `axis_name` is the axis over which the calling optimizer transform
+communicates, and "frames" are Python stack frames. `diagnostics.optional(default)` makes a function
+return `default` if such an inspection fails.
 """
 
 import functools
@@ -31,10 +35,10 @@ _CHECKED = weakref.WeakSet[Any]()  # the traces of steps, each of which has seve
 def log_idle_axes(axis_name: str) -> None:
     """Logs the other `shard_map` axes that shard the step's inputs but have no collective."""
     mesh = jax.sharding.get_abstract_mesh()
-    others = [axis for axis in mesh.manual_axes if axis != axis_name and mesh.shape[axis] > 1]
-    if axis_name not in mesh.manual_axes or not others:
+    other_axes = [axis for axis in mesh.manual_axes if axis != axis_name and mesh.shape[axis] > 1]
+    if axis_name not in mesh.manual_axes or not other_axes:
         return
-    frames, in_specs = _find_step(axis_name)
+    frames, in_specs = _find_shard_map_frames(axis_name)
     traces = _list_traces(frames)
     # The last trace is the whole step's. Each of its transforms calls this; one check is enough.
     if not traces or traces[-1] in _CHECKED:
@@ -43,7 +47,7 @@ def log_idle_axes(axis_name: str) -> None:
 
     sharded = {axis for spec in in_specs for entry in spec for axis in annotations.as_axes(entry)}
     # An axis that any transform of the optimizer names may still get a collective later on.
-    idle = sharded.intersection(others) - _find_names_in_optimizer(frames)
+    idle = sharded.intersection(other_axes) - _collect_optimizer_strings(frames)
     for trace in traces:
         if idle:
             # These are the equations that JAX has recorded so far.
@@ -58,7 +62,7 @@ def log_idle_axes(axis_name: str) -> None:
         )
 
 
-def _find_step(axis_name: str) -> tuple[list[FrameType], Sequence[jax.P]]:
+def _find_shard_map_frames(axis_name: str) -> tuple[list[FrameType], Sequence[jax.P]]:
     """Returns the frames inside the traced ``shard_map`` over an axis, and its `in_specs`."""
     frames = []
     for frame in callers():
@@ -89,7 +93,7 @@ def _list_exchanged_axes(equations: Iterable[Any]) -> Iterator[str]:
                 yield from jax.tree.leaves([equation.params.get(x) for x in ("axes", "axis_name")])
 
 
-def _find_names_in_optimizer(frames: Iterable[FrameType]) -> set[str]:
+def _collect_optimizer_strings(frames: Iterable[FrameType]) -> set[str]:
     """Collects all strings in the running transforms' closures, which include their axis names."""
     pending: list[Any] = []
     for frame in frames:

@@ -40,6 +40,7 @@ def by_slices(
         return change(array)
 
     def update_slice(number: jax.Array, array: jax.Array) -> jax.Array:
+        """Applies `change` to the slice with index `number`, and writes it back."""
         start = jnp.minimum(number * length, total - length)
         old = _row_major(jax.lax.dynamic_slice_in_dim(array, start, length, axis))
         new = _row_major(change(old))

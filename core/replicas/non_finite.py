@@ -1,4 +1,10 @@
-"""Keeps one replica's NaN or infinite gradients from reaching the others."""
+"""Keeps one replica's NaN or infinite gradients from reaching the others.
+
+A replica is one data-parallel worker. A gradient is "bad" if any element is not finite. A "guard"
+is a transform that removes such values, and an optimizer state is "exposed" if gradients reach it
+before any guard. Frozen arrays are parameters that are not trained. `across_nodes` is the optimizer
+wrapper that makes each node, a group of devices, one replica.
+"""
 
 import contextlib
 import contextvars
@@ -11,8 +17,8 @@ import optax
 
 from . import accumulation, chain_order, frozen, stacks, surroundings
 
-# An optimizer state is "exposed" if gradients reach it before they are checked for NaN. This named
-# scope marks a check that follows such a state, so that `across_nodes` can find it in the jaxpr.
+# This named scope marks a NaN check that follows an exposed state, so that `across_nodes` can find
+# it in the jaxpr.
 AFTER_EXPOSED_STATE = "after_exposed_state"
 # Optax states that accumulate gradients. Adam-like states are recognized by the prefix "ScaleBy".
 _ACCUMULATORS = (
@@ -51,7 +57,7 @@ def leave_out_bad(updates: Any) -> Any:
     if {*map(id, jax.tree.leaves(updates))} <= {*map(id, _CHECKED.get())}:
         return updates
     with scope:
-        return _zero_if_bad(updates)
+        return _zero_if_non_finite(updates)
 
 
 def update_if_good(
@@ -108,11 +114,11 @@ def _accumulates(state: Any) -> bool:
     return any(jnp.issubdtype(jnp.result_type(x), jnp.inexact) for x in jax.tree.leaves(state))
 
 
-def _zero_if_bad(updates: Any) -> Any:
+def _zero_if_non_finite(updates: Any) -> Any:
     """Replaces all trainable updates with zeros if any of them contains NaN or infinity."""
     # Frozen arrays are cleaned element by element, and left out of the decision. XLA can then drop
     # the computation of their gradients if nothing else uses them.
-    with_frozen = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
+    cleaned_frozen = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
     updates = frozen.hide(updates)
     arrays = [jnp.asarray(x) for x in jax.tree.leaves(updates)]
     # Arrays of equal type share one reduction.
@@ -125,11 +131,11 @@ def _zero_if_bad(updates: Any) -> Any:
         return jax.lax.scan(lambda so_far, leaf: (so_far & leaf, None), first, finite)[0]
 
     # On a CPU, XLA would fuse `jnp.all` into each `where` below, and compile it once per array.
-    is_good = jax.lax.platform_dependent(finite, cpu=all_by_scan, default=jnp.all)
-    # Where `is_good` is False, casting it gives zero. With a literal zero, XLA would allocate a
+    all_finite = jax.lax.platform_dependent(finite, cpu=all_by_scan, default=jnp.all)
+    # Where `all_finite` is False, casting it gives zero. With a literal zero, XLA would allocate a
     # constant as large as `updates` on GPUs.
-    updates = jax.tree.map(lambda x: jnp.where(is_good, x, is_good.astype(x.dtype)), updates)
-    return frozen.put_back(updates, with_frozen)
+    updates = jax.tree.map(lambda x: jnp.where(all_finite, x, all_finite.astype(x.dtype)), updates)
+    return frozen.put_back(updates, cleaned_frozen)
 
 
 def _are_finite(arrays: list[jax.Array]) -> jax.Array:

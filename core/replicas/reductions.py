@@ -1,4 +1,10 @@
-"""Means over the replicas, in few messages and with reproducible rounding."""
+"""Means over the replicas, in few messages and with reproducible rounding.
+
+A replica (a "learner" in identifiers) is one data-parallel worker. It may be a node of several
+devices, along the mesh axes that `shards.inner_axes` lists, or be simulated by ``jax.vmap``. A
+message is one collective; `map_vectors` concatenates all arrays of a dtype into one. gloo is the
+library that connects CPU processes.
+"""
 
 import functools
 from typing import Any
@@ -18,13 +24,14 @@ def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any
     """
 
     def mean(x: jax.Array) -> jax.Array:
+        """Averages one array, sent in the message dtype, and casts it back."""
         message_dtype = x.dtype if dtype is None else dtype
         num_replicas = len(groups[0]) if groups else jax.lax.axis_size(axis_name)
         if jnp.dtype(message_dtype) == jnp.float16:
-            return total((x / num_replicas).astype(message_dtype)).astype(x.dtype)
-        return (total(x.astype(message_dtype)) / num_replicas).astype(x.dtype)
+            return sum_over_replicas((x / num_replicas).astype(message_dtype)).astype(x.dtype)
+        return (sum_over_replicas(x.astype(message_dtype)) / num_replicas).astype(x.dtype)
 
-    def total(x: jax.Array) -> jax.Array:
+    def sum_over_replicas(x: jax.Array) -> jax.Array:
         if groups is None:
             return collectives.psum(x, axis_name)
         return jax.lax.psum(x, axis_name, axis_index_groups=groups)

@@ -2,6 +2,10 @@
 
 A replica (a "learner" in identifiers) may be a node of several devices. If all of them held a full
 message, all would send it. Messages are therefore first sharded over the node's fast links.
+
+To "divide" an array is to shard it in this way, and the "inner axes" are the mesh axes within a
+replica. `across_nodes` is the optimizer wrapper that makes each node, a group of devices, one
+replica.
 """
 
 from collections.abc import Callable
@@ -14,7 +18,7 @@ from ..jax_tools import annotations, trees
 from ..jax_tools.annotations import as_axes
 
 # Elements below which arrays, such as biases, are joined before they are divided: dividing each
-# would take a message inside the learner for a few hundred bytes.
+# would take a message inside the replica for a few hundred bytes.
 _SMALL = 1000
 
 
@@ -40,20 +44,22 @@ def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P
         P(None, ('fsdp', 'tensor'))
     """
     # The mesh axes of each dimension, and the shape of one device's part under them.
-    entries = [*map(as_axes, spec), *[()] * (len(shape) - len(spec))]
-    shard = list(shape)
-    for dimension, entry in enumerate(entries):
+    axes_by_dimension = [*map(as_axes, spec), *[()] * (len(shape) - len(spec))]
+    shard_shape = list(shape)
+    for dimension, entry in enumerate(axes_by_dimension):
         for axis in entry:
-            shard[dimension] //= axes.get(axis, 1)
+            shard_shape[dimension] //= axes.get(axis, 1)
     for axis, size in axes.items():
-        is_used = any(axis in entry for entry in entries)
-        divisible = [dimension for dimension, length in enumerate(shard) if length % size == 0]
+        is_used = any(axis in entry for entry in axes_by_dimension)
+        divisible = [
+            dimension for dimension, length in enumerate(shard_shape) if length % size == 0
+        ]
         if is_used or not divisible:
             continue
-        longest = max(divisible, key=shard.__getitem__)
-        entries[longest] += (axis,)
-        shard[longest] //= size
-    return jax.P(*(entry or None for entry in entries))
+        longest = max(divisible, key=shard_shape.__getitem__)
+        axes_by_dimension[longest] += (axis,)
+        shard_shape[longest] //= size
+    return jax.P(*(entry or None for entry in axes_by_dimension))
 
 
 def is_divided_alone(array: Any, axes: dict[str, int]) -> bool:
@@ -112,7 +118,8 @@ def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name
     if not axes:
         return exchange(rows)
 
-    def exchange_own_part(whole: jax.Array) -> Any:
+    def exchange_local_rows(whole: jax.Array) -> Any:
+        """Exchanges this device's share of the rows, and gathers the results of all shares."""
         num_devices = jax.lax.axis_size(axes)
         padding = [(0, -len(whole) % num_devices)] + [(0, 0)] * (whole.ndim - 1)
         # [devices, rows / devices, ...], after padding to a multiple of the devices.
@@ -123,4 +130,4 @@ def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name
             lambda x: jax.lax.all_gather(x, axes, tiled=True)[: len(whole)], results
         )
 
-    return on_shards(exchange_own_part, jax.P(), jax.P())(rows)
+    return on_shards(exchange_local_rows, jax.P(), jax.P())(rows)

@@ -8,6 +8,10 @@ device is sent: of a ring's shift one array, and of a sum the device's own sum.
 No collective may stay untranslated, since it would silently run over the devices in place of the
 learners. Whatever has no translation raises `NotImplementedError`, and `parallelize` then falls
 back to ``jax.vmap``.
+
+A "learner" is a replica. `LOCAL_AXIS` is the `vmap` axis over the k replicas of one device. In the
+translation rules (`_RULES`), `axis` is the mesh axis over the devices, and `options` are the
+parameters of the jaxpr equation that is replaced.
 """
 
 import dataclasses
@@ -49,16 +53,17 @@ def map_learners(
 ) -> Callable[..., Any]:
     """Maps a per-replica function over one device's arrays [k, ...], inside ``jax.shard_map``."""
 
-    def of_device(*arguments: Any) -> Any:
+    def run_on_device(*arguments: Any) -> Any:
+        """Runs the k replicas of one device, with translated collectives and loops."""
         translator = _Translator(axis_name, num_learners, jax.lax.axis_size(axis_name))
-        of_learner = functools.partial(translator.call, function)
-        per_device = num_learners // translator.num_devices
-        mapped = jax.vmap(of_learner, axis_name=LOCAL_AXIS, axis_size=per_device)
+        run_replica = functools.partial(translator.call, function)
+        replicas_per_device = num_learners // translator.num_devices
+        mapped = jax.vmap(run_replica, axis_name=LOCAL_AXIS, axis_size=replicas_per_device)
         # Only after `jax.vmap` does a loop show whether its condition depends on the learner.
         jaxpr, shapes = jax.make_jaxpr(mapped, return_shape=True)(*arguments)
         return _evaluate(jaxprs.rewrite(jaxpr, translator.synchronize_loop), arguments, shapes)
 
-    return of_device
+    return run_on_device
 
 
 @dataclasses.dataclass(frozen=True)
@@ -195,15 +200,15 @@ def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
 
 def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
     """Runs a batched while loop until all learners have finished, as ``jax.vmap`` does."""
-    # The constants of the loop's condition, those of its body, and the initial carry.
-    of_condition, of_body, start = jaxprs.split_while(options, list(operands))
+    condition_constants, body_constants, initial_carry = jaxprs.split_while(options, list(operands))
 
-    def check(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
-        (is_running,) = jaxprs.interpret(options["cond_jaxpr"], of_condition + state)
+    def evaluate_condition(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
+        (is_running,) = jaxprs.interpret(options["cond_jaxpr"], condition_constants + state)
         is_any_running = jax.lax.pmax(jnp.any(is_running).astype(jnp.int32), axis) > 0
         return is_any_running, is_running, state
 
     def advance(carry: Any) -> Any:
+        """Runs the loop body once, and evaluates the condition for the next iteration."""
         _, is_running, state = carry
 
         # A learner that has finished keeps its state while the others go on.
@@ -211,10 +216,10 @@ def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
             mask = jax.lax.broadcast_in_dim(is_running, old.shape, range(is_running.ndim))
             return jax.lax.select(mask, new, old)
 
-        advanced = jaxprs.interpret(options["body_jaxpr"], of_body + state)
-        return check(list(map(select, advanced, state)))
+        advanced = jaxprs.interpret(options["body_jaxpr"], body_constants + state)
+        return evaluate_condition(list(map(select, advanced, state)))
 
-    return jax.lax.while_loop(lambda carry: carry[0], advance, check(start))[2]
+    return jax.lax.while_loop(lambda carry: carry[0], advance, evaluate_condition(initial_carry))[2]
 
 
 def _index(axis: str, options: Any = None) -> jax.Array:
@@ -233,20 +238,20 @@ def _permute(axis: str, options: Any, x: jax.Array) -> jax.Array:
     local = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
     # Each device builds a table: its k local arrays, one row per message, and a last row of zeros
     # for replicas without a sender. Each replica then reads its row.
-    rows, row_of_learner = [local], [-1] * (num_devices * k)
+    rows, row_of_replica = [local], [-1] * (num_devices * k)
     # First assume that each sender is on the same device; the messages then overwrite the others.
     for source, target in options["perm"]:
-        row_of_learner[target] = source % k
+        row_of_replica[target] = source % k
     for number, pairs in enumerate(_list_messages(options["perm"], k)):
         local_sender = [0] * num_devices  # for each device, which of its k arrays it sends
         for source, target in pairs:
             local_sender[source // k] = source % k
-            row_of_learner[target] = k + number
+            row_of_replica[target] = k + number
         message = local[_look_up(local_sender, jax.lax.axis_index(axis))]
         device_pairs = [(source // k, target // k) for source, target in pairs]
         rows.append(jax.lax.ppermute(message, axis, device_pairs)[None])
     rows.append(jnp.zeros_like(local[:1]))
-    return jnp.concatenate(rows)[_look_up(row_of_learner, _index(axis))]
+    return jnp.concatenate(rows)[_look_up(row_of_replica, _index(axis))]
 
 
 def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[int, int]]]:
@@ -267,7 +272,7 @@ def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[
     return messages
 
 
-def _place_in_group(axis: str, groups: Any) -> jax.Array:
+def _position_in_group(axis: str, groups: Any) -> jax.Array:
     """Returns this replica's position within its group of `axis_index_groups`."""
     if groups is None:
         return _index(axis)
@@ -275,7 +280,7 @@ def _place_in_group(axis: str, groups: Any) -> jax.Array:
     return _look_up([places[learner] for learner in sorted(places)], _index(axis))
 
 
-def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
+def _all_gather_in_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
     """All-gathers `x` within this replica's group, as [members, ...]; None is one group of all."""
     if groups is None:
         return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
@@ -289,7 +294,7 @@ def _stack_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
     for distance in range(1, size):
         pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
         by_distance.append(_permute(axis, {"perm": pairs}, x))
-    return jnp.roll(jnp.stack(by_distance), _place_in_group(axis, groups), axis=0)
+    return jnp.roll(jnp.stack(by_distance), _position_in_group(axis, groups), axis=0)
 
 
 def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) -> jax.Array:
@@ -301,13 +306,13 @@ def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) 
     if other_axes := tuple(other for other in options.get("axes", ()) if other != axis):
         x = collective(x, other_axes)
     if groups := options["axis_index_groups"]:
-        return plain(_stack_group(axis, groups, x), axis=0).astype(x.dtype)
+        return plain(_all_gather_in_group(axis, groups, x), axis=0).astype(x.dtype)
     return collective(collective(x, LOCAL_AXIS), axis)
 
 
 def _gather(axis: str, options: Any, x: jax.Array) -> jax.Array:
     """Implements `all_gather` over all replicas."""
-    stacked = _stack_group(axis, options["axis_index_groups"], x)
+    stacked = _all_gather_in_group(axis, options["axis_index_groups"], x)
     dimension = options["all_gather_dimension"]
     stacked = jnp.moveaxis(stacked, 0, dimension)
     return jax.lax.collapse(stacked, dimension, dimension + 2) if options["tiled"] else stacked
@@ -317,7 +322,7 @@ def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
     """Implements `psum_scatter`: sums over all replicas, and keeps this replica's slice."""
     total, dimension = _RULES["psum"](axis, options, x), options["scatter_dimension"]
     length = x.shape[dimension] // options["axis_size"]
-    start = length * _place_in_group(axis, options["axis_index_groups"])
+    start = length * _position_in_group(axis, options["axis_index_groups"])
     part = jax.lax.dynamic_slice_in_dim(total, start, length, dimension)
     return part if options["tiled"] else part.squeeze(dimension)
 

@@ -3,6 +3,9 @@
 A model has many layers but few shapes. An operation that a transform repeats for each layer is
 compiled and launched once for each shape if the layers are stacked. Stacking costs a copy, so it is
 left out where it would not pay: on CPUs, for large arrays, and for sharded ones.
+
+An "item" is the pytree of arrays of one layer, and a "stack" holds several items along a new
+leading axis. An array is "whole" if it is not sharded.
 """
 
 import collections
@@ -16,9 +19,9 @@ from ..jax_tools import accelerators
 from . import surroundings
 
 # Elements. An H100 takes about 5 microseconds to copy as many floats, the time of two launches.
-_LARGEST_STACKED = 2**21
+_MAX_ARRAY_ELEMENTS = 2**21
 # Elements of a whole stack. This bounds its temporary arrays to 256 MB each.
-_LARGEST_STACK = 2**26
+_MAX_STACK_ELEMENTS = 2**26
 
 
 class Groups:
@@ -30,6 +33,7 @@ class Groups:
     """
 
     def __init__(self, items: Sequence[Any], labels: Sequence[Hashable] | None = None):
+        """Finds the indices of each group; on a CPU, every item stays alone."""
         self._labels = labels
         if accelerators.find_platform() == "cpu":  # It has no launches, and shares equal kernels.
             self._indices = [[index] for index in range(len(items))]
@@ -51,12 +55,13 @@ class Groups:
         """
 
         def map_group(group: list[int], *arguments: Any) -> Any:
+            """Applies `function` to one group's stacks, under `vmap` if it has several items."""
             label = () if self._labels is None else (self._labels[group[0]],)
 
-            def of_item(*arguments: Any) -> Any:
+            def apply_to_item(*arguments: Any) -> Any:
                 return function(*arguments, *label)
 
-            return (of_item if len(group) == 1 else jax.vmap(of_item))(*arguments)
+            return (apply_to_item if len(group) == 1 else jax.vmap(apply_to_item))(*arguments)
 
         return [map_group(*row) for row in zip(self._indices, *stacks, strict=True)]
 
@@ -87,13 +92,13 @@ def find_groups(items: Sequence[Any], labels: Sequence[Hashable] | None = None) 
     for index, (item, label) in enumerate(zip(items, labels, strict=True)):
         arrays, structure = jax.tree.flatten(item)
         size = max((array.size for array in arrays), default=0)
-        if not 0 < size <= _LARGEST_STACKED or not all(map(is_whole, arrays)):
+        if not 0 < size <= _MAX_ARRAY_ELEMENTS or not all(map(is_whole, arrays)):
             groups[index].append(index)  # a key that no other item has
             continue
-        kind = label, structure, *map(jax.typeof, arrays)
-        # Start a new group whenever a stack would exceed `_LARGEST_STACK` elements.
-        groups[kind, counts[kind] // (_LARGEST_STACK // size)].append(index)
-        counts[kind] += 1
+        signature = label, structure, *map(jax.typeof, arrays)
+        # Start a new group whenever a stack would exceed `_MAX_STACK_ELEMENTS` elements.
+        groups[signature, counts[signature] // (_MAX_STACK_ELEMENTS // size)].append(index)
+        counts[signature] += 1
     return list(groups.values())
 
 

@@ -1,6 +1,11 @@
 """Checks the context of a communicating transform: its replica axis and its devices.
 
 `chain_order` checks its position in the optax chain.
+
+A replica is one data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node,
+a group of devices, one replica. Before it runs an optimizer, it traces it for inspection only,
+which is called a "survey". A "guard" is a transform that replaces non-finite gradients with zeros.
+A "skip" is a microbatch that ``optax.MultiSteps`` drops because of its `should_skip_update_fn`.
 """
 
 import contextlib
@@ -17,7 +22,7 @@ from . import accumulation, idle_axes
 from .chain_order import callers, is_in, log_once
 from .chain_order import check_average as check_average
 
-# While `across_nodes` traces an optimizer: its name for the axis of learners, and the mesh's.
+# While `across_nodes` traces an optimizer: its name for the replica axis, and the mesh's.
 _ALIAS = contextvars.ContextVar[tuple[str, str] | None]("axis_alias", default=None)
 _IS_SURVEY = contextvars.ContextVar("is_survey", default=False)
 # Inside `guarded`: the callers of the outermost guard, which may still see non-finite gradients.

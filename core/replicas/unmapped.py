@@ -5,6 +5,11 @@ then keeps a residual or weights of its own, while a checkpoint holds only those
 
 No type tells a traced function how its arguments are mapped, so that is read from the call stack.
 Under a version of JAX whose frames look different, nothing is refused.
+
+An argument is "mapped" if each replica gets its own slice, and "unmapped" if it is declared
+replicated. "Own" arrays are those that differ between replicas. The "residual" is the
+error-feedback memory of gradient compression. `diagnostics.optional(default)` makes a function
+return `default` if such an inspection fails.
 """
 
 import sys
@@ -72,7 +77,7 @@ def check(
         "axis with `gossamer.replicate`, then use 0 in `in_axes` and `out_axes`, or "
         f'P("{axis_name}") in the `in_specs` and `out_specs` of `shard_map`.'
     )
-    if nnx_states and synchronizes:  # A call may take a whole round, and end with equal weights.
+    if nnx_states and synchronizes:  # A call may run all local steps, and end with equal weights.
         user_warnings.log(f"{message} Ignore this message if each call ends with an outer step.")
     else:
         raise ValueError(message)
@@ -88,36 +93,38 @@ def _find_nnx_states(arguments: Any) -> list[Any]:
 def _find_call(axis_name: str) -> _Call | None:
     """Reads the innermost ``pmap`` or ``shard_map`` over an axis from JAX's stack frames."""
 
-    def names_axis(spec: jax.P | None) -> bool:
+    def spec_has_axis(spec: jax.P | None) -> bool:
         return spec is not None and any(annotations.restrict(spec, (axis_name,)))
 
     for frame in chain_order.callers():
         module = frame.f_globals.get("__name__")
         if module not in ("jax._src.pmap", "jax._src.shard_map"):
             continue
-        variables = frame.f_locals
+        frame_locals = frame.f_locals
         # Frames are known by their local variables: first that of `pmap`, then of `shard_map`.
-        if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(variables):
-            is_mapped = [axis is not None for axis in variables["in_axes_flat"]]
-            out_axes = jax.tree.leaves(variables["out_axes"], is_leaf=lambda axis: axis is None)
-            return _Call((variables["args"], variables["kwargs"]), is_mapped, None not in out_axes)
-        if {"args", "in_specs_flat", "out_specs", "which_dyn", "axis_names"} <= set(variables):
-            if axis_name not in variables["axis_names"]:
+        if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(frame_locals):
+            is_mapped = [axis is not None for axis in frame_locals["in_axes_flat"]]
+            out_axes = jax.tree.leaves(frame_locals["out_axes"], is_leaf=lambda axis: axis is None)
+            return _Call(
+                (frame_locals["args"], frame_locals["kwargs"]), is_mapped, None not in out_axes
+            )
+        if {"args", "in_specs_flat", "out_specs", "which_dyn", "axis_names"} <= set(frame_locals):
+            if axis_name not in frame_locals["axis_names"]:
                 continue
-            if not all(variables["which_dyn"]):  # static arguments have no specs
+            if not all(frame_locals["which_dyn"]):  # static arguments have no specs
                 return None
             # These arguments are the arrays of all devices; each device has a part of them.
-            leaves, structure = jax.tree.flatten(variables["args"])
-            parts = (
+            leaves, structure = jax.tree.flatten(frame_locals["args"])
+            shard_shapes = (
                 jax.ShapeDtypeStruct(
-                    jax.NamedSharding(variables["mesh"], spec).shard_shape(jnp.shape(x)),
+                    jax.NamedSharding(frame_locals["mesh"], spec).shard_shape(jnp.shape(x)),
                     jnp.float32,  # Any dtype will do, since only sizes are compared.
                 )
-                for x, spec in zip(leaves, variables["in_specs_flat"], strict=True)
+                for x, spec in zip(leaves, frame_locals["in_specs_flat"], strict=True)
             )
-            is_mapped = list(map(names_axis, variables["in_specs_flat"]))
-            maps_all_results = all(map(names_axis, jax.tree.leaves(variables["out_specs"])))
-            return _Call(structure.unflatten(parts), is_mapped, maps_all_results)
+            is_mapped = list(map(spec_has_axis, frame_locals["in_specs_flat"]))
+            maps_all_results = all(map(spec_has_axis, jax.tree.leaves(frame_locals["out_specs"])))
+            return _Call(structure.unflatten(shard_shapes), is_mapped, maps_all_results)
     return None
 
 

@@ -1,4 +1,8 @@
-"""What orbax's paths lack in a bucket: fresh listings, checksums, copies, conditional writes."""
+"""What orbax's paths lack in a bucket: fresh listings, checksums, copies, conditional writes.
+
+A bucket is cloud object storage, such as gs://name. Its paths are `etils.epath` paths, which reach
+it through gcsfs or TensorFlow.
+"""
 
 import base64
 import concurrent.futures
@@ -64,6 +68,7 @@ class SharedFile:
     """
 
     def __init__(self, path: Any):
+        """Opens the file as a TensorStore key-value store, which has conditional writes."""
         import tensorstore
         from orbax.checkpoint._src.path import gcs_utils
 
@@ -86,6 +91,7 @@ class SharedFile:
         return bool(stamp.generation)  # TensorStore leaves it empty if `if_equal` has failed.
 
     def _wait(self, future: Any) -> Any:
+        """Returns a TensorStore request's result; raises OSError on a failure or a timeout."""
         try:
             return future.result(timeout=_REQUEST_SECONDS)
         except (ValueError, TimeoutError) as error:

@@ -7,6 +7,11 @@ resume. Nothing is pickled.
 
     checkpoints/<step>/state   the arrays, as an orbax (OCDBT) store
     checkpoints/<step>/record  the metadata, and the shape, dtype and CRC-32 of each leaf, as JSON
+
+The "record" is that JSON object, and an "entry" describes one leaf in it. A "draft" is a checkpoint
+that is not published yet, and the "manifest" is a file with the checksums of the others. A
+"learner" is a data-parallel replica; a training state has a leading axis of replicas.
+`processes.largest` is the maximum of a value over all processes, and so also a barrier.
 """
 
 import contextlib
@@ -68,7 +73,8 @@ def save(
     on_device = _flatten(state)
     leaves = {name: _to_host(leaf) for name, leaf in on_device.items()}
     entries = {
-        name: _describe(leaf) | {"random_key": _key_kind(leaf)} for name, leaf in on_device.items()
+        name: _describe(leaf) | {"random_key": _prng_impl_name(leaf)}
+        for name, leaf in on_device.items()
     }
     # A leaf whose value differs between processes is stored for all of them, [processes, ...].
     for name in _find_differing(on_device, leaves):
@@ -127,7 +133,7 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         folder: the folder given to `save`.
         template: pytree of the structure, shapes and dtypes of the saved state, of arrays or of
             `jax.ShapeDtypeStruct`; arrays that are committed to devices give their sharding.  A
-            state of another number of learners gets the mean of the stored ones in each, and
+            state of another number of replicas gets the mean of the stored ones in each, and
             float32 takes what was stored in half precision.
 
     Returns:
@@ -151,15 +157,15 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
     # Leaves that differed between processes were saved stacked, and each process takes its own.
     # If the number of processes has changed, float leaves fall back to the first process's value.
     stacked = {name: leaves[name] for name, x in content["leaves"].items() if "process_count" in x}
-    from_first = [
+    uses_first_process = [
         name
         for name, x in stacked.items()
         if len(x) != jax.process_count() and jnp.issubdtype(x.dtype, jnp.inexact)
     ]
     for name, x in stacked.items():
-        leaves[name] = x[0] if name in from_first else select_own(x, f"`{name}`", path)
-    if from_first:
-        host_values.report_first_floats(path, from_first)
+        leaves[name] = x[0] if name in uses_first_process else select_own(x, f"`{name}`", path)
+    if uses_first_process:
+        host_values.report_first_floats(path, uses_first_process)
     return step, _unflatten(template, leaves, content["leaves"], path), content["metadata"]
 
 
@@ -277,14 +283,16 @@ def _unflatten(template, leaves, entries, path):
         if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
             leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
     # `counter` names a leaf of shape [replicas], whose length may have changed since the save.
-    if counter := _find_learner_counter(stored, expected):
-        leaves = _for_learners(leaves, stored, counter, expected[counter]["shape"][0], path)
+    if counter := _find_replica_counter(stored, expected):
+        leaves = _resize_replica_axis(leaves, stored, counter, expected[counter]["shape"][0], path)
     if counter == "steps" and not any(map(_is_statistic, stored)):
         # Asynchronous runs up to release 0.3 stored no statistics; they take the template's.
-        fresh = {name: x for name, x in _flatten(template).items() if _is_statistic(name)}
-        leaves = leaves | fresh
-        stored |= {name: expected[name] for name in fresh}
-        entries = entries | {name: {"random_key": None} for name in fresh}
+        initial_statistics = {
+            name: x for name, x in _flatten(template).items() if _is_statistic(name)
+        }
+        leaves = leaves | initial_statistics
+        stored |= {name: expected[name] for name in initial_statistics}
+        entries = entries | {name: {"random_key": None} for name in initial_statistics}
     if expected != stored:
         raise ValueError(
             f"`template` must have the tree of the checkpoint {path}, but "
@@ -310,7 +318,7 @@ def _convert_optimizer(
     return leaves, {name: entries[name] for name in leaves}
 
 
-def _find_learner_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:
+def _find_replica_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:
     """Names the leaf whose length is the number of replicas; None for a state without replicas.
 
     It is "skipped" in a `TrainState`, and "steps" in the state of an asynchronous run.
@@ -327,7 +335,7 @@ def _is_statistic(name: str) -> bool:
     return name.partition(".")[0] == "statistics"
 
 
-def _for_learners(
+def _resize_replica_axis(
     leaves: dict[str, np.ndarray],
     stored: dict[str, Any],
     counter: str,
@@ -349,6 +357,7 @@ def _for_learners(
         entry["shape"] = [num_learners, *entry["shape"][1:]]
 
     def resize(name: str, x: np.ndarray) -> np.ndarray:
+        """Returns one stored leaf with `num_learners` copies of its mean over the replicas."""
         if name == "steps":  # Asynchronous replicas continue from their mean step count.
             return np.full(num_learners, x.sum() // num_stored, x.dtype)
         # Random keys are stored as raw integers; as typed keys, `replicate` splits them.
@@ -380,7 +389,7 @@ def _describe(leaf: Any) -> dict[str, Any]:
     return {"shape": list(jnp.shape(leaf)), "dtype": str(jnp.result_type(leaf))}
 
 
-def _key_kind(leaf: Any) -> str | None:
+def _prng_impl_name(leaf: Any) -> str | None:
     """The generator of a typed random key, None for other arrays."""
     if jnp.issubdtype(jnp.result_type(leaf), jax.dtypes.prng_key):
         return str(jax.random.key_impl(leaf))
@@ -388,7 +397,7 @@ def _key_kind(leaf: Any) -> str | None:
 
 
 def _to_host(leaf: Any) -> np.ndarray:
-    return processes.gather(leaf if _key_kind(leaf) is None else jax.random.key_data(leaf))
+    return processes.gather(leaf if _prng_impl_name(leaf) is None else jax.random.key_data(leaf))
 
 
 def _to_device(value: np.ndarray, like: Any, key_kind: str | None) -> jax.Array:

@@ -10,6 +10,10 @@
 
 Everything else belongs to the user. So orbax never gets to clean up: in a bucket, it would remove
 every subfolder that is not a finished checkpoint, and in any folder, other programs' checkpoints.
+
+A bucket is cloud object storage, such as gs://name. A "mark" is the marker file above. To "publish"
+a draft is to make it a finished checkpoint, and to "set aside" a checkpoint is to rename it to
+<step>-skipped-<n>. `continued_step` is the step that the run has resumed from or saved last.
 """
 
 import contextlib
@@ -29,7 +33,7 @@ from . import buckets, orbax_errors
 
 OWN_PREFIX = "_gossamer_"  # of the files that we add to those of orbax
 ORBAX_MARKS = frozenset({"_CHECKPOINT_METADATA", "commit_success.txt"})
-_LITTER = ".DS_Store"  # which macOS leaves in any folder that it has shown
+_MACOS_METADATA = ".DS_Store"  # which macOS leaves in any folder that it has shown
 # Our drafts, and those of orbax, which nobody can read or finish once their writer has ended.
 _ORBAX_SUFFIX = r"\.orbax-checkpoint-tmp[-\d]*"
 _DRAFT = re.compile(rf"\.\d+\.\d+\.unfinished({_ORBAX_SUFFIX})?|\d+{_ORBAX_SUFFIX}")
@@ -127,7 +131,7 @@ class CheckpointFolder:
         # In a bucket, the draft is written under the step's name, which must be free and marked.
         if is_occupied and step == continued_step:  # The run saves its own step once more.
             # A bucket moves a folder file by file, which would leave neither half complete.
-            self._discard(self._stand_in(step))
+            self._discard_stand_in(self._stand_in(step))
             buckets.copy_folder(target, self._stand_in(step))
             self._mark(step).write_text("")
             _remove_tree(target)
@@ -148,13 +152,13 @@ class CheckpointFolder:
                 once the draft is published.
         """
         target, superseded = self.path / str(step), []
-        for other, (path, _) in reversed(self.list_checkpoints().items()):
-            if other > step and not keeps_later and self._is_all_ours(path):
-                superseded.append(other)
-            elif other > continued_step:
+        for other_step, (path, _) in reversed(self.list_checkpoints().items()):
+            if other_step > step and not keeps_later and self._is_all_ours(path):
+                superseded.append(other_step)
+            elif other_step > continued_step:
                 self._set_aside(path)
             elif path == target:  # The run saves its own step once more.
-                self._discard(self._stand_in(step))
+                self._discard_stand_in(self._stand_in(step))
                 os.rename(target, self._stand_in(step))
         if self._can_rename:
             os.rename(draft, target)
@@ -162,9 +166,9 @@ class CheckpointFolder:
         else:  # In a bucket, the draft already has the step's name, and only its mark hides it.
             self._mark(step).unlink()
         with housekeeping(f"remove the checkpoints that {target} replaces"):
-            self._discard(self._stand_in(step))
-            for other in superseded:
-                self.remove(other)
+            self._discard_stand_in(self._stand_in(step))
+            for other_step in superseded:
+                self.remove(other_step)
 
     def discard_drafts(self, draft: Location) -> None:
         """Frees the space of a write that has failed, as far as that works."""
@@ -177,7 +181,7 @@ class CheckpointFolder:
 
     def remove(self, step: int) -> None:
         """Removes one of our checkpoints; files that the user has added to it stay."""
-        self._discard(self._stand_in(step))
+        self._discard_stand_in(self._stand_in(step))
         self._remove_under_mark(step)
 
     def _remove_under_mark(self, step: int) -> None:
@@ -203,10 +207,10 @@ class CheckpointFolder:
         return self.path / f"{step}{_STAND_IN_SUFFIX}"
 
     def _is_own_part(self, name: str) -> bool:
-        return name in {*self._layout.items, *ORBAX_MARKS, _LITTER} or is_own_file(name)
+        return name in {*self._layout.items, *ORBAX_MARKS, _MACOS_METADATA} or is_own_file(name)
 
     def _find_owner(self, checkpoint: Location) -> Owner | None:
-        owner = self._layout.find_owner(checkpoint, _list_names(checkpoint) - {_LITTER})
+        owner = self._layout.find_owner(checkpoint, _list_names(checkpoint) - {_MACOS_METADATA})
         # A link leads to a checkpoint of another run.
         return Owner.UNKNOWN if owner and os.path.islink(checkpoint) else owner
 
@@ -234,9 +238,9 @@ class CheckpointFolder:
                 elif name.endswith(_STAND_IN_SUFFIX) and _parse_step(name) is not None:
                     in_use = [path.name for path, _ in self.list_checkpoints().values()]
                     if name not in in_use:
-                        self._discard(self.path / name)
+                        self._discard_stand_in(self.path / name)
 
-    def _discard(self, stand_in: Location) -> None:
+    def _discard_stand_in(self, stand_in: Location) -> None:
         """Removes a stand-in, if there is one; if it is not all ours, sets it aside instead."""
         if not stand_in.exists():
             return
@@ -292,6 +296,7 @@ def _parse_step(name: str) -> int | None:
 
 
 def _list_names(folder: Location) -> set[str]:
+    """Returns the names of a folder's entries; none if it is missing or is a file."""
     # Not after `is_dir`, which is also False if a bucket refuses the request.
     try:
         return {entry.name for entry in folder.iterdir()}
@@ -300,6 +305,7 @@ def _list_names(folder: Location) -> set[str]:
 
 
 def _remove_tree(entry: Location) -> None:
+    """Removes a file, a symlink (not its target) or a folder, on disk or in a bucket."""
     if os.path.islink(entry) or not entry.is_dir():
         entry.unlink(missing_ok=True)
     elif isinstance(entry, Path):

@@ -1,4 +1,8 @@
-"""Model size: the bytes of every tensor of a quantized tree, against float32."""
+"""Model size: the bytes of every tensor of a quantized tree, against float32.
+
+"Codes" are quantized integer values. A `Quantized` tensor holds codes and their float scales;
+`max_abs_code` bounds the magnitude of its codes.
+"""
 
 import functools
 import math
@@ -65,9 +69,9 @@ def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
     """The width in which `integers.pack` can hold the codes of a tensor."""
     # The signed width that reaches down to -max_abs_code, which a zero point can make exceed
     # `bits`.
-    needed = max(tensor.bits, (tensor.max_abs_code - 1).bit_length() + 1)
+    needed_bits = max(tensor.bits, (tensor.max_abs_code - 1).bit_length() + 1)
     for bits in integers.BITS:
-        if bits >= needed:
+        if bits >= needed_bits:
             return bits
     raise ValueError(
         f"the quantized values of `{path}` must fit in int8, got magnitudes up to "
@@ -76,6 +80,7 @@ def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
 
 
 def _stored(path: str, leaf: Any) -> StoredTensor:
+    """Measures the bytes of one array or `Quantized` tensor, in float32 and packed."""
     shape = tuple(jnp.shape(leaf))
     float_bytes = 4 * math.prod(shape)
     if not isinstance(leaf, Quantized):
@@ -90,5 +95,6 @@ def _stored(path: str, leaf: Any) -> StoredTensor:
 
 
 def _sizes(stored: StoredTensor | Compression) -> tuple[str, str, str]:
+    """Formats the float32 bytes, the packed bytes and their ratio as cells of the table."""
     ratio = stored.float_bytes / max(stored.packed_bytes, 1)
     return f"{stored.float_bytes:,}", f"{stored.packed_bytes:,}", f"{ratio:.2f}"

@@ -2,6 +2,13 @@
 
 A safetensors file with a checksum. For each quantized weight it records the shape and dtype of the
 original parameter and the input quantizer; other parameters keep their dtype.
+
+"Codes" are quantized integer values, and "clips" are clipping thresholds. A `Stored` weight is a
+packed weight with its metadata. Its `activation` is the quantizer of its input, and its `site` is
+the key of that quantizer's thresholds in `clips`. Its "edition" names the release whose
+quantization rules it follows. `is_weight` tests for any quantized weight, and `as_stored` converts
+one to `Stored`. "Notes" are JSON metadata. The "first format" is the oldest file format, which is
+only read.
 """
 
 import dataclasses
@@ -58,25 +65,27 @@ def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[s
     leaves = dict(named_leaves(params, is_stored))
     stored = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
     # Weights with a scale for each group: their own clips would add a bit per weight.
-    grouped = {
+    groupwise_names = {
         name
         for name, leaf in stored.items()
         if leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
     }
-    kept = {name: site_clips for name, site_clips in clips.items() if name not in grouped}
+    saved_clips = {
+        name: site_clips for name, site_clips in clips.items() if name not in groupwise_names
+    }
     for name, leaf in stored.items():
-        if own := input_clips(leaf):
-            # Weights that began with one site have each learned clips of their own.
-            site = f"{name}/input" if leaf.site in kept else leaf.site
-            kept[site], leaves[name] = own, dataclasses.replace(leaf, site=site)
-    # The outline lets `read` rebuild plain containers without a template.
-    notes = notes | {"tree": _outline(params)}
-    weight_file.write(path, weight_file.Contents(leaves, kept, notes))
+        if carried_clips := input_clips(leaf):
+            # Weights that began with one site have each learned separate thresholds.
+            site = f"{name}/input" if leaf.site in saved_clips else leaf.site
+            saved_clips[site], leaves[name] = carried_clips, dataclasses.replace(leaf, site=site)
+    # The tree structure lets `read` rebuild plain containers without a template.
+    notes = notes | {"tree": _encode_structure(params)}
+    weight_file.write(path, weight_file.Contents(leaves, saved_clips, notes))
 
 
 def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Returns the parameters of a file by name, whose weights carry their clips, and its notes."""
-    leaves, clips, notes = _read_any(path)
+    leaves, clips, notes = _read_any_format(path)
     for name, leaf in leaves.items():
         if is_stored(leaf) and leaf.activation is not None:
             leaves[name] = attach_clips(leaf, clips.get(leaf.site, {}))
@@ -107,7 +116,7 @@ def read(path: str | os.PathLike[str], like: Any) -> tuple[Any, dict[str, Any]]:
             "lists and tuples. Pass the parameters, or their shapes from `jax.eval_shape`, as "
             "`like`."
         )
-    return _rebuild(notes["tree"], leaves), notes
+    return _decode_structure(notes["tree"], leaves), notes
 
 
 def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
@@ -130,42 +139,46 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
         >>> network.apply(packed, clips, x).shape
         (2, 32)
     """
-    leaves, clips, _ = _read_any(path)
+    leaves, clips, _ = _read_any_format(path)
     return place_leaves(leaves, like, path), clips
 
 
-def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
+def _read_any_format(path: str | os.PathLike[str]) -> weight_file.Contents:
     """Reads a file in the current format or in the first one."""
     remedy = "check the path, or create the file with `save`"
     if packing.read_format(path) != _FIRST:
         return weight_file.read(path, remedy)
-    leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
+    leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _parse_first_format)
     return weight_file.Contents(leaves, clips, {})
 
 
-def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
+def _parse_first_format(
+    header: dict[str, str], tree: dict[str, Any]
+) -> tuple[dict[str, Any], Clips]:
     """Returns the leaves and clips of a file in the first format, which numbers its sites."""
     numbered_clips = tree.pop(CLIPS, {})
     clips = {
         site: numbered_clips.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))
     }
     leaves = dict(named_leaves(tree, is_leaf=lambda leaf: not isinstance(leaf, dict)))
-    for name, kept in json.loads(header["stored"]).items():
-        shape, dtype = tuple(kept["shape"]), jnp.dtype(kept["dtype"])
+    for name, metadata in json.loads(header["stored"]).items():
+        shape, dtype = tuple(metadata["shape"]), jnp.dtype(metadata["dtype"])
         leaves[name] = Stored(pack(leaves[name]), shape, dtype, edition=weight_file.UNNAMED_EDITION)
     return leaves, clips
 
 
 def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
     """Arranges a file's leaves in the pytree structure of `like`; raises if the shapes differ."""
-    wanted = named_leaves(like, is_weight)
-    # Files of linen leave out the boxes that `like` may have around its arrays.
-    boxed = {name.removesuffix("/value"): name for name, _ in wanted if name not in leaves}
-    leaves = {boxed.get(name, name): leaf for name, leaf in leaves.items()}
+    template_leaves = named_leaves(like, is_weight)
+    # Linen files omit the metadata wrappers ("boxes") that add "/value" to a path in `like`.
+    boxed_names = {
+        name.removesuffix("/value"): name for name, _ in template_leaves if name not in leaves
+    }
+    leaves = {boxed_names.get(name, name): leaf for name, leaf in leaves.items()}
     stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
-    wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in wanted}
-    if stored_shapes != wanted_shapes:
-        differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
+    template_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in template_leaves}
+    if stored_shapes != template_shapes:
+        differing = sorted({name for name, _ in stored_shapes.items() ^ template_shapes.items()})
         raise ValueError(
             f"{os.fspath(path)}: the file and `like` differ in the names or shapes of "
             f"{', '.join(differing)[:200]}. Pass the module or parameters that the file was saved "
@@ -181,33 +194,36 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
     return jax.tree.map_with_path(place, like, is_leaf=is_weight)
 
 
-def _outline(params: Any) -> Any:
+def _encode_structure(params: Any) -> Any:
     """Returns the structure of a tree of plain containers, as JSON with leaf names; else None."""
     names = iter(name for name, _ in named_leaves(params, is_stored))
 
-    def outline(node: Any) -> Any:
+    def encode(node: Any) -> Any:
+        """Returns [kind, content] for a node; raises TypeError for any other container."""
         if node is None:
             return ["none", []]
         if is_stored(node) or isinstance(node, jax.Array | np.ndarray):
             return ["leaf", next(names)]
         if type(node) in (list, tuple):
-            return [type(node).__name__, [*map(outline, node)]]
+            return [type(node).__name__, [*map(encode, node)]]
         if type(node) is dict and all(type(key) in (str, int) for key in node):
             # Pairs, since JSON would turn the keys into strings; sorted, as JAX flattens a dict.
-            return ["dict", [[key, outline(node[key])] for key in sorted(node)]]
+            return ["dict", [[key, encode(node[key])] for key in sorted(node)]]
         raise TypeError(type(node))
 
     try:
-        return outline(params)
+        return encode(params)
     except TypeError:
         return None
 
 
-def _rebuild(outline: Any, leaves: Mapping[str, Any]) -> Any:
-    """Returns the tree that `_outline` described, with the leaves of those names."""
+def _decode_structure(outline: Any, leaves: Mapping[str, Any]) -> Any:
+    """Returns the tree that `_encode_structure` described, with the leaves of those names."""
     kind, content = outline
     if kind == "dict":
-        return {key: _rebuild(branch, leaves) for key, branch in content}
+        return {key: _decode_structure(branch, leaves) for key, branch in content}
     if kind in ("list", "tuple"):
-        return (list if kind == "list" else tuple)(_rebuild(branch, leaves) for branch in content)
+        return (list if kind == "list" else tuple)(
+            _decode_structure(branch, leaves) for branch in content
+        )
     return leaves[content] if kind == "leaf" else None

@@ -2,6 +2,10 @@
 
 `packing` describes the file, and `integers` the bit layout. The header's "sha256" covers everything
 else in the file; files of releases up to 0.2.0 have none.
+
+"Codes" are quantized integer values. `Tensors` are the arrays of a safetensors file, by name. A
+`Table` has the storage bit width ("width") and shape of each quantized tensor. In error messages,
+`kind` names what the file should hold, and `remedy` is advice to the user.
 """
 
 import contextlib
@@ -21,7 +25,7 @@ from ...files import whole_file
 Tensors = dict[str, np.ndarray]
 Table = dict[str, dict[str, Any]]
 
-_PART_BYTES = 2**26  # reading so many takes four times as long as opening a large file
+_CHUNK_BYTES = 2**26  # reading so many takes four times as long as opening a large file
 
 
 def read_tensors(
@@ -29,7 +33,7 @@ def read_tensors(
 ) -> tuple[dict[str, str], Tensors]:
     """The header and the named tensors of a file; see `packing.read`."""
     try:
-        header, tensors = _read_in_parts(path)
+        header, tensors = _read_in_chunks(path)
     except FileNotFoundError as error:
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
     except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
@@ -51,18 +55,18 @@ def read_tensors(
     return header, tensors
 
 
-def _read_in_parts(path: str | os.PathLike) -> tuple[dict[str, str], Tensors]:
+def _read_in_chunks(path: str | os.PathLike) -> tuple[dict[str, str], Tensors]:
     """Reads a file's header and tensors, reopening it every 64 MB to release its mapped pages."""
     with safe_open(path, framework="numpy") as file:
         header, names = file.metadata() or {}, list(file.keys())
     tensors: Tensors = {}
     while len(tensors) < len(names):
         with safe_open(path, framework="numpy") as file:
-            size = 0
-            while len(tensors) < len(names) and size < _PART_BYTES:
+            bytes_read = 0
+            while len(tensors) < len(names) and bytes_read < _CHUNK_BYTES:
                 name = names[len(tensors)]
                 tensors[name] = file.get_tensor(name)
-                size += tensors[name].nbytes
+                bytes_read += tensors[name].nbytes
     return header, tensors
 
 
@@ -94,7 +98,7 @@ def read_header(path: str | os.PathLike) -> dict[str, str]:
 
 
 class Coded(NamedTuple):
-    """A weight ``[..., in, out]`` in codes."""
+    """A quantized weight ``[..., in, out]``, as unpacked integers and their scales."""
 
     codes: np.ndarray  # int8
     scale: np.ndarray  # float32, broadcastable, or one for each group of inputs
@@ -146,11 +150,11 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
         [1, -1, 7]
     """
     *leading, inputs, outputs = shape
-    group = 8 // math.gcd(8, bits)  # codes that fill whole bytes
-    rows = -(-inputs // group) * group * bits // 8
-    if packed.dtype != np.uint8 or packed.shape != (*leading, rows, outputs):
+    codes_per_group = 8 // math.gcd(8, bits)  # codes that fill whole bytes
+    byte_rows = -(-inputs // codes_per_group) * codes_per_group * bits // 8
+    if packed.dtype != np.uint8 or packed.shape != (*leading, byte_rows, outputs):
         raise ValueError(
-            f"`packed` must be a uint8 array of shape {(*leading, rows, outputs)} to hold "
+            f"`packed` must be a uint8 array of shape {(*leading, byte_rows, outputs)} to hold "
             f"{bits}-bit values of shape {shape}, got {packed.dtype} {packed.shape}."
         )
     if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
@@ -159,9 +163,9 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
         return high_aligned.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (
             8 - bits
         )
-    stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
-    words = stream.reshape(*leading, inputs, bits, outputs)
-    codes = np.packbits(words, axis=-2, bitorder="little").reshape(shape)
+    bit_stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
+    bits_by_code = bit_stream.reshape(*leading, inputs, bits, outputs)
+    codes = np.packbits(bits_by_code, axis=-2, bitorder="little").reshape(shape)
     # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
     return (codes << (8 - bits)).view(np.int8) >> (8 - bits)
 
@@ -174,9 +178,9 @@ def serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
 
 def checksum(header: Mapping[str, str], tensors: Tensors) -> str:
     """The SHA-256 of a file's tensors, and of its header without the checksum itself."""
-    rest = {name: text for name, text in header.items() if name != "sha256"}
+    entries = {name: text for name, text in header.items() if name != "sha256"}
     # Files of `quantize` keep all metadata in one entry.
-    digest = hashlib.sha256(rest.get("contents", json.dumps(rest, sort_keys=True)).encode())
+    digest = hashlib.sha256(entries.get("contents", json.dumps(entries, sort_keys=True)).encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
         digest.update(tensor.reshape(-1).view(np.uint8).data)
@@ -190,10 +194,10 @@ def check_shapes(
 
     `expected` is read lazily, since a damaged header may imply any number of arrays.
     """
-    left = dict(found)
+    unchecked = dict(found)
     for name, shape in expected:
         # A missing array raises a KeyError, which `refuse_damage` reports.
-        if (actual := left.pop(name)) != shape:
+        if (actual := unchecked.pop(name)) != shape:
             raise ValueError(f"{name} has shape {actual}, but the file header implies {shape}")
-    if left:
-        raise ValueError(f"the file contains an unexpected array, {min(left)}")
+    if unchecked:
+        raise ValueError(f"the file contains an unexpected array, {min(unchecked)}")

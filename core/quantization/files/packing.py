@@ -6,6 +6,10 @@ along the input axis (`kernels.integers`), and ``path.scale``, float32. Its meta
 table,
 
     {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
+
+"Codes" are quantized integer values, and "clips" are clipping thresholds. "bits" is the bit width
+of the quantizer, "width" the bit width in the file, and "max_abs_code" the largest possible
+magnitude of a code.
 """
 
 import json
@@ -57,12 +61,12 @@ def read[Built](
 
 
 def pack_tree(params: Any) -> tuple[Tensors, Table]:
-    """Named tensors, and the table of those that are codes."""
+    """Flattens a tree to named arrays, and returns the metadata table of its quantized tensors."""
     tensors: Tensors = {}
     table: Table = {}
     leaves = named_leaves(params, is_leaf=is_quantized)
-    is_exact = any(is_quantized(leaf) or name.startswith("clips/") for name, leaf in leaves)
-    dtype = np.float32 if is_exact else np.float16
+    needs_float32 = any(is_quantized(leaf) or name.startswith("clips/") for name, leaf in leaves)
+    dtype = np.float32 if needs_float32 else np.float16
     for name, leaf in leaves:
         if not is_quantized(leaf):
             tensors[name] = np.asarray(leaf, dtype, order="C")  # safetensors ignores strides
@@ -97,7 +101,7 @@ def leaves_by_name(tree: Any) -> dict[str, Any]:
 
 
 def check_like(tree: Any, like: Any) -> None:
-    """Refuses a tree whose names or shapes are not those of another one."""
+    """Raises ValueError or KeyError if the leaf names or shapes differ from those of `like`."""
     actual, expected = (
         {name: tuple(x.shape) for name, x in leaves_by_name(source).items()}
         for source in (tree, like)
@@ -106,7 +110,7 @@ def check_like(tree: Any, like: Any) -> None:
 
 
 def check_layers(tree: Any, layers: int) -> None:
-    """Refuses a layer count that the tree cannot hold, before such a network is traced."""
+    """Raises if a header's layer count exceeds the number of arrays, before anything is traced."""
     if layers > len(leaves_by_name(tree)):
         raise ValueError(
             f"the file header declares {layers} layers, but the file has fewer arrays than that"

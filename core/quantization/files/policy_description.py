@@ -11,6 +11,9 @@ code. Weights need only their codes and scales; activations with such a quantize
 
 The header also names the policy. Files up to release 0.11.0 have only that name. An edited policy
 is called "custom", so those releases refuse its file.
+
+"Codes" are quantized integer values. A policy is a list of (path pattern, quantizer) rules.
+"shares_codes" says whether an LSTM passes its quantized hidden states on to the next LSTM.
 """
 
 import dataclasses
@@ -97,7 +100,8 @@ def _describe(policy: Policy, params: Any) -> dict[str, Any]:
 
 
 def _encode(quantizer: Quantizer) -> Any:
-    # A stand-in for a user's quantizer is written back as it was read.
+    """Returns the JSON description of a quantizer: a built-in one, a user's, or a placeholder."""
+    # A placeholder for a user's quantizer is written back as it was read.
     if isinstance(quantizer, _Absent):
         return json.loads(quantizer.description)
     if type(quantizer) is QUANTIZER_KINDS.get(quantizer.kind):  # A subclass inherits the kind.
@@ -109,6 +113,7 @@ def _encode(quantizer: Quantizer) -> Any:
 
 
 def _decode(fields: dict[str, Any]) -> Quantizer | None:
+    """Undoes `_encode`; a user's quantizer becomes a placeholder, since its class is unknown."""
     if fields["kind"] == CUSTOM:
         return _Absent(fields["bits"], description=json.dumps(fields))
     return decode_quantizer(fields)

@@ -1,4 +1,11 @@
-"""Codes of 2 to 4 bits with a step for each group, whose products remain int8 products."""
+"""Group-wise quantization to 2 to 4 bits, whose matmuls remain int8 matmuls.
+
+A value is approximated by code * step * scale. The code is the low-bit integer, the step is an
+integer shared by a group of 32 inputs, and the float scale is shared by a channel. `levels` is
+2^(bits - 1) - 1, and codes run from -levels - 1 to levels. `positive` floors a scale above zero.
+Divisions are written ``x * (1 / y)``, since XLA makes that rewrite only sometimes, and ties would
+then round differently.
+"""
 
 from dataclasses import dataclass
 from typing import Any
@@ -40,14 +47,15 @@ class Stepped(Quantizer):
             )
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
-        """See `Quantizer.codes`."""
-        rows = self._split(x).mT  # activations come transposed
-        groups = rows.reshape(*rows.shape[:-1], -1, GROUP)  # [..., channels, in / GROUP, GROUP]
+        """Quantizes `x` [..., in, channels] to code * step, with straight-through gradients."""
+        by_channel = self._split(x).mT  # activations come transposed
+        # [..., channels, in / GROUP, GROUP]
+        groups = by_channel.reshape(*by_channel.shape[:-1], -1, GROUP)
         codes, steps, scale = self._round_groups(jax.lax.stop_gradient(groups), axis=-1)
         # Straight-through estimator: the gradients are those of the unrounded values, in units of
         # the scale.
-        rounded = with_gradients_of(codes * steps, groups * (1 / scale)).reshape(rows.shape)
-        return Quantized(rounded.mT, scale[..., 0].mT, self.bits, self.max_abs_code)
+        quantized = with_gradients_of(codes * steps, groups * (1 / scale)).reshape(by_channel.shape)
+        return Quantized(quantized.mT, scale[..., 0].mT, self.bits, self.max_abs_code)
 
     def split_weight(self, weight: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
         """Returns codes [..., in, out], steps [..., in / 32, out] and scales [..., 1, out]."""
@@ -60,22 +68,24 @@ class Stepped(Quantizer):
 
         A group lies along `axis`, and the groups of a channel along the axis before it.
         """
-        low, high = -self.levels - 1, self.levels
-        lowest, highest = _find_extremes(groups, axis)
+        min_code, max_code = -self.levels - 1, self.levels
+        group_min, group_max = _find_extremes(groups, axis)
         # Taken from the groups' extremes, the scale needs no pass of its own over the array.
-        clip = jnp.maximum(highest, -lowest).max(axis - 1, keepdims=True)
-        scale = positive(clip * (1 / self.max_abs_code))
-        groups, lowest, highest = (x * (1 / scale) for x in (groups, lowest, highest))
+        channel_max_abs = jnp.maximum(group_max, -group_min).max(axis - 1, keepdims=True)
+        scale = positive(channel_max_abs * (1 / self.max_abs_code))
+        groups, group_min, group_max = (x * (1 / scale) for x in (groups, group_min, group_max))
         # The integer step at which a group's largest magnitude is nearest to that of the lowest
         # code.
-        steps = jnp.clip(jnp.round(jnp.maximum(highest, -lowest) * (1 / -low)), 1, _MAX_STEP)
+        steps = jnp.clip(
+            jnp.round(jnp.maximum(group_max, -group_min) * (1 / -min_code)), 1, _MAX_STEP
+        )
         # The lowest code has no positive counterpart. A negative step gives it to a positive
         # extreme.
-        steps = jnp.where(highest > -lowest, -steps, steps)
-        return jnp.clip(jnp.round(groups * (1 / steps)), low, high), steps, scale
+        steps = jnp.where(group_max > -group_min, -steps, steps)
+        return jnp.clip(jnp.round(groups * (1 / steps)), min_code, max_code), steps, scale
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
-        """See `Quantizer._range`."""
+        """Returns each channel's scale, and the lowest and highest code; see `Quantizer._range`."""
         del params
         clip = calibration.max_clip(jax.lax.stop_gradient(blocked).mT, (-1,)).mT
         return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels
@@ -91,11 +101,13 @@ def _find_extremes(x: jax.Array, axis: int) -> tuple[jax.Array, jax.Array]:
         return x.min(axis), x.max(axis)
 
     def in_one_pass() -> tuple[jax.Array, jax.Array]:
-        def widen(a: Any, b: Any) -> tuple[jax.Array, jax.Array]:
+        """Computes both extremes in one reduction, which reads `x` only once."""
+
+        def merge_extremes(a: Any, b: Any) -> tuple[jax.Array, jax.Array]:
             return jnp.minimum(a[0], b[0]), jnp.maximum(a[1], b[1])
 
         start = np.array(np.inf, x.dtype), np.array(-np.inf, x.dtype)
-        return jax.lax.reduce((x, x), start, widen, [axis % x.ndim])
+        return jax.lax.reduce((x, x), start, merge_extremes, [axis % x.ndim])
 
     lowest, highest = jax.lax.platform_dependent(cpu=in_two_passes, default=in_one_pass)
     return jnp.expand_dims(lowest, axis), jnp.expand_dims(highest, axis)
@@ -120,7 +132,7 @@ class SingleStep(Stepped):
             )
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
-        """See `Quantizer.codes`."""
+        """Quantizes `x` symmetrically, so that the largest magnitude of a block is `largest`."""
         # Round at the bit width whose highest value is `largest`, such as 7 bits for 63.
         nearest = max_abs(self.largest.bit_length() + 1, self.blocks).codes(params, x)
         return Quantized(nearest.codes, nearest.scale, self.bits, self.largest)

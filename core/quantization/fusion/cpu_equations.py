@@ -1,4 +1,9 @@
-"""The equations that a CPU runs of a function, as one list; loops and branches stay whole."""
+"""Flattens a jaxpr to the list of equations that a CPU runs; loops and branches stay nested.
+
+A `FlatProgram` is a list of jaxpr equations with its inputs and outputs. A "native kernel" is a C++
+routine that is called through the FFI. Its "epilogue" is the elementwise operations that are fused
+into it, such as a bias and an activation.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -21,7 +26,7 @@ def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
     # body.
     if (body := native_branch(equation) or called_jaxpr(equation)) is not None:
         return body, equation.invars
-    if equation.primitive.name == "stop_gradient":  # It would part a kernel from its epilogue.
+    if equation.primitive.name == "stop_gradient":  # It would split a kernel from its epilogue.
         return identity_jaxpr(equation), equation.invars
     if platforms := equation.params.get("branches_platforms"):
         # The default branch has no names, and comes last.

@@ -1,9 +1,16 @@
 """Fuses elementwise operations into the native matmul or convolution that precedes them.
 
-    activation((product + bias) * factor + residual)
+    activation((matmul + bias) * factor + residual)
 
 Any of the four may be absent, and reshapes and transposes may come between them. The search ends
 at a value that has a second use, since the kernel writes only the last one.
+
+These operations are the kernel's "epilogue", and the bias, factor and residual are its "terms". A
+kernel is a C++ routine called through the FFI. A program is a flat list of jaxpr equations and
+`Step`s, Python functions that replace several equations. A `Layout` gives each axis of an array
+einsum-like labels, which follow it through reshapes and transposes: `labels.regroup` applies a
+reshape to a layout, `labels.rearrange` converts an array between two layouts, and `finest` lists
+the labels of some axes, with each label that a reshape has split replaced by its parts.
 """
 
 import collections
@@ -26,13 +33,17 @@ _BIAS, _FACTOR, _RESIDUAL = range(3)  # in the order in which the kernel applies
 
 
 def fuse_epilogues(program: FlatProgram) -> FlatProgram:
-    """Returns the program with one step for each product and its epilogue."""
+    """Returns the program with one step for each kernel call and its epilogue."""
     users = collections.defaultdict(list)  # positions of equations, by operand
     for position, equation in enumerate(program.eqns):
         for variable in variables_among(equation.invars):
             users[variable].append(position)
     outputs = set(variables_among(program.outvars))
-    only_user = {x: of_x[0] for x, of_x in users.items() if len(of_x) == 1 and x not in outputs}
+    only_user = {
+        x: positions[0]
+        for x, positions in users.items()
+        if len(positions) == 1 and x not in outputs
+    }
 
     steps = dict(enumerate(program.eqns))
     for position, equation in enumerate(program.eqns):
@@ -49,11 +60,11 @@ def _fuse(position: int, steps: dict[int, Any], only_user: Mapping[Any, int]) ->
     `only_user` maps each variable with a single use to the position of that use.
     """
     call = _FusedCall(steps[position])
-    # A sum of two products belongs to the first of them, so the second may find its user gone.
+    # A sum of two matmuls is fused into the first, so the second may find its user gone.
     while (following := only_user.get(call.result, -1)) in steps and call.absorb(steps[following]):
         del steps[position]
         position = following
-    # It takes the place of the last one, before which all its operands are computed.
+    # The fused call replaces the last absorbed operation, where all its operands are available.
     steps[position] = call.as_step()
 
 
@@ -61,6 +72,7 @@ class _FusedCall:
     """A call of a kernel, with as much of an epilogue as has been found."""
 
     def __init__(self, call: JaxprEqn):
+        """Starts from the FFI equation `call`, with an empty epilogue."""
         self._call = call
         self.result: Any = call.outvars[0]
         *rows, outputs = shape_of(self.result)
@@ -100,20 +112,20 @@ class _FusedCall:
     def _add_term(self, equation: JaxprEqn) -> bool:
         """Fuses an `add` or `mul` as the bias, factor or residual; returns whether it fits one."""
         if shape_of(equation.outvars[0]) != shape_of(self.result):
-            return False  # the product is broadcast
-        (other,) = (x for x in equation.invars if x is not self.result)
-        layout = labels.layout_of_operand(other, self._layout)
+            return False  # the kernel's result is broadcast
+        (term,) = (x for x in equation.invars if x is not self.result)
+        layout = labels.layout_of_operand(term, self._layout)
         rows, outputs = self._kernel_layout
         # Each kind of term is known by its primitive, and by the axes along which it varies.
-        kinds = {
+        signatures = {
             _BIAS: ("add", set(finest(outputs))),
             _FACTOR: ("mul", set()),
             _RESIDUAL: ("add", set(finest(rows, outputs))),
         }
         # The kernel's order is fixed, so only kinds after the last fused one are possible.
-        for kind in range(max(self._terms, default=-1) + 1, len(kinds)):
-            if kinds[kind] == (equation.primitive.name, set(finest(*layout))):
-                self._terms[kind] = other, layout
+        for kind in range(max(self._terms, default=-1) + 1, len(signatures)):
+            if signatures[kind] == (equation.primitive.name, set(finest(*layout))):
+                self._terms[kind] = term, layout
                 return True
         return False
 
@@ -140,7 +152,7 @@ class _FusedCall:
 
 
 def _layout_after(equation: JaxprEqn, layout: Layout) -> Layout | None:
-    """Follows an equation that only rearranges an array; None for any other."""
+    """Returns the axis labels after a transpose or reshape; None for any other equation."""
     if equation.primitive.name == "transpose":
         return tuple(layout[axis] for axis in equation.params["permutation"])
     if labels.is_reshape(equation):

@@ -2,6 +2,9 @@
 
 Each is written here as a function. That is traced for the shape at hand, and its equations are
 compared with the program's, from the result backward. Any other spelling is left to XLA.
+
+Such a function is an "idiom". A program (`FlatProgram`) is a flat list of jaxpr equations, and
+`Producers` maps each of its variables to the equation that computes it.
 """
 
 import functools
@@ -21,7 +24,7 @@ from .cpu_equations import list_equations
 
 
 class Step(NamedTuple):
-    """A function that stands among equations, and has their fields."""
+    """A Python function that replaces several jaxpr equations, and has an equation's fields."""
 
     function: Callable[..., jax.Array]
     invars: Sequence[Any]
@@ -30,7 +33,7 @@ class Step(NamedTuple):
 
 
 def _gelu(x: jax.Array) -> jax.Array:
-    """The exact GELU, as `replace_erfc` leaves it."""
+    """The exact GELU, in the form to which the CPU rewrite `replace_erfc` converts it."""
     return 0.5 * x * (1 - jax.lax.erf(-x * math.sqrt(0.5)))
 
 
@@ -48,7 +51,7 @@ def _layer_norm(x: jax.Array, scale: jax.Array, bias: jax.Array, epsilon: jax.Ar
 def _exported_layer_norm(
     x: jax.Array, scale: jax.Array, bias: jax.Array, epsilon: jax.Array
 ) -> jax.Array:
-    """As PyTorch spells it out for ONNX's opsets below 17."""
+    """Layer normalization, as PyTorch exports it for ONNX's opsets below 17."""
     centered = x - x.mean(-1, keepdims=True)
     variance = jnp.mean(centered**2, -1, keepdims=True)
     return centered / jnp.sqrt(variance + epsilon) * scale + bias
@@ -66,7 +69,7 @@ ACTIVATIONS = {
     jax.nn.silu: library.SILU,
 }
 _LAYER_NORMS = _layer_norm, _exported_layer_norm
-_ENDING_IN = {
+_IDIOMS_BY_LAST_PRIMITIVE = {
     "max": (jax.nn.relu,),
     "mul": (_gelu, _exported_gelu, jax.nn.silu),
     "add": _LAYER_NORMS,
@@ -85,7 +88,7 @@ def replace_idioms(program: FlatProgram) -> FlatProgram:
 
 def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
     """Yields a `Step` for each activation or layer norm whose last operation is `equation`."""
-    for idiom in _ENDING_IN.get(equation.primitive.name, ()):
+    for idiom in _IDIOMS_BY_LAST_PRIMITIVE.get(equation.primitive.name, ()):
         result: Any = equation.outvars[0]
         # Only nonempty float32 arrays [..., rows, features] are replaced.
         if result.aval.dtype != jnp.float32 or result.aval.ndim < 2 or not result.aval.size:
@@ -108,8 +111,8 @@ def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any]
     """Matches a pattern backward from `result`; returns its input variables, or None."""
     pattern_producers, arguments = _producers_of(pattern), {}
 
-    def agree(wanted: Any, found: Any) -> bool:
-        # `wanted` is a variable of the pattern, and `found` its counterpart in the program.
+    def is_match(wanted: Any, found: Any) -> bool:
+        """Whether the program's variable `found` is computed like the pattern's `wanted`."""
         if (wanted.aval.shape, wanted.aval.dtype) != (found.aval.shape, found.aval.dtype):
             return False
         if isinstance(wanted, Literal):
@@ -118,11 +121,14 @@ def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any]
             return arguments.setdefault(wanted, found) is found
         if isinstance(found, Literal) or found not in producers:
             return False
-        first, second = pattern_producers[wanted], producers[found]
-        is_same = first.primitive is second.primitive and first.params == second.params
-        return is_same and all(map(agree, first.invars, second.invars))
+        pattern_equation, equation = pattern_producers[wanted], producers[found]
+        is_same = (
+            pattern_equation.primitive is equation.primitive
+            and pattern_equation.params == equation.params
+        )
+        return is_same and all(map(is_match, pattern_equation.invars, equation.invars))
 
-    return [arguments[x] for x in pattern.invars] if agree(pattern.outvars[0], result) else None
+    return [arguments[x] for x in pattern.invars] if is_match(pattern.outvars[0], result) else None
 
 
 def _producers_of(program: FlatProgram) -> Producers:

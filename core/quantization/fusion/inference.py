@@ -1,4 +1,10 @@
-"""Calls a quantized network by its fused program, unless the call is traced or sharded."""
+"""Calls a quantized network by its fused program, unless the call is traced or sharded.
+
+The fused program is the jitted function in which `fuse` has merged elementwise operations into
+native CPU kernels. A `deployed` function is one that accepts packed weights (`Stored`). "Flags" are
+the boolean and string keyword arguments, which are static. `Weights` splits parameters into small
+arrays, compiled in as constants, and the other `leaves`, passed as arguments.
+"""
 
 import operator
 from collections.abc import Callable
@@ -62,7 +68,8 @@ class _Snapshot:
 
     def __init__(self, params: Any):
         # A plain `Stored` weight cannot change, and looking into all of them would take a twentieth
-        # of MiniLM's call for one short text. Its subclass has a dictionary, which can.
+        # of MiniLM's call for one short text. Its subclass with clipping thresholds has a
+        # dictionary, which can.
         self._parts, self._tree = jax.tree.flatten(params, is_leaf=lambda x: type(x) is Stored)
 
     def matches(self, params: Any) -> bool:

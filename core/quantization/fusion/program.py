@@ -1,4 +1,8 @@
-"""Fuses a quantized network's operations into native CPU kernels, for inference only."""
+"""Fuses a quantized network's operations into native CPU kernels, for inference only.
+
+A native kernel is a C++ routine that is called through the FFI. A `deployed` function is one that
+accepts packed quantized weights. A `Step` replaces several jaxpr equations with a Python function.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -23,10 +27,11 @@ def fuse(function: Callable[..., Any]) -> Callable[..., Any]:
         return function
 
     def fused(*arguments: Any) -> Any:
-        closed, shapes = jax.make_jaxpr(function, return_shape=True)(*arguments)
+        """Traces `function`, rewrites its jaxpr, and evaluates the result on `arguments`."""
+        closed_jaxpr, shapes = jax.make_jaxpr(function, return_shape=True)(*arguments)
         # Inline all calls, turn activations and layer norms into single steps, and fuse the
         # elementwise operations after each native matmul or convolution into it.
-        program = fuse_epilogues(replace_idioms(list_equations(closed)))
+        program = fuse_epilogues(replace_idioms(list_equations(closed_jaxpr)))
         results = interpret(program, jax.tree.leaves(arguments), _run)
         return jax.tree.unflatten(jax.tree.structure(shapes), results)
 

@@ -3,6 +3,10 @@
 The papers' speech and image models quantize their activations themselves (see `sites`), and
 multiply weights that are floats or codes. A `LayerPolicy` says so by its type, which
 ``dataclasses.replace`` keeps: `quantize` does not trace such a model under an edited copy either.
+
+"Codes" are quantized integer values. A rule is a (path pattern, quantizer or None) pair. A "site"
+is a named activation of a layer, such as "input". A "traced" policy is one that `quantize` applies
+to an unmodified model, by rewriting its jaxpr.
 """
 
 import dataclasses
@@ -46,19 +50,19 @@ def edit(
     """
     weights, activations = policy.weights, policy.activations
     if weight_bits is not None:
-        weights = _with_bits(weights, weight_bits)
+        weights = _replace_lowest_bits(weights, weight_bits)
     if activation_bits == FLOAT:
         activations = ()
     elif activation_bits is not None:
-        activations = _with_bits(activations, activation_bits)
+        activations = _replace_lowest_bits(activations, activation_bits)
     if keep is not None:
         # A rule without a quantizer. It goes first, since the first matching rule decides.
-        in_float = _Kept(keep), None
-        weights, activations = (in_float, *weights), (in_float, *activations)
+        float_rule = _Kept(keep), None
+        weights, activations = (float_rule, *weights), (float_rule, *activations)
     return dataclasses.replace(policy, weights=weights, activations=activations)
 
 
-def _with_bits(rules: tuple[Rule, ...], bits: int) -> tuple[Rule, ...]:
+def _replace_lowest_bits(rules: tuple[Rule, ...], bits: int) -> tuple[Rule, ...]:
     """Gives `bits` to the quantizers that have the lowest bit width among some rules."""
     widths = [quantizer.bits for _, quantizer in rules if quantizer is not None]
     if not widths:
@@ -81,6 +85,7 @@ class _Kept(Required):
     regex: str
 
     def __call__(self, path: str) -> bool:
+        """Whether `path` is a weight that `regex` matches, or the activation that it multiplies."""
         layer, _, name = path.rpartition("/")
         # An activation's path is tested as that of its weight: "layer/input" as "layer/kernel".
         weight = next((weight for weight, site in SITES.items() if site == name), name)

@@ -7,6 +7,10 @@ would choose. A layer is any object with the methods of `Layer`, such as a flax 
 
 A network's variables are its "params" and, with a policy, its "clips": those of the sites by layer,
 those of weights under "weights". A weight that was unpacked has its scale there (`stored_scales`).
+
+"Codes" are quantized integer values, and "clips" are clipping thresholds. Of the models, `survey`
+is the method that runs every layer once. "Deployed" variables have their weights as int8 codes, for
+inference.
 """
 
 from collections.abc import Callable, Mapping
@@ -94,7 +98,7 @@ def _calibrates(layer: Layer) -> bool:
 
 
 def quantize_site(layer: Layer, policy: Policy | None, name: str, x: Tensor) -> Tensor:
-    """Quantizes an activation where the policy says so; codes pass as they are."""
+    """Quantizes a layer's activation `name` if the policy says so and it is still float."""
     if isinstance(x, Quantized):
         return x
     calibrate_site(layer, policy, name, x)
@@ -128,11 +132,11 @@ def choose_clips(model: Any, params: Any, *inputs: Any, **keywords: Any) -> dict
     keywords["method"] = keywords.get("method") or "survey"
     # An image network's pass uses the statistics of this batch, and so runs its dropout too.
     options = {"mutable": [CALIBRATION, "batch_stats"], "rngs": {"dropout": jax.random.key(0)}}
-    _, noted = model.apply({"params": params}, *inputs, **options, **keywords)
+    _, recorded = model.apply({"params": params}, *inputs, **options, **keywords)
     # The float pass visits more sites than the quantized one, where some inputs are already codes.
-    needed = jax.eval_shape(lambda: model.init(jax.random.key(0), *inputs, **keywords))
-    sites = _select_visits(noted.get(CALIBRATION, {}), needed.get(CLIPS, {}))
-    return sites | {WEIGHTS: fake_quantize(model.policy).init(params)}
+    variable_shapes = jax.eval_shape(lambda: model.init(jax.random.key(0), *inputs, **keywords))
+    activation_clips = _select_visits(recorded.get(CALIBRATION, {}), variable_shapes.get(CLIPS, {}))
+    return activation_clips | {WEIGHTS: fake_quantize(model.policy).init(params)}
 
 
 def _select_visits(noted: Any, needed: Mapping[str, Any]) -> Any:
@@ -161,9 +165,9 @@ def has_codes(variables: Mapping[str, Any]) -> bool:
 
 
 def is_deployed_by_layers(variables: Any) -> bool:
-    """Whether some variables have the form of `deploy_variables`."""
-    is_of_network = isinstance(variables, Mapping) and {*variables} == {"params", CLIPS}
-    return is_of_network and has_codes(variables)
+    """Whether `variables` are quantized "params" and "clips", as `deploy_variables` returns."""
+    has_expected_keys = isinstance(variables, Mapping) and {*variables} == {"params", CLIPS}
+    return has_expected_keys and has_codes(variables)
 
 
 def find_float_weights(policy: Policy, params: Any) -> dict[str, Quantizer]:
@@ -182,6 +186,7 @@ def quantize_variables(policy: Policy | None, variables: dict[str, Any]) -> dict
     quantizers = find_float_weights(policy, variables["params"])
 
     def quantize(path: Any, weight: Tensor) -> Tensor:
+        """Quantizes one selected float weight with its thresholds; returns others unchanged."""
         if (quantizer := quantizers.get(join(path))) is None or isinstance(weight, Quantized):
             return weight
         clips = variables[CLIPS][WEIGHTS].get(join(path), {})

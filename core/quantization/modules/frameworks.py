@@ -1,4 +1,11 @@
-"""Recognizes Linen, NNX and Equinox modules, without importing a library that is not in use."""
+"""Recognizes Linen, NNX and Equinox modules, without importing a library that is not in use.
+
+A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. A
+`Trainable` wraps a float weight together with its clipping thresholds ("clips") and its "rounding",
+the rule by which it is quantized, so that it can be packed without the model. `is_weight` and
+`has_weights` test for quantized weights, not for plain float arrays. A `Library` is the adapter for
+NNX or for Equinox: `nnx_modules` or `equinox_modules`.
+"""
 
 import dataclasses
 import inspect
@@ -82,18 +89,22 @@ def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def find_linen(model: Any) -> Any:
-    """Returns the module of linen that a model is, or whose `apply` it is; else None."""
+    """Returns the Linen module that `model` is, or whose `apply` method it is; else None."""
     if inspect.ismethod(model) and model.__name__ == "apply":
         model = model.__self__
     return model if _is_module_of("flax.linen", model) else None
 
 
 def attach_roundings(model: Any, variables: Any) -> Any:
-    """Returns Linen variables with each weight that the model quantizes as a `Trainable`."""
+    """Wraps each weight that a Linen model quantizes in a `Trainable`, ready for packing.
+
+    Returns `variables` unchanged if they already contain a quantized weight, if they are not a
+    dictionary, or if no plan is known for the model.
+    """
     if has_weights(variables) or not isinstance(variables, Mapping):
         return variables
     module = find_linen(model)
-    # `quantize` keeps its plan, the record of how each weight is quantized, in this attribute.
+    # `quantize` keeps its plan in this attribute.
     plan = getattr(module, marks.MARK, None)
     if plan is None:  # the float module, or a function of the same variables
         # Look for the plan under which this process has called a model with these parameter shapes.
@@ -109,13 +120,17 @@ def attach_roundings(model: Any, variables: Any) -> Any:
     if plan is None:
         return variables
     # The clipping thresholds leave the variables, and move into their weights' `Trainable`s.
-    floats, clips = linen_variables.split(variables, plan)
-    weights = linen_variables.find_weights(floats, clips, plan)
-    return linen_variables.replace(floats, plans.attach_roundings(weights))
+    float_variables, clips = linen_variables.split(variables, plan)
+    weights_by_path = linen_variables.find_weights(float_variables, clips, plan)
+    return linen_variables.replace(float_variables, plans.attach_roundings(weights_by_path))
 
 
 def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callable[..., Any], Any]:
-    """Returns a float module as a function, and its arrays with the trained `params` put in."""
+    """Returns a float module as a function, and all its arrays, updated with trained `params`.
+
+    `variables` are the arrays that the module does not store itself: Linen's other collections, or
+    an Equinox state.
+    """
     function = as_function(module)
     if find_linen(module) is not None:
         trained = params if "params" in params else {"params": params}
@@ -135,7 +150,7 @@ def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callab
         )
     arrays = function.take_arrays()
     for name, array in named_leaves(params, is_weight):
-        path = name if name in arrays else name.removesuffix("/value")  # the box of a variable
+        path = name if name in arrays else name.removesuffix("/value")  # Flax's variable wrapper
         if path not in arrays or arrays[path].shape != array.shape:
             raise ValueError(
                 f"`module` has no parameter {path} of shape {array.shape}; pass the module that "

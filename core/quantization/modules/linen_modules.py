@@ -1,4 +1,11 @@
-"""Quantized Linen modules: subclasses whose `apply` runs the float module's, quantized."""
+"""Quantized Linen modules: subclasses whose `apply` runs the float module's, quantized.
+
+A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. "Clips" are
+learned clipping thresholds, stored among the parameters; `linen_variables.split` separates them
+from the float variables. `run_call` runs a function with the given weights quantized, and `Effects`
+tracks its changes to Python objects. In `_Overrides`, `self` is the quantized module, and
+`in_float(self)` the user's original.
+"""
 
 import copy
 import dataclasses
@@ -89,7 +96,7 @@ class _Overrides:
     """The methods in which a quantized module differs from the user's."""
 
     def apply(self: Any, variables: Any, *inputs: Any, **keywords: Any) -> Any:
-        """Calls the module's `apply`, with integer products."""
+        """Calls the module's `apply`, with integer matmuls."""
         module = in_float(self)
 
         def run(variables: Any) -> Any:
@@ -103,8 +110,10 @@ class _Overrides:
     def init(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """Initializes as the module does; learned clips get their first values from the inputs."""
         variables = in_float(self).init(rngs, *inputs, **keywords)
-        use = functools.partial(_calibrate, getattr(self, MARK), variables=variables, inputs=inputs)
-        return _repeat_init(in_float(self), rngs, keywords, use)
+        calibrate_with = functools.partial(
+            _calibrate, getattr(self, MARK), variables=variables, inputs=inputs
+        )
+        return _repeat_init(in_float(self), rngs, keywords, calibrate_with)
 
     def init_with_output(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """Like Linen's `init_with_output`, with the outputs of the quantized model."""
@@ -113,11 +122,11 @@ class _Overrides:
         variables = self.init(rngs, *inputs, **keywords)
         effects.undo()
 
-        def use(rerun_init: Callable[..., Any], keywords: Any) -> Any:
+        def run_quantized(rerun_init: Callable[..., Any], keywords: Any) -> Any:
             plan, reachable = getattr(self, MARK), (inputs, keywords)
             return _run(plan, lambda x: rerun_init(x, *inputs, **keywords), variables, reachable)
 
-        return _repeat_init(in_float(self), rngs, keywords, use), variables
+        return _repeat_init(in_float(self), rngs, keywords, run_quantized), variables
 
     def from_float(self: Any, variables: Any, *inputs: Any, **keywords: Any) -> Any:
         """Adds the clips of the policy, if any, to float variables; takes what `apply` takes."""
@@ -175,7 +184,7 @@ class _Bound:
             inner = root.scope
             return self._select(root)(*inputs, **keywords), inner.mutable_variables()
 
-        if scope.flags.get("initializing"):  # by `nn.init`, so there are no weights to round yet
+        if scope.flags.get("initializing"):  # by `nn.init`, so there is nothing to quantize yet
             outputs, changed = run(scope.variables(), *inputs, **keywords)
         else:
             reachable = inputs, keywords, scope.rng_counters
@@ -221,14 +230,14 @@ class _Bound:
     def _descend(self, step: Callable[[Any], Any]) -> Any:
         """Follows an attribute or item access, and wraps any modules and methods in proxies."""
         part = _Bound(self._model, self._scope, lambda root: step(self._select(root)))
-        value = part._find()
-        if _is_module_or_method(value):
+        selected = part._find()
+        if _is_module_or_method(selected):
             return part
-        if not any(isinstance(leaf, nn.Module) for leaf in jax.tree.leaves(value)):
-            return value
-        if isinstance(value, Mapping):
-            return {key: part._descend(operator.itemgetter(key)) for key in value}
-        return tuple(part._descend(operator.itemgetter(index)) for index, _ in enumerate(value))
+        if not any(isinstance(leaf, nn.Module) for leaf in jax.tree.leaves(selected)):
+            return selected
+        if isinstance(selected, Mapping):
+            return {key: part._descend(operator.itemgetter(key)) for key in selected}
+        return tuple(part._descend(operator.itemgetter(index)) for index, _ in enumerate(selected))
 
 
 def _is_module_or_method(value: Any) -> bool:
@@ -244,29 +253,34 @@ def _run(
 ) -> Any:
     """Calls a function of the float module's variables, with their weights quantized.
 
-    With `returns_variables` it returns a pair, whose second part has the mutable collections.
+    `reachable` holds the Python objects that the function may change. With `returns_variables`, the
+    function returns a pair, whose second part has the mutable collections.
     """
-    floats, clips = linen_variables.split(variables, plan)
-    weights = linen_variables.find_weights(floats, clips, plan)
+    float_variables, clips = linen_variables.split(variables, plan)
+    weights = linen_variables.find_weights(float_variables, clips, plan)
 
-    def review(call: Call) -> None:
+    def restore_float_weights(call: Call) -> None:
         """Puts the original weights and their thresholds back into the returned variables."""
 
         def restore(name: str, leaf: Any) -> Any:
-            # The leaf still stands for the weight of its path. A float weight is wrapped in a
-            # `Parameter`.
+            """Returns the original weight if `leaf` is its unchanged copy; else `leaf`."""
+            # `find_origin` gives the path of the weight that a leaf stands for. A float weight is
+            # wrapped in a `Parameter`, whose `value` is the array.
             if call.find_origin(leaf) == name:
                 return getattr(weights[name], "value", weights[name])
             return leaf
 
-        # Weights among the returned variables must not come back rounded.
+        # Weights among the returned variables must not come back quantized.
         if returns_variables and call.effects.outputs is not None:
             outputs, changed = call.effects.outputs
             changed = linen_variables.map_leaves(restore, changed)
             call.effects.outputs = outputs, linen_variables.add_clips(changed, clips)
 
     return run_call(
-        weights, reachable, lambda _, x: function(linen_variables.replace(floats, x)), review
+        weights,
+        reachable,
+        lambda _, x: function(linen_variables.replace(float_variables, x)),
+        restore_float_weights,
     )
 
 
@@ -281,7 +295,8 @@ def _repeat_init(
     """
     method = keywords.get("method") or "__call__"
 
-    def run(scope: Any, /, *inputs: Any, **keywords: Any) -> Any:
+    def call_method(scope: Any, /, *inputs: Any, **keywords: Any) -> Any:
+        """Binds the module to `scope`, and calls the method that `init` was asked to run."""
         bound = module.clone(parent=scope, _deep_clone=True)
         if isinstance(method, str):
             return getattr(bound, method)(*inputs, **keywords)
@@ -289,10 +304,11 @@ def _repeat_init(
         return getattr(method, "__func__", method)(bound, *inputs, **keywords)
 
     def rerun(is_initializing: bool, variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
+        """Runs that method on `variables`, with read-only parameters; returns its outputs."""
         flags = {"initializing": is_initializing}
         # While initializing, the pass creates its other collections anew, as `init` does.
         given = {"params": variables["params"]} if is_initializing else variables
-        apply = flax.core.apply(run, flax.core.DenyList("params"), flags=flags)
+        apply = flax.core.apply(call_method, flax.core.DenyList("params"), flags=flags)
         return apply(given, *inputs, rngs=rngs, **keywords)[0]
 
     call_keywords = {name: x for name, x in keywords.items() if name not in _OPTIONS_OF_INIT}
@@ -306,7 +322,10 @@ def _repeat_init(
 def _calibrate(
     plan: Plan, function: Callable[..., Any], variables: Any, inputs: Any, keywords: Any
 ) -> Any:
-    """Traces one call so that the plan decides, and adds calibrated thresholds to `variables`."""
+    """Returns `variables` plus the clipping thresholds calibrated on one call of `function`.
+
+    That call also records in `plan` how each weight is quantized.
+    """
 
     def call(arrays: Any, others: Any, /, *inputs: Any, **keywords: Any) -> Any:
         given = linen_variables.replace({**variables, **others}, arrays)

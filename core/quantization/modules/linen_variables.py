@@ -2,6 +2,10 @@
 
 The clip ``input_clip_low`` of ``kernel`` is the parameter ``kernel_input_clip_low``. Paths begin
 with "params", and leave out the box in which flax may keep an array with its axis names.
+
+A "clip" is a learned clipping threshold. A "plan" (`Plan`) records, by path, whether and how each
+weight of a model is quantized. A `Parameter` is a float weight together with its plan, path and
+clips. `is_weight` tests for a weight that is already quantized.
 """
 
 import re
@@ -26,6 +30,7 @@ def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
     clips: dict[str, Params] = {}
 
     def remove_clips(path: str, layer: dict[str, Any]) -> dict[str, Any]:
+        """Moves the thresholds in one layer's dictionary to `clips`, and returns the rest."""
         for key in [*layer]:
             # The groups are the weight's name and the threshold's. A user's parameter may have such
             # a name too, so the weight must exist, and its quantizer must learn that threshold.
@@ -38,9 +43,10 @@ def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
 
 
 def add_clips(variables: Any, clips: Mapping[str, Params]) -> Any:
-    """Undoes `split`."""
+    """Stores each clipping threshold as a parameter beside its weight; undoes `split`."""
 
     def add(path: str, layer: dict[str, Any]) -> dict[str, Any]:
+        """Returns one layer's dictionary with the thresholds of its weights added."""
         added = {
             f"{weight}_{clip_name}": clip
             for weight in layer
@@ -65,17 +71,17 @@ def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dic
     """
     leaves = _name_leaves(variables)
     if quantized := {name: x for name, x in leaves.items() if is_weight(x)}:
-        factors = sorted(list_merged_factors(quantized) & leaves.keys())
+        lora_paths = sorted(list_merged_factors(quantized) & leaves.keys())
         # An empty `Plan` quantizes nothing, so the LoRA matrices are only tracked.
-        return {name: Parameter(leaves[name], Plan(), name, {}) for name in factors} | quantized
+        return {name: Parameter(leaves[name], Plan(), name, {}) for name in lora_paths} | quantized
     params = take_params(variables)
     if params:  # a method may need none
         plan.check(params)
     for name, parameter in params.items():
         # A matrix that is too small to quantize may be the shard of a large one.
         plan.note_small(name, parameter)
-    covered = {name: x for name, x in params.items() if plan.tracks(name, x)}
-    return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in covered.items()}
+    tracked = {name: x for name, x in params.items() if plan.tracks(name, x)}
+    return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in tracked.items()}
 
 
 def replace(variables: Any, arrays: Mapping[str, Any]) -> Any:
@@ -112,6 +118,6 @@ def _map_layers(change: Callable[[str, dict[str, Any]], Any], node: Any, path: s
     """Applies ``change(path, dictionary)`` to each level of nested dictionaries."""
     if not isinstance(node, Mapping):
         return node
-    below = {key: _map_layers(change, x, f"{path}/{key}".lstrip("/")) for key, x in node.items()}
-    kind: Any = type(node)
-    return kind(change(path, below))
+    children = {key: _map_layers(change, x, f"{path}/{key}".lstrip("/")) for key, x in node.items()}
+    mapping_type: Any = type(node)
+    return mapping_type(change(path, children))

@@ -1,4 +1,8 @@
-"""Subclasses of a user's modules, which have the same names and can be pickled."""
+"""Subclasses of a user's modules, which have the same names and can be pickled.
+
+The "float class" is the user's original class, and its subclass is the quantized one. `kind` always
+names a class.
+"""
 
 import copyreg
 import functools
@@ -65,13 +69,15 @@ def intercept(kind: type, base: type, run: Runner) -> dict[str, Any]:
         method = inspect.getattr_static(kind, name)
         # Decorators such as `nnx.jit` give objects that bind as functions do.
         is_callable = callable(method) or isinstance(method, functools.partialmethod)
-        binds = hasattr(type(method), "__get__") and not isinstance(method, staticmethod)
-        if is_callable and binds and name not in getattr(kind, "__dataclass_fields__", ()):
+        can_bind = hasattr(type(method), "__get__") and not isinstance(method, staticmethod)
+        if is_callable and can_bind and name not in getattr(kind, "__dataclass_fields__", ()):
             methods[name] = _wrap(Method(kind, name), run)
     return methods
 
 
 def _wrap(method: Method, run: Runner) -> Callable[..., Any]:
+    """Returns a replacement for `method`, with its name and docstring, that calls `run`."""
+
     @functools.wraps(method.find(), updated=())
     def wrapped(module: Any, /, *inputs: Any, **keywords: Any) -> Any:
         return run(module, method, inputs, keywords)

@@ -3,6 +3,13 @@
 On other platforms, without the kernels, and where `kernels.choice` rules them out, they are
 unpacked for XLA's product, which gives the same sums; `few_rows` spares GPUs and TPUs that. The
 choice is made when a program is compiled for a platform.
+
+"Codes" are quantized integer values. A native kernel is a C++ routine that is called through the
+FFI. In its layout, the outputs of a matrix are split into "blocks" of 16 (`WIDE`) at 8 bits, or 32
+at 4 bits. A block is stored as "lines" of 64 bytes, each with 4 consecutive inputs for 16 outputs.
+At 4 bits, the low and the high nibbles are the two "halves" of a block's outputs. A "step" is an
+integer multiplier of the codes, shared by a group of 32 inputs. A "product" is a matmul, and its
+"rows" are the examples or tokens.
 """
 
 import functools
@@ -50,8 +57,8 @@ class PackedCodes:
         if steps is not None:
             # Pad the outputs to whole blocks of 32 (2 * WIDE), and move the blocks before the
             # groups.
-            missing = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
-            steps = jnp.pad(jnp.asarray(steps, jnp.int8), missing)
+            padding = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
+            steps = jnp.pad(jnp.asarray(steps, jnp.int8), padding)
             steps = steps.reshape(*steps.shape[:-1], -1, 2 * WIDE).swapaxes(-2, -3)
         if isinstance(codes, np.ndarray):  # needs no compiling
             return cls(jnp.asarray(library.pack_lines(codes, bits, np)), codes.shape, bits, steps)
@@ -69,11 +76,11 @@ class PackedCodes:
         # A line of 64 bytes holds four consecutive inputs for each of 16 outputs.
         lines = jnp.moveaxis(self.lines, 1, 0)[index // 4]  # [..., blocks, 64]
         lines = lines.reshape(*lines.shape[:-1], WIDE, 4)
-        place = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
-        halves = self._halves(jnp.take_along_axis(lines, place, axis=-1)[..., 0])
+        input_in_line = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
+        codes = self._unpack_bytes(jnp.take_along_axis(lines, input_in_line, axis=-1)[..., 0])
         if self.steps is not None:
-            halves *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
-        return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
+            codes *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
+        return codes.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
 
     def take_blocks(self, blocks: slice, columns: slice) -> "PackedCodes":
         """Slices a range of output `blocks`; `columns` is the same range, counted in outputs."""
@@ -96,8 +103,8 @@ class PackedCodes:
         """Unpacks the values to an array ``[..., in, out]`` of `dtype`, times their steps."""
         *leading, inputs, outputs = self.shape
         # As words of four inputs, which XLA moves several times as fast as bytes.
-        fours = self.lines.reshape(-1, *self.lines.shape[-3:-1], WIDE, 4)
-        words = jax.lax.bitcast_convert_type(fours, jnp.uint32).swapaxes(1, 2)
+        by_four_inputs = self.lines.reshape(-1, *self.lines.shape[-3:-1], WIDE, 4)
+        words = jax.lax.bitcast_convert_type(by_four_inputs, jnp.uint32).swapaxes(1, 2)
         # The bit offset of each value in its word: 8 per input, and 4 more for the high nibble.
         shifts = 8 * np.arange(4)[:, None, None, None] + np.arange(0, 8, self.bits)[:, None]
         fields = words[:, :, None, :, None] >> shifts.astype(np.uint32)[None, None]
@@ -158,15 +165,17 @@ class PackedCodes:
     def exact_sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
         """The product of codes with bounds on the magnitudes of both; see `integers.exact_sums`."""
         if self.ndim > 2:
-            parts = [self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])]
-            return jnp.stack(parts)
+            per_matrix = [
+                self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])
+            ]
+            return jnp.stack(per_matrix)
 
-        def plain(codes: PackedCodes, x: jax.Array) -> jax.Array:
+        def in_xla(codes: PackedCodes, x: jax.Array) -> jax.Array:
             unpacked = codes.unpack_for_product(x)
             return exact_sums(x, unpacked, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
         # No scale, and `CODE_INPUTS` tells the kernel that `x` holds quantized values already.
-        return self.project(x, None, library.CODE_INPUTS, Partial(plain, self))
+        return self.project(x, None, library.CODE_INPUTS, Partial(in_xla, self))
 
     def project(
         self,
@@ -181,8 +190,11 @@ class PackedCodes:
     ) -> jax.Array:
         """Multiplies `x` ``[..., in]`` by one matrix in the native kernel, or else by ``plain(x)``.
 
-        `scale` is the weight's; for `kind`, `smoothing` ``[in]``, `rotation` and `stepped_bits` see
-        calls.h. `branches` compute the product on other platforms, by their names.
+        `scale` is the weight's. `kind` says whether the kernel uses `x` as floats, quantizes it, or
+        finds it quantized already. `smoothing` ``[in]`` multiplies the inputs, and `rotation` is
+        the block size of the Hadamard transform that follows. `stepped_bits` of 2 to 4 quantizes
+        the inputs to that width, with steps. See calls.h. `branches` compute the matmul on other
+        platforms, by their names.
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
@@ -205,6 +217,7 @@ class PackedCodes:
             return jax.lax.platform_dependent(**branches, default=in_xla) if branches else in_xla()
 
         def native(codes: PackedCodes, scale: Any, smoothing: Any, x: jax.Array) -> jax.Array:
+            """Flattens `x` to rows, and multiplies them in the native kernel."""
             absent = np.zeros(0, np.float32)  # the kernel takes an empty array for none
             weight = (
                 codes.lines,
@@ -224,20 +237,20 @@ class PackedCodes:
         blocks, lines, _ = self.lines.shape[-3:]
         # The outputs of one block: 16 at 8 bits, and 32 at 4 bits, of which the last 16 are in the
         # high nibbles. Each line has 4 inputs of these. Values have an offset of half their range.
-        width = 8 // self.bits * WIDE
-        block = matrices * blocks + columns // width
+        block_width = 8 // self.bits * WIDE
+        block = matrices * blocks + columns // block_width
         packed = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
         packed = packed.reshape(*jnp.shape(block), 4 * lines)[..., : self.shape[-2]]
         if self.bits == 8:
-            return self._halves(packed)
-        is_high = jnp.broadcast_to(columns % width >= WIDE, jnp.shape(block))[..., None]
+            return self._unpack_bytes(packed)
+        is_high = jnp.broadcast_to(columns % block_width >= WIDE, jnp.shape(block))[..., None]
         codes = jnp.where(is_high, packed >> 4, packed & 15).astype(jnp.int8) - 8
         if self.steps is None:
             return codes
-        steps = self.steps.reshape(-1, *self.steps.shape[-2:])[block, :, columns % width]
+        steps = self.steps.reshape(-1, *self.steps.shape[-2:])[block, :, columns % block_width]
         return codes * jnp.repeat(steps, GROUP, axis=-1)
 
-    def _halves(self, lines: jax.Array) -> jax.Array:
+    def _unpack_bytes(self, lines: jax.Array) -> jax.Array:
         """Unpacks bytes ``[..., blocks, 16]`` to codes ``[..., blocks, outputs of a block]``."""
         if self.bits == 8:
             return (lines.astype(jnp.int16) - 128).astype(jnp.int8)
@@ -286,6 +299,7 @@ def _call(
 
     @multiply.def_vmap
     def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):
+        """The `vmap` rule: returns the result, and True since its first axis is mapped."""
         if not any(batched[1]):  # one weight for all: the mapped axis is just more rows
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True

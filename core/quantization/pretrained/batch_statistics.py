@@ -3,6 +3,10 @@
 Packing switches the layers of an NNX or Equinox module to their running statistics, so it refuses
 statistics that are missing, or whose updates were lost. Elsewhere the caller chooses the mode, and
 the statistics are known only by their names, so those checks only log.
+
+A `ModuleFunction` holds an NNX or Equinox `module`, its `state`, and the adapter for its `library`.
+A `marks.Norm` describes one batch normalization layer. `abridge` lists the first few names for a
+message.
 """
 
 from collections.abc import Iterator
@@ -41,6 +45,7 @@ def check_were_kept(
     """
 
     def has_used_batch_statistics(norm: marks.Norm) -> bool:
+        """Whether training ran this layer on batch statistics, not on its running ones."""
         # Known if a call of the quantized module was seen. Otherwise, guess from the trained bias.
         if norm.is_updated is not None:
             return norm.is_updated
@@ -49,6 +54,7 @@ def check_were_kept(
         if bias is None or bias.min() == bias.max():
             return False
         # A call can override the layer's mode, and then reads statistics shaped like the bias.
+        # `list_read_shapes` has the shapes of the non-parameter arrays that the model reads.
         return rounding is None or bias.shape not in rounding.list_read_shapes()
 
     lost = [

@@ -1,4 +1,12 @@
-"""A deployed network and its file, after post-training or quantization-aware training."""
+"""A deployed network and its file, after post-training or quantization-aware training.
+
+"Deployed" means ready for inference with packed weights. A packed weight (`Stored`) holds quantized
+values ("codes") and scales; a `StoredInFormat` is one in another runtime's format. `is_weight`
+tests for any quantized weight, packed or trainable. A `ModuleFunction` is an NNX or Equinox module
+as a function of its arrays. `Traced` traces a call to a jaxpr, and evaluates it with integer
+matmuls; `run_call` can do so operation by operation. `NEEDS_VALUES` are JAX's errors for Python
+code that reads a traced value.
+"""
 
 import dataclasses
 import functools
@@ -54,11 +62,12 @@ class Report:
     or `activation_bits` is 32."""
 
     def __str__(self) -> str:
+        """Summarizes the size, the bit widths and the divergence in one line."""
         widths = [*self.bits.values()]
         counts = ", ".join(f"{widths.count(bits)} in {bits} bits" for bits in sorted({*widths}))
         unit = "nats" if self.logits else "of the mean square (relative MSE)"
-        in_float = len(self.float_convolutions)
-        remark = f"; convolutions that run in float: {in_float}" if in_float else ""
+        num_in_float = len(self.float_convolutions)
+        remark = f"; convolutions that run in float: {num_in_float}" if num_in_float else ""
         if not math.isnan(self.divergence):
             divergence = f"divergence from float on held-out batches {self.divergence:.3g} {unit}"
             remark = f"; {divergence}{remark}"
@@ -89,8 +98,8 @@ class PretrainedNetwork:
     @property
     def module(self) -> Any:
         """A new module of the model's class: with these weights, or, in linen, to apply to them."""
-        if (of_linen := find_linen(self.function)) is not None:
-            return quantize(of_linen)  # packed weights carry their own quantizers
+        if (linen_module := find_linen(self.function)) is not None:
+            return quantize(linen_module)  # packed weights carry their own quantizers
         if not isinstance(self.function, ModuleFunction):
             raise TypeError(
                 "`.module` is not available, because this network was created from a function, not "
@@ -111,7 +120,7 @@ class PretrainedNetwork:
     def apply(
         self, params: Any, *inputs: Any, native_attention: bool = True, **keywords: Any
     ) -> Any:
-        """The function's outputs, with integer products; jit it. See `deployed` for the option."""
+        """The function's outputs, with integer matmuls; jit it. See `deployed` for the option."""
         function = deployed(self.function, native_attention=native_attention)
         return function(params, *inputs, **keywords)
 
@@ -123,8 +132,8 @@ class PretrainedNetwork:
         report = dataclasses.asdict(self.report)
         del report["float_convolutions"]  # the weights tell them, and older releases refuse the key
         # Plain dictionaries, so that loading needs no template.
-        is_of_linen = find_linen(self.function) is not None
-        params = linen_variables.as_plain(self.params) if is_of_linen else self.params
+        is_linen = find_linen(self.function) is not None
+        params = linen_variables.as_plain(self.params) if is_linen else self.params
         notes = {"report": report}
         if isinstance(self.function, ModuleFunction):
             notes |= _module_file.make_notes(self.function)
@@ -162,36 +171,40 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
         >>> jax.jit(gossamer.deployed(predict))(small.params, batches[0]).shape
         (32,)
     """
-    if isinstance(function, QuantizedNetwork):  # which would round the packed weights once more
+    if isinstance(function, QuantizedNetwork):  # which would quantize packed weights again
         function = find_function(function).function
-    is_of_linen = find_linen(function) is not None
-    # A module from `quantize` has its plan in the attribute `marks.MARK`.
-    is_float_linen = is_of_linen and getattr(find_linen(function), marks.MARK, None) is None
-    is_of_module = is_of_linen or isinstance(function, ModuleFunction)
-    function = as_function(function) if is_of_linen else function
+    is_linen = find_linen(function) is not None
+    # A module from `quantize` records how it is quantized in the attribute `marks.MARK`.
+    is_float_linen = is_linen and getattr(find_linen(function), marks.MARK, None) is None
+    is_module = is_linen or isinstance(function, ModuleFunction)
+    function = as_function(function) if is_linen else function
 
     @functools.wraps(function, updated=())
     def apply(params: Any, *inputs: Any, **keywords: Any) -> Any:
+        """Calls `function`, with integer matmuls for the quantized weights in `params`."""
         if is_deployed_by_layers(params):
             raise ValueError(
                 "`deployed` cannot apply the papers' policies, which the model's own layers "
                 "follow. Call `small.module`, or the model that `quantize` returned, directly with "
                 "these variables."
             )
-        weights = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
-        if is_float_linen and not weights:
+        quantized_weights = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
+        if is_float_linen and not quantized_weights:
             user_warnings.warn(
                 "`deployed` received variables without any quantized weights, so the module "
                 "computes in float. Pass `pack_model(model, variables).params`, or call the model "
                 "that `quantize` returned."
             )
-        # Only the whole program shows merged adapters, and the layouts of the first format.
-        needs_program = any(x.adapter or not x.layout for x in weights.values() if is_stored(x))
-        can_run_eagerly = bool(weights) and not needs_program and eager.is_eager()
+        # Only the full jaxpr shows merged LoRA adapters, and which axes of a weight are inputs,
+        # which the oldest file format does not record.
+        needs_jaxpr = any(
+            x.adapter or not x.layout for x in quantized_weights.values() if is_stored(x)
+        )
+        can_run_eagerly = bool(quantized_weights) and not needs_jaxpr and eager.is_eager()
         # Outside `jit`, a module normally runs operation by operation, in `run_call` below.
         # Everything else is traced, and falls back to that only if its Python code needs the values
         # of arrays.
-        if not (is_of_module and can_run_eagerly and native_attention):
+        if not (is_module and can_run_eagerly and native_attention):
             try:
                 traced = Traced(function, params, inputs, keywords)
             except NEEDS_VALUES:
@@ -201,12 +214,12 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
                 return traced.apply({}, native_attention=native_attention)
 
         def run(_: Any, arrays: Mapping[str, Any]) -> Any:
-            given = jax.tree.map_with_path(
+            substituted = jax.tree.map_with_path(
                 lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
             )
-            return function(given, *inputs, **keywords)
+            return function(substituted, *inputs, **keywords)
 
-        return run_call(weights, (inputs, keywords), run)
+        return run_call(quantized_weights, (inputs, keywords), run)
 
     return apply
 
@@ -257,10 +270,18 @@ def make_report(params: Any, float_bytes: int, divergence: float, *, logits: boo
         for name, leaf in leaves.items()
         if len(leaf.shape) > 1 and jnp.issubdtype(leaf.dtype, jnp.floating)
     }
-    size = sum(map(_count_deployed_bytes, leaves.values()))
+    num_bytes = sum(map(_count_deployed_bytes, leaves.values()))
     elements = sum(math.prod(leaf.shape) for leaf in leaves.values())
-    in_float = _name_float_convolutions(params)
-    return Report(bits, 8 * size / elements, size, float_bytes, divergence, logits, in_float)
+    float_convolutions = _name_float_convolutions(params)
+    return Report(
+        bits,
+        8 * num_bytes / elements,
+        num_bytes,
+        float_bytes,
+        divergence,
+        logits,
+        float_convolutions,
+    )
 
 
 def _count_bits(leaf: Any) -> int:
@@ -278,7 +299,7 @@ def _count_deployed_bytes(leaf: Any) -> int:
 
 
 def _name_float_convolutions(params: Any) -> tuple[str, ...]:
-    """The quantized kernels that are dequantized for their convolutions."""
+    """Returns the paths of the quantized convolution kernels that run dequantized, in float."""
     return tuple(
         name
         for name, leaf in named_leaves(params, is_stored)

@@ -2,6 +2,10 @@
 
 Its variables are those of `sites.deploy_variables`, which recognizers store too. The file is one of
 `files.packing`, whose header describes the policy (`files.policy_description`).
+
+"Codes" are quantized integer values, and "clips" are clipping thresholds. The packed variables are
+"params", with int8 codes for the weights, and "clips", with the thresholds of the activations
+("sites").
 """
 
 import dataclasses
@@ -92,9 +96,12 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
     policies = named_policies.list_policies(module)
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> tuple[Any, Any, Any]:
-        # `own` is the policy of the user's module, which has the classes of any custom quantizers.
-        name, own = _read_name(header), getattr(module, "policy", None) if policies else None
-        policy = policy_description.read_policy(header, name, variables, policies, own)
+        # The policy of the user's module has the classes of any custom quantizers.
+        name, module_policy = (
+            _read_name(header),
+            getattr(module, "policy", None) if policies else None,
+        )
+        policy = policy_description.read_policy(header, name, variables, policies, module_policy)
         return name, policy, variables
 
     kind = "quantized network"
@@ -127,6 +134,7 @@ def _read_name(header: dict[str, str]) -> str | None:
 
 
 def _check_is_one_finite_model(variables: Any) -> None:
+    """Raises if the parameters have a leading replica axis, or if any variable is not finite."""
     # Every such model has a bias, which is a vector.
     if min(jnp.ndim(x) for x in jax.tree.leaves(variables["params"])) > 1:
         raise ValueError(

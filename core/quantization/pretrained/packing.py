@@ -1,4 +1,13 @@
-"""Converts between packed weights and the float weights that an optimizer trains."""
+"""Converts between packed weights and the float weights that an optimizer trains.
+
+A packed weight (`Stored`) holds quantized values ("codes") and scales. A `Trainable` wraps a float
+weight with its clipping thresholds ("clips") and its "rounding", the rule by which it is quantized:
+a policy's quantizer, or the fixed levels (`Grid`) of a packed weight, times learned factors
+("gains"). `is_weight` and `has_weights` test for quantized weights, not for plain float arrays. A
+"plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. An "edition"
+is the set of quantization rules of a release. A `ModuleFunction` is an NNX or Equinox module as a
+function of its arrays.
+"""
 
 import dataclasses
 from typing import Any, overload
@@ -77,11 +86,12 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
     register_with_flax()
 
     def unpack(path: Any, leaf: Any) -> Any:
+        """Converts a packed weight to a `Trainable`; returns any other leaf unchanged."""
         if not is_stored(leaf):
             return leaf
         # Files of release 0.5.0 do not name their rules.
-        is_older = edition < CURRENT_EDITION.in_files
-        stored = dataclasses.replace(leaf, edition=edition) if is_older else leaf
+        is_older_release = edition < CURRENT_EDITION.in_files
+        stored = dataclasses.replace(leaf, edition=edition) if is_older_release else leaf
         return of_stored(stored, join(path))
 
     return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)
@@ -144,22 +154,23 @@ def pack_model(
         >>> small.save("small.safetensors")
     """
     is_network = isinstance(model, PretrainedNetwork)
-    # The record of a `straight_through` optimizer; None for any other `model`.
-    rounding = qat_transform.find_rounding(model)
-    if (module is not None and rounding is None) or (module is None and variables is not None):
+    # How a `straight_through` optimizer quantizes each parameter; None for any other `model`.
+    qat_record = qat_transform.find_rounding(model)
+    if (module is not None and qat_record is None) or (module is None and variables is not None):
         raise ValueError(
             "`module=` is valid only when `model` is a `straight_through` optimizer, and "
             "`variables=` is valid only together with `module=`. For other models, pass the "
             "variables positionally: `pack_model(model, variables)`."
         )
     # A model whose own layers apply a named policy has its own packed form.
-    if (of_layers := _pack_layers(model, params, clips)) is not None:
-        return of_layers
+    if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
+        return packed_by_layers
     has_packed_params = is_network or has_weights(params)
-    function, params = _gather_weights(model, params, clips)
-    _check_has_weights(params)
+    function, params = _collect_trained_weights(model, params, clips)
+    _check_has_quantized_weights(params)
 
     def pack(path: Any, leaf: Any) -> Any:
+        """Converts a quantized weight to its packed form, and a Python number to an array."""
         if isinstance(leaf, int | float):
             return jnp.asarray(leaf)
         if not is_trainable(leaf):
@@ -175,13 +186,13 @@ def pack_model(
     # Packing switches an NNX or Equinox module to its running statistics, so these must be trained.
     if isinstance(function, ModuleFunction) and (module is not None or not has_packed_params):
         batch_statistics.check_has_state(function)
-        batch_statistics.check_were_kept(function, params, rounding)
+        batch_statistics.check_were_kept(function, params, qat_record)
     if module is not None:
         batch_statistics.log_if_initial(params)
     batch_statistics.log_extra_axis(params)
-    if rounding is not None and not isinstance(function, ModuleFunction) and variables is None:
+    if qat_record is not None and not isinstance(function, ModuleFunction) and variables is None:
         # Arrays that the function closes over, such as batch statistics, may be stale.
-        rounding.log_unseen_arrays()
+        qat_record.log_unseen_arrays()
     packed = describe(frameworks.for_inference(function), params)
     if not is_network:
         return packed
@@ -218,11 +229,11 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         (2, 32)
     """
     # A model whose own layers apply a named policy has its own packed form.
-    if (of_layers := _pack_layers(model, params, clips)) is not None:
-        variables = {name: x for name, x in of_layers.params.items() if name != CLIPS}
+    if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
+        variables = {name: x for name, x in packed_by_layers.params.items() if name != CLIPS}
         return variables | {"params": dequantize_tree(variables["params"])}
-    function, params = _gather_weights(model, params, clips)
-    _check_has_weights(params)
+    function, params = _collect_trained_weights(model, params, clips)
+    _check_has_quantized_weights(params)
     warn_of_split_groups(params)
     floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
     if isinstance(function, ModuleFunction):
@@ -251,8 +262,8 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
         >>> kernel.values.shape, kernel.scales.shape
         ((32, 256), (32, 2))
     """
-    _, params = _gather_weights(model, params, None)
-    _check_has_weights(params)
+    _, params = _collect_trained_weights(model, params, None)
+    _check_has_quantized_weights(params)
     for name, weight in named_leaves(params, is_weight):
         if is_weight(weight):
             _check_is_finite(weight, name)
@@ -264,7 +275,7 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
     return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
 
 
-def _pack_layers(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
+def _pack_if_named_policy(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
     """Packs a model that follows one of its named policies; returns None for any other model."""
     if isinstance(model, packed_layers.PackedLayers):
         model, params = model.module, model.params if params is None else params
@@ -273,6 +284,7 @@ def _pack_layers(model: Any, params: Any, clips: Clips | None) -> PretrainedNetw
 
 
 def _check_is_finite(weight: Any, name: str) -> None:
+    """Raises if any array of the weight `name` has NaN or infinity."""
     if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(weight)):
         raise ValueError(
             f"{name} is not finite, so training has probably diverged. Train again with a lower "
@@ -282,11 +294,12 @@ def _check_is_finite(weight: Any, name: str) -> None:
 
 def _restore_dtypes(model: Any, params: Any) -> Any:
     """Restores the half-precision dtypes that `straight_through` had widened to float32."""
-    rounding = qat_transform.find_rounding(model)
-    return params if rounding is None else rounding.restore_dtypes(params)
+    qat_record = qat_transform.find_rounding(model)
+    return params if qat_record is None else qat_record.restore_dtypes(params)
 
 
-def _check_has_weights(params: Any) -> None:
+def _check_has_quantized_weights(params: Any) -> None:
+    """Raises if `params` has neither packed nor `Trainable` weights."""
     if not has_weights(params):
         raise ValueError(
             "found no quantized weights in `params`. Pass the model that `quantize` returned, "
@@ -305,7 +318,7 @@ def _check_is_one_replica(params: Any) -> None:
             )
 
 
-def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+def _collect_trained_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
     """Like `attach_roundings`, and averages weights whose copies differ between devices."""
     function, params = attach_roundings(model, params, clips)
     _check_is_one_replica(params)
@@ -328,8 +341,8 @@ def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any,
     if isinstance(model, PretrainedNetwork):
         return model.function, model.params if params is None else params
     # For a `straight_through` optimizer, `params` is its state, or float parameters.
-    if (rounding := qat_transform.find_rounding(model)) is not None:
-        return rounding.function, rounding.read_state(params)
+    if (qat_record := qat_transform.find_rounding(model)) is not None:
+        return qat_record.function, qat_record.read_state(params)
     function = as_function(model)
     # A Linen module or a plain function. What remains after it is an NNX or Equinox module.
     if not isinstance(function, ModuleFunction):
@@ -343,7 +356,7 @@ def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any,
             "`params` cannot be used with an NNX or Equinox module, which stores its weights "
             "itself. Update the module with the trained weights, and omit `params`."
         )
-    found = function.library.find_weights(function.module)
-    trained = plan.attach_roundings(found)
-    marks.warn_of_added_layers(found)
-    return function, function.take_arrays() | trained
+    tracked_weights = function.library.find_weights(function.module)
+    trainables = plan.attach_roundings(tracked_weights)
+    marks.warn_of_added_layers(tracked_weights)
+    return function, function.take_arrays() | trainables

@@ -1,8 +1,13 @@
-"""A quantized network that carries its graph, and how it takes texts, images or sound.
+"""A quantized network that includes its graph, and its preprocessing of texts, images or audio.
 
 It is saved as any `PretrainedNetwork` is, with one more tensor: the graph, the tokenizer or the
 preparation of images or sound, and the labels, as compressed JSON. The file's checksum covers that
 too. It holds no code: a graph can name only gossamer's own operators.
+
+The graph (`GraphFunction`) is the model's ONNX graph as a JAX function. Its "checks" detect invalid
+inputs at run time, such as an index beyond an embedding table. A "reader" preprocesses texts,
+images or audio into batches. A "head" turns the graph's outputs into "answers": embeddings, logits
+or scores. The "description" is the JSON named above.
 """
 
 import dataclasses
@@ -166,33 +171,35 @@ class StandaloneModel(PretrainedNetwork):
     def _answer(self, batch: Batch) -> np.ndarray:
         """Runs the graph and its head on one batch; if a validity check fails, finds out which."""
         function = self._graph_function
-        named = function.name_inputs(self.params, {x.name: batch[x.name] for x in function.inputs})
+        named_inputs = function.name_inputs(
+            self.params, {x.name: batch[x.name] for x in function.inputs}
+        )
 
         def answer(params: Any, *arrays: Any) -> list[jax.Array]:
             assert self.head is not None
-            given = dict(zip(named, arrays, strict=True))
-            outputs, is_valid = function.run_with_validity(params, given)
-            return [self.head.answer(outputs, given), is_valid]
+            traced_inputs = dict(zip(named_inputs, arrays, strict=True))
+            outputs, is_valid = function.run_with_validity(params, traced_inputs)
+            return [self.head.answer(outputs, traced_inputs), is_valid]
 
-        arrays = [*named.values()]
+        arrays = [*named_inputs.values()]
         # The first input's shape is the key under which the compiled function is cached.
         answers, is_valid = self._programs.run(answer, self._weights, arrays[0].shape, *arrays)
         if not np.asarray(is_valid):  # which is faster than JAX's own conversion
             # Run again with each check reported separately, to raise the error of the failed one.
-            function.run_and_verify(self._run_with_checks, self.params, named)
+            function.run_and_verify(self._run_with_checks, self.params, named_inputs)
         return np.asarray(answers)
 
     def _run_graph(self, *inputs: Any) -> Any:
         """Runs the graph on raw arrays; a concrete call verifies the graph's checks."""
         function = self._graph_function
-        named = function.name_inputs(self.params, *inputs)
-        outputs, is_valid = self._run_with_validity(self.params, named)
+        named_inputs = function.name_inputs(self.params, *inputs)
+        outputs, is_valid = self._run_with_validity(self.params, named_inputs)
         if any(isinstance(x, Tracer) for x in jax.tree.leaves(outputs)):
             return outputs  # to a caller's own program, which stays pure
         # If a check has failed, or a float64 input needs more digits than float32 has, run again
         # with each check reported separately, to raise an error that names the cause.
-        if not np.asarray(is_valid) or function.loses_units(named):
-            function.run_and_verify(self._run_with_checks, self.params, named)
+        if not np.asarray(is_valid) or function.loses_units(named_inputs):
+            function.run_and_verify(self._run_with_checks, self.params, named_inputs)
         return jax.tree.map(np.asarray, outputs)  # which is faster than `jax.device_get`
 
     @property
@@ -324,14 +331,14 @@ def _make_reader(
 def _unpack_description(path: str | os.PathLike[str], packed: bytes) -> bytes:
     """Decompresses a file's description; raises if it exceeds the decompression limit."""
     base_bytes, ratio = limits.UNPACKED
-    largest = base_bytes + ratio * len(packed)
+    max_bytes = base_bytes + ratio * len(packed)
     with packed_file.refuse_damage(path, weight_file.KIND):
         # Stop one byte beyond the limit, which is enough to show that it is exceeded.
-        text = zlib.decompressobj().decompress(packed, largest + 1)
-    if len(text) > largest:
+        text = zlib.decompressobj().decompress(packed, max_bytes + 1)
+    if len(text) > max_bytes:
         raise ValueError(
             f"{os.fspath(path)}: the model's graph and preprocessing settings exceed the "
-            f"decompression limit of {largest:,} bytes. Quantize the original model again."
+            f"decompression limit of {max_bytes:,} bytes. Quantize the original model again."
         )
     return text
 
