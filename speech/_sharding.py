@@ -28,6 +28,7 @@ def shard_like[Tree](tree: Tree, *batches: jax.Array) -> Tree:
         return tree
 
     def shard(leaf: jax.Array) -> jax.Array:
+        """Reshards a leaf's first axis like the batch; other axes and scalars stay as they are."""
         if not jnp.ndim(leaf):
             return leaf
         _, *other_axes = jax.typeof(leaf).sharding.spec
@@ -48,6 +49,7 @@ def on_automatic_axes[Tree, **Arguments](
 
     @functools.wraps(function)
     def wrapper(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Tree:
+        """Calls `function`, under `auto_axes` if any argument is explicitly sharded."""
         leaves, structure = jax.tree.flatten((args, kwargs))
         arrays = {index: leaf for index, leaf in enumerate(leaves) if isinstance(leaf, jax.Array)}
         shardings = [jax.typeof(array).sharding for array in arrays.values()]

@@ -4,6 +4,11 @@ Training takes the likeliest reading of each numeral, and scoring and alignment 
 words of a number come from num2words; this module knows what surrounds them, as in prices, dates
 and times. Outside English it reads only plain numbers, prices and percentages, and only in
 languages whose cardinals hardly inflect. Other numerals keep their digits.
+
+A reading is one way to speak a numeral, in words; to read a numeral is to list its readings. A code
+is a string of digits that is spoken digit by digit, such as a PIN. A scale is a word such as
+"million". `normalize` converts a text to lower case without punctuation, and in English spells
+remaining digits one by one.
 """
 
 import dataclasses
@@ -67,7 +72,7 @@ def _find_numerals(text: str, language: str) -> Iterator[tuple[re.Match[str], It
         return ((numeral, _read_english(numeral)) for numeral in _ENGLISH.finditer(text))
     if language in _LANGUAGES:
         numerals = (x for x in _OTHER.finditer(text) if not _may_be_ordinal(x, language))
-        return ((numeral, _read_other(numeral, language)) for numeral in numerals)
+        return ((numeral, _read_non_english(numeral, language)) for numeral in numerals)
     return iter(())
 
 
@@ -155,9 +160,9 @@ def _read_english(numeral: re.Match[str]) -> list[str]:
 
 def _read_in_context(digits: str, before: str, after: str) -> list[str]:
     """Reads bare digits, which may be a count, a year, a day of a month or a code."""
-    by_digit = _read_digits(digits)
+    digit_by_digit = _read_digits(digits)
     if len(digits) > _MAX_DIGITS:
-        return by_digit
+        return digit_by_digit
     value, readings = int(digits), _read_integer(digits)
     if 100 < value < 1000 and value % 100 >= 10:  # as "room one twenty"
         readings.append(f"{num2words(value // 100)} {num2words(value % 100)}")
@@ -175,11 +180,11 @@ def _read_in_context(digits: str, before: str, after: str) -> list[str]:
         if re.match(f" {_MONTH}", after):
             return [f"{day} of", f"the {day} of", day, *readings]
     if value == 0 and len(digits) == 1:
-        return by_digit
+        return digit_by_digit
     # A quantity of five digits is written with a comma, unless it is round.
     is_long = len(digits) > 4 and value % 1000 != 0
     is_code = digits[0] == "0" or is_long or (len(digits) > 2 and _CODE_CUE.search(before))
-    return by_digit + readings if is_code else readings + by_digit
+    return digit_by_digit + readings if is_code else readings + digit_by_digit
 
 
 def _read_quantity(numeral: re.Match[str]) -> list[str]:
@@ -199,8 +204,8 @@ def _read_quantity(numeral: re.Match[str]) -> list[str]:
     if upper:
         # A hyphen between falling or padded numbers, as in a score or a code, is often silent.
         is_range = float(amount.replace(",", "")) < float(upper.replace(",", ""))
-        links = ("to", "", "through") if is_range and amount[0] != "0" else ("", "to")
-        numbers = _combine(numbers, links, read(upper))
+        connectors = ("to", "", "through") if is_range and amount[0] != "0" else ("", "to")
+        numbers = _combine(numbers, connectors, read(upper))
     elif amount == "1" and (scale or symbol in _CURRENCIES):
         numbers.append("a")  # as "a million" or "a dollar"
     # Before a noun the unit is singular, as in "a $5 bill".
@@ -211,20 +216,28 @@ def _read_quantity(numeral: re.Match[str]) -> list[str]:
 
 
 def _read_price(amount: str, unit: str, units: str, cent: str, cents: str) -> list[str]:
-    """Reads an amount with two decimals, given the currency's words."""
+    """Lists the readings of a price with two decimals, such as "5.99", the likeliest first.
+
+    The other arguments are the singular and plural of the currency and of its hundredth, such as
+    "dollar", "dollars", "cent" and "cents".
+    """
     whole, _, hundredths = amount.partition(".")
-    wholes, value = _read_integer(whole or "0"), int(hundredths)
+    integer_words, value = _read_integer(whole or "0"), int(hundredths)
     names = [unit if whole == "1" else units]
     if whole == "1":
-        wholes.append("a")
+        integer_words.append("a")
     if not value:
-        return _combine(wholes, names)
+        return _combine(integer_words, names)
     number, name = num2words(value), cent if value == 1 else cents
     if not whole.strip("0"):
         return [f"{number} {name}"]
-    in_full = _combine(wholes, names, [f"and {number} {name}", f"{number} {name}", number])
+    with_currency = _combine(
+        integer_words, names, [f"and {number} {name}", f"{number} {name}", number]
+    )
     # Also without the currency's words, as "five ninety nine" or "five oh five".
-    return in_full + _combine(_read_integer(whole), [number if value >= 10 else f"oh {number}"])
+    return with_currency + _combine(
+        _read_integer(whole), [number if value >= 10 else f"oh {number}"]
+    )
 
 
 def _read_decimal(number: str) -> list[str]:
@@ -232,12 +245,12 @@ def _read_decimal(number: str) -> list[str]:
     whole, _, fraction = number.partition(".")
     if not fraction:
         return _read_integer(whole)
-    wholes = {"": [""], "0": ["zero", "", "oh", "nought"]}.get(whole) or _read_integer(whole)
-    readings = _combine(wholes, ["point"], _read_digits(fraction))
+    integer_words = {"": [""], "0": ["zero", "", "oh", "nought"]}.get(whole) or _read_integer(whole)
+    readings = _combine(integer_words, ["point"], _read_digits(fraction))
     if len(fraction) == 2 and fraction[0] != "0":
-        readings += _combine(wholes, ["point"], [num2words(int(fraction))])
+        readings += _combine(integer_words, ["point"], [num2words(int(fraction))])
     if fraction == "5" and whole.strip("0"):  # 2.5, but not 0.5
-        readings += _combine(wholes, ["and a half"])
+        readings += _combine(integer_words, ["and a half"])
     return readings
 
 
@@ -269,8 +282,8 @@ def _read_time(hour: int, minute: int, after: str) -> list[str]:
         hours.append(num2words(hour - 12))
     if not minute:
         # Nobody says "o'clock" before "a.m.", or after "fourteen".
-        is_bare = hour > 12 or re.match(r" ?(?:[ap]\.?m\b|o.clock)", after, re.IGNORECASE)
-        return _combine(hours, ["", "o'clock", "hundred"] if is_bare else ["o'clock", ""])
+        omits_oclock = hour > 12 or re.match(r" ?(?:[ap]\.?m\b|o.clock)", after, re.IGNORECASE)
+        return _combine(hours, ["", "o'clock", "hundred"] if omits_oclock else ["o'clock", ""])
     minutes = num2words(minute)
     readings = _combine(hours, [minutes] if minute >= 10 else [f"oh {minutes}", f"zero {minutes}"])
     if minute <= 30:
@@ -341,7 +354,7 @@ def _may_be_ordinal(numeral: re.Match[str], language: str) -> bool:
     return _LANGUAGES[language].has_dotted_ordinals and is_short and bool(re.match(r"\. \w", after))
 
 
-def _read_other(numeral: re.Match[str], language: str) -> list[str]:
+def _read_non_english(numeral: re.Match[str], language: str) -> list[str]:
     """Lists the ways to say a plain number, the likeliest first."""
     words, symbol = _LANGUAGES[language], numeral["currency"] or numeral["unit"]
     digits, fraction = re.sub("[^0-9]", "", numeral["whole"]), numeral["fraction"]
@@ -359,10 +372,10 @@ def _read_other(numeral: re.Match[str], language: str) -> list[str]:
     if numeral[0] == digits:  # Bare digits may also be a year, or a code to read digit by digit.
         if language == "de" and 1100 <= int(digits) < 2000:
             numbers.insert(0, say(digits, "year"))
-        by_digit = " ".join(map(say, digits))
+        digit_by_digit = " ".join(map(say, digits))
         # A quantity has no leading zero, and if it is long, it is round or has separators.
         is_code = digits[0] == "0" or (len(digits) > 4 and int(digits) % 1000 != 0)
-        numbers.insert(0 if is_code else len(numbers), by_digit)
+        numbers.insert(0 if is_code else len(numbers), digit_by_digit)
 
     if not fraction:
         readings = _combine(numbers, units)

@@ -1,4 +1,11 @@
-"""One interface to every recognizer: `load`, then `transcribe`, `evaluate`, `align` or `stream`."""
+"""One interface to every recognizer: `load`, then `transcribe`, `evaluate`, `align` or `stream`.
+
+An engine wraps one model for the `Pipeline`, which cuts audio into chunks (pieces) and decodes each
+to a `Result`. A `Source` is audio that is yet to be read, and a `Recording` has the results of each
+of its channels. A track is one audio stream of a media file, and a dub is a track in another
+language. A block is an array of consecutive samples. A hybrid is an HMM recognizer with a neural
+acoustic model.
+"""
 
 import dataclasses
 import functools
@@ -128,7 +135,7 @@ class Transcription:
 
     def _recording(self) -> Recording:
         """Returns the transcript as a `Recording`, which the functions of `formats` accept."""
-        # The pipeline's own results also know silent channels and where pieces end. They are used
+        # The pipeline's own results also know silent channels and where chunks end. They are used
         # unless the segments were made or changed by hand.
         original = vars(self).get("_original")  # set by `_as_transcription`
         if original is not None and formats.collect(original) == (self.segments, self.language):
@@ -251,6 +258,7 @@ class SpeechRecognizer:
         )
 
         def sources() -> Iterator[Source]:
+            """Yields a lazily read `Source` for each recording, and for each file of a folder."""
             for audio in recordings:
                 if isinstance(audio, str | os.PathLike):
                     for path, name in inputs.find([Path(audio)]):  # expands a folder
@@ -259,6 +267,7 @@ class SpeechRecognizer:
                     yield self._open(audio, sample_rate, audio_stream)
 
         def transcriptions() -> Iterator[Transcription]:
+            """Yields each recording's transcript; an error goes to `on_error`, or is raised."""
             for recording in pipeline.read_all(sources(), channel):
                 try:
                     yield _as_transcription(recording, nbest)
@@ -330,6 +339,7 @@ class SpeechRecognizer:
         num_samples = 0
 
         def counted_blocks() -> Iterator[np.ndarray]:
+            """Yields `blocks`, while counting their samples and reporting to `progress`."""
             nonlocal num_samples
             for block in blocks:
                 if progress is not None:

@@ -7,6 +7,13 @@
 
 A process that is killed at any point leaves the earlier checkpoints intact. The callers decide
 only what a checkpoint holds: see `checkpoint` and `training.checkpointer`.
+
+A draft is a checkpoint's folder while it is being written; publishing makes it the finished
+checkpoint of its step. The manifest is a file in it with the checksums and the findings, which say
+which arrays hold NaN or infinity. The leader is the process that changes the folder's entries:
+process 0 of a collective store. An exchange is an all-gather of JSON values through JAX's
+coordination service, and its topic is the unique name under which the processes meet. To set a
+checkpoint aside is to rename it, so that it is neither resumed nor removed.
 """
 
 import concurrent.futures
@@ -57,6 +64,7 @@ class Store:
         continued_step: int | None = None,
         keeps_later: bool = True,
     ):
+        """Stores the options; in a collective store, all processes must call it together."""
         self._continued_step, self._keeps_later = continued_step, keeps_later
         self._folder = CheckpointFolder(folder, layout)
         self._keep, self._is_collective, self._write_seconds = keep, is_collective, write_seconds
@@ -109,7 +117,7 @@ class Store:
         if chosen_step is not None:
             return self._restore_chosen(read, chosen_step, paths)
         manifests = {step: _read_manifest(path) or _UNKNOWN for step, path in paths.items()}
-        steps = self._without_passed_over(manifests, remedy)
+        steps = self._list_resumable_steps(manifests, remedy)
         # For each step, the evidence that its weights have diverged, or None.
         diverged = {
             step: divergence.judge(
@@ -335,6 +343,11 @@ class Store:
     def _restore_chosen[Result](
         self, read: Callable[[Location], Result], step: int, paths: Mapping[int, Location]
     ) -> tuple[int, Result]:
+        """Returns `step` and what `read` loads from its checkpoint, one of `paths`.
+
+        The user has asked for this step, so a missing or damaged checkpoint raises `ValueError`,
+        and no earlier one is tried.
+        """
         if step not in paths:
             raise ValueError(
                 f"`step` must be one of the steps {list(paths)} saved in {self._folder.path}, got "
@@ -348,7 +361,7 @@ class Store:
                 f"{list(paths)}."
             ) from None
 
-    def _without_passed_over(
+    def _list_resumable_steps(
         self, manifests: Mapping[int, manifest.Manifest], remedy: str
     ) -> list[int]:
         """Lists the steps that may be resumed, without those that release 0.10.0 marked to skip."""
@@ -387,7 +400,7 @@ class Store:
         )
 
     def _prune(self) -> None:
-        """Removes our old checkpoints, see `retention`."""
+        """Removes the old checkpoints that `retention` does not keep, if gossamer wrote them."""
         checkpoints = self._folder.list_checkpoints()
         manifests = {step: _read_manifest(x.path) for step, x in checkpoints.items()}
         # `finite_array` names an array that is healthier at that step than at all later ones.
@@ -395,7 +408,7 @@ class Store:
             if checkpoints[step].owner is not Owner.GOSSAMER:
                 continue
             if finite_array is None:
-                with housekeeping(f"remove {self._locate(step)}"):
+                with housekeeping(f"remove {self._locate(step)}"):  # only logs an error
                     self._check_lock()
                     self._folder.remove(step)
             elif step != self._reported_step:  # Do not repeat the message at each save.

@@ -6,6 +6,9 @@ written, so no array moves between hosts.
 
 On a disk, the checksum is the CRC-32 of the file. In a bucket, reading the files back would double
 the traffic, so it is the size and the CRC-32C that the bucket lists.
+
+A bucket is cloud object storage, such as ``gs://name``. A process's own files are those whose path
+has its process index; files without an index belong to process 0.
 """
 
 import importlib.util
@@ -27,13 +30,13 @@ _SMALL_BYTES = 2**18
 
 def sum_own_files(checkpoint: Location) -> dict[str, Checksum]:
     """Computes the checksums of this process's files, and flushes those on a disk."""
-    listed = buckets.describe_files(checkpoint) if is_in_bucket(checkpoint) else {}
+    bucket_listing = buckets.describe_files(checkpoint) if is_in_bucket(checkpoint) else {}
     checksums: dict[str, Checksum] = {}
-    for name in filter(_is_own, listed or _list_files(checkpoint)):
-        known = listed.get(name)
+    for name in filter(_is_own, bucket_listing or _list_files(checkpoint)):
+        description = bucket_listing.get(name)
         # Use the bucket's listing if it has a checksum, or if the file is too large to download.
-        if known and (known.crc32c is not None or known.size > _SMALL_BYTES):
-            checksums[name] = known
+        if description and (description.crc32c is not None or description.size > _SMALL_BYTES):
+            checksums[name] = description
         else:
             checksums[name] = _compute_crc32(checkpoint / name)
     written = {checkpoint / name for name in checksums}
@@ -44,12 +47,12 @@ def sum_own_files(checkpoint: Location) -> dict[str, Checksum]:
 
 def find_changed(checkpoint: Location, checksums: Mapping[str, Checksum]) -> str | None:
     """Returns the name of a file whose checksum is wrong; raises if a file is missing."""
-    listed = buckets.describe_files(checkpoint) if is_in_bucket(checkpoint) else {}
+    bucket_listing = buckets.describe_files(checkpoint) if is_in_bucket(checkpoint) else {}
     for name, expected in checksums.items():
         if isinstance(expected, int):  # a CRC-32; otherwise, the size and CRC-32C from a bucket
             is_intact = _compute_crc32(checkpoint / name) == expected
         else:
-            found = listed.get(name) or _describe(checkpoint / name)
+            found = bucket_listing.get(name) or _describe(checkpoint / name)
             # If either checksum is unknown, only the sizes are compared.
             crcs = {found.crc32c, expected.crc32c} - {None}
             is_intact = found.size == expected.size and len(crcs) <= 1
@@ -66,10 +69,10 @@ def find_writer(name: str) -> int:
 
 def _is_own(name: str) -> bool:
     """Whether this process is responsible for the checksum of the file `name`."""
-    # orbax's marks hold nothing that is restored, and its `CheckpointManager` may update them.
-    is_mark = name.rpartition("/")[2] in ORBAX_MARKS
+    # orbax's marker files hold nothing that is restored, and `CheckpointManager` may update them.
+    is_marker_file = name.rpartition("/")[2] in ORBAX_MARKS
     is_folder = not name or name.endswith("/")  # as some buckets list them
-    return find_writer(name) == jax.process_index() and not is_mark and not is_folder
+    return find_writer(name) == jax.process_index() and not is_marker_file and not is_folder
 
 
 def _list_files(folder: Location, prefix: str = "") -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Finds the arrays of a checkpoint that are not finite, and tells divergence from bookkeeping.
+"""Finds the arrays of a checkpoint that are not finite, and decides if training has diverged.
 
 Healthy runs hold such values too: an initial best loss of infinity, the accuracies of absent
 classes, a second moment that has overflowed in one element. Keeping an older checkpoint for them
@@ -11,6 +11,10 @@ work, so a restart does that only if the weights are affected. No state names it
                              the state, and lose every element.
 
 An array that is not finite in the initial state is so on purpose.
+
+A finding describes the non-finite values of one array. A suspect is an array that is mostly not
+finite in a checkpoint, but finite in the initial state. An abstract array is a
+`jax.ShapeDtypeStruct`. With `is_collective`, all processes make the call and get the same answer.
 """
 
 import functools
@@ -52,17 +56,20 @@ def start_scan(
     With `are_device_arrays`, NumPy arrays count as copies of JAX arrays.
     """
     floats = {name: x for name, x in arrays.items() if _is_float_array(x)}
-    measures = {name: [_start_measure(x) for x in _list_shards(x)] for name, x in floats.items()}
+    pending_scans = {
+        name: [_start_shard_scan(x) for x in _list_shards(x)] for name, x in floats.items()
+    }
     jax_sizes = {
         name: x.size for name, x in floats.items() if are_device_arrays or isinstance(x, jax.Array)
     }
     total_size = sum(x.size for x in floats.values())
 
     def finish() -> Findings:
+        """Waits for the scans of all shards; returns a finding for each non-finite array."""
         findings = {}
-        while measures:  # Popping frees each array as soon as it is examined.
-            name, shard_measures = measures.popitem()
-            shard_findings = [measure() for measure in shard_measures]
+        while pending_scans:  # Popping frees each array as soon as it is examined.
+            name, shard_scans = pending_scans.popitem()
+            shard_findings = [wait_for_finding() for wait_for_finding in shard_scans]
             findings = merge([findings, *({name: x} for x in shard_findings if x)])
         # If arrays with scattered NaNs make up most of the state, they all count as affected.
         # "Scattered" means not confined to whole rows, as when one model of a sweep diverges.
@@ -94,9 +101,11 @@ def list_suspects(
     for name in sorted(name for name, finding in findings.items() if finding.is_mostly_affected):
         array = initial.get(name)
         if _is_float_array(array):
-            # A measure gives None for a finite shard.
-            is_deliberate = any(_start_measure(x)() for x in _list_shards(array, all_replicas=True))
-        else:  # An abstract array has no values, and programs begin with infinity, not with NaN.
+            # A scan returns None for a finite shard.
+            is_deliberate = any(
+                _start_shard_scan(x)() for x in _list_shards(array, all_replicas=True)
+            )
+        else:  # An abstract array has no values, and scripts begin with infinity, not with NaN.
             is_deliberate = not findings[name].has_nan
         if not _holds_anywhere(is_deliberate, is_collective):
             suspects.append(name)
@@ -121,7 +130,7 @@ def judge(
     if not suspects:
         return None
     randomly_initialized = [
-        x for x in suspects if _holds_anywhere(_is_varied(initial[x]), is_collective)
+        x for x in suspects if _holds_anywhere(_has_distinct_values(initial[x]), is_collective)
     ]
     # The first rule: weights start random, and take most of the state with them.
     if randomly_initialized and are_most_of_state(suspects):
@@ -144,7 +153,7 @@ def _holds_anywhere(condition: bool, is_collective: bool) -> bool:
     return bool(processes.largest(condition)) if is_collective else condition
 
 
-def _is_varied(array: Any) -> bool:
+def _has_distinct_values(array: Any) -> bool:
     """Whether an array has different elements in this process, as after a random initialization."""
     if not _is_float_array(array) or not array.size:
         return False
@@ -171,17 +180,18 @@ def _list_shards(array: Any, all_replicas: bool = False) -> list[Any]:
     return [x.data for x in array.addressable_shards if all_replicas or x.replica_id == 0]
 
 
-def _start_measure(shard: Any) -> Callable[[], Finding | None]:
+def _start_shard_scan(shard: Any) -> Callable[[], Finding | None]:
     """Starts checking one shard; the returned function gives its `Finding`, or None if finite."""
     if _is_on_host(shard):
         # A view costs nothing, and keeps XLA from reusing the memory for a donated array.
-        measure = functools.partial(_measure, np.asarray(shard), np)
+        get_statistics = functools.partial(_measure, np.asarray(shard), np)
     else:
-        measure = functools.partial(jax.device_get, _measure_on_device(shard))
+        get_statistics = functools.partial(jax.device_get, _measure_on_device(shard))
     size = shard.size
 
     def finish() -> Finding | None:
-        non_finite_fraction, has_nan, has_finite, is_scattered = measure()
+        """Waits for the shard's statistics; returns its `Finding`, or None if it is finite."""
+        non_finite_fraction, has_nan, has_finite, is_scattered = get_statistics()
         if not non_finite_fraction:
             return None
         has_several = size > 1  # A single value, such as the last loss, shows nothing.

@@ -1,10 +1,13 @@
-"""One training at a time in a run folder, also where a training has several processes.
+"""Allows one training run at a time in a folder, also if the run has several processes.
 
 The operating system's lock ends with a dead process, but not with a frozen one, and a bucket has no
 locks. So the holder also has a lease: it rewrites the lock file every few seconds. A second
 training is refused if it sees the file change, and takes over if it does not. A holder that thaws
 learns of that by `check`, which it calls before it changes the folder. In a bucket, every write of
 the lock file is conditional, so that a holder that froze while renewing cannot take it back.
+
+A bucket is cloud object storage. A frozen process is alive but suspended, and it thaws when it runs
+again. A successor is the run that has taken the folder over from a frozen holder.
 """
 
 import abc
@@ -43,7 +46,7 @@ def hold(folder: str | os.PathLike[str], *, may_nest: bool = True) -> Iterator[N
         is_in_use = False
         if processes.is_first():  # the only one that changes the folder's entries
             try:
-                stack.enter_context(_hold_alone(_name(folder), may_nest))
+                stack.enter_context(_hold_in_this_process(_name(folder), may_nest))
             except locks.InUseError:
                 is_in_use = True
         if processes.largest(is_in_use):  # all learn of it, or the others would wait for the first
@@ -58,6 +61,7 @@ def holding[Function: Callable[..., Any]](argument: str) -> Callable[[Function],
     """
 
     def hold_on_disk(folder: Any) -> contextlib.AbstractContextManager[None]:
+        """Returns the context `hold(folder)`; raises `ValueError` for a bucket's URL."""
         # `pathlib.Path` drops one slash of a URL.
         if is_in_bucket(folder) or os.fspath(folder).startswith("gs:/"):
             raise ValueError(
@@ -95,7 +99,7 @@ def _name(folder: str | os.PathLike[str]) -> str:
 
 
 @contextlib.contextmanager
-def _hold_alone(folder: str, may_nest: bool) -> Iterator[None]:
+def _hold_in_this_process(folder: str, may_nest: bool) -> Iterator[None]:
     """Takes a folder's lock and lease in this process; raises `InUseError` if it is held."""
     if folder in _leases:  # This process holds it already; only the same thread may enter again.
         if not may_nest or _leases[folder].thread != threading.get_ident():
@@ -148,9 +152,11 @@ class _Lease(abc.ABC):
     """A context that keeps rewriting a lock file with its own token and a rising number."""
 
     def __init__(self) -> None:
+        """Draws the random token that identifies this holder; entering acquires the lease."""
         self.thread = threading.get_ident()
         self._token = secrets.token_hex(8).encode()
         self._numbers = itertools.count()
+        # `_left` is set when the context exits, which stops the renewing thread.
         self._mutex, self._left = threading.Lock(), threading.Event()
         self._renewed_time: float | None = None  # None while there is no lease
         self._is_lost = False
@@ -162,6 +168,7 @@ class _Lease(abc.ABC):
         return self
 
     def __exit__(self, *exception: object) -> None:
+        """Stops renewing, and releases the lock file unless the lease has ended or is lost."""
         self._left.set()
         with self._mutex, contextlib.suppress(OSError):
             if self._renewed_time is not None and not self._is_lost:
@@ -225,6 +232,7 @@ class _DiskLease(_Lease):
         self._file = file
 
     def _acquire(self) -> bool:
+        """Writes the token into the existing lock file; returns False if that fails."""
         try:
             with self._file.open("r+b") as file:
                 file.write(self._next_content())
@@ -233,6 +241,7 @@ class _DiskLease(_Lease):
         return True
 
     def _compare_and_renew(self, renews: bool) -> bool:
+        """Returns whether the lock file still has our token; if so, `renews` rewrites it."""
         # One descriptor reads and writes, so that a successor's file is never touched.
         with self._file.open("r+b") as file:
             if not file.read().startswith(self._token):
@@ -254,6 +263,11 @@ class _BucketLease(_Lease):
         self._file = buckets.SharedFile(file)
 
     def _acquire(self) -> bool:
+        """Waits out a stale lease and writes our token; returns False in a read-only bucket.
+
+        Raises `locks.InUseError` if another process holds the lease or gets it first. `replace` is
+        a conditional write: it returns False if the file has changed since it was read.
+        """
         _wait_until_abandoned(self._file.read)
         try:
             is_written = self._file.replace(self._next_content())
@@ -265,6 +279,11 @@ class _BucketLease(_Lease):
         return True
 
     def _compare_and_renew(self, renews: bool) -> bool:
+        """Returns whether the lock file still has our token; if so, `renews` rewrites it.
+
+        `replace` is a conditional write: it returns False if the file has changed since it was
+        read. Raises `FileNotFoundError` if the lock file is gone.
+        """
         content = self._file.read()
         if content is None:
             raise FileNotFoundError

@@ -1,4 +1,8 @@
-"""A checkpoint's manifest: the checksum of each file, and the arrays that are not finite."""
+"""A checkpoint's manifest: the checksum of each file, and the arrays that are not finite.
+
+The manifest is a JSON file in the checkpoint's folder. Its findings describe each array that holds
+NaN or infinity, see `divergence.Finding`. A draft is a checkpoint that is still being written.
+"""
 
 import json
 import zlib
@@ -73,6 +77,7 @@ def read(checkpoint: Location) -> Manifest | None:
 
 
 def _read_finding(flags: list[bool]) -> Finding:
+    """Converts the stored flags of one array to a `Finding`, from either file format."""
     if len(flags) == 2:  # The first format does not tell "mostly" from "wholly".
         return Finding(*flags, is_wholly_affected=flags[1], is_scattered=True)
     return Finding(*flags)
@@ -94,10 +99,10 @@ def verify(checkpoint: Location, *, is_collective: bool) -> Manifest | None:
         manifest = read(checkpoint)
         listed = manifest.checksums if manifest else {}
         # Share the files by the process that wrote them; there may be fewer processes than then.
-        own = {
+        local_checksums = {
             name: x for name, x in listed.items() if checksums.find_writer(name) % count == index
         }
-        if own and (changed := checksums.find_changed(checkpoint, own)):
+        if local_checksums and (changed := checksums.find_changed(checkpoint, local_checksums)):
             raise DamagedError(f"the checksum of {changed} is wrong")
     except FileNotFoundError as error:
         damage = f"{error.filename or 'a file'} is missing"

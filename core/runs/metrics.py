@@ -3,7 +3,7 @@
 A training step returns its metrics as device arrays.  A `Window` collects them without waiting for
 the device; at the next log line they come to the host together and are averaged over the finite
 values.  Each line of ``metrics.jsonl`` is flushed as it is written, so that a killed process loses
-nothing but the line it was writing; a torn last line is ignored when the file is read.
+nothing but the line it was writing; a torn (partly written) last line is ignored on reading.
 """
 
 import functools
@@ -41,6 +41,7 @@ class Log:
     """
 
     def __init__(self, folder: str | Path, *, step: int = 0, enabled: bool = True):
+        """Cuts the log back to `step`, and opens it for appending, unless it is disabled."""
         self._enabled = enabled
         if not enabled:
             return
@@ -88,6 +89,7 @@ class _EventFile:
     """
 
     def __init__(self, folder: Path, step: int):
+        """Opens a new event file in `folder`, which marks a restart after `step`."""
         # Imported here because it takes long.
         from tensorboardX import event_file_writer, summary
         from tensorboardX.proto import event_pb2
@@ -132,12 +134,16 @@ class Window:
             jax.block_until_ready(self._pending[-3])
 
     def drain(self) -> list[dict[str, float]]:
-        """The metrics of the steps added since the last call; all processes must call it."""
+        """Fetches the queued metrics to the host, keeps them for `means`, and returns them.
+
+        The result has one dict per step, with each metric averaged over the replicas. All processes
+        must call it.
+        """
         leaves, tree = jax.tree.flatten(self._pending)
-        fresh = tree.unflatten(processes.global_means(leaves))
+        step_metrics = tree.unflatten(processes.global_means(leaves))
         self._pending = []
-        self._values += fresh
-        return fresh
+        self._values += step_metrics
+        return step_metrics
 
     @property
     def values(self) -> list[dict[str, float | None]]:
@@ -167,7 +173,7 @@ def read_log(path: str | Path) -> list[dict[str, Any]]:
     path = path if path.name == LOG_NAME or path.is_file() else path / LOG_NAME
     if not path.exists():
         return []
-    return [_from_json(json.loads(line)) for line in _whole_lines(path)]
+    return [_from_json(json.loads(line)) for line in _read_complete_lines(path)]
 
 
 def cut_log(path: str | Path, step: int) -> None:
@@ -183,14 +189,14 @@ def cut_log(path: str | Path, step: int) -> None:
     start = path.read_bytes()[:64].partition(b"\n")[0].rstrip(b"\0").decode(errors="replace")
     expected = '{"step": 0, "time": '
     # Replace the step by 0. A torn first line may be shorter than `expected`.
-    numberless = re.sub(r"\d+", "0", start, count=1)
-    if not (numberless.startswith(expected) or expected.startswith(numberless)):
+    start_with_step_0 = re.sub(r"\d+", "0", start, count=1)
+    if not (start_with_step_0.startswith(expected) or expected.startswith(start_with_step_0)):
         raise ValueError(f"{path}: is the log of another program; choose another folder.")
-    kept = [line for line in _whole_lines(path) if json.loads(line)["step"] <= step]
+    kept = [line for line in _read_complete_lines(path) if json.loads(line)["step"] <= step]
     whole_file.write_text(path, "".join(line + "\n" for line in kept))
 
 
-def _whole_lines(path: Path) -> Iterator[str]:
+def _read_complete_lines(path: Path) -> Iterator[str]:
     """Yields the complete lines of a log; raises `ValueError` for one that is not JSON."""
     lines = path.read_text(encoding="utf-8", errors="replace").split("\n")
     # What follows the last line break was still being written.

@@ -20,10 +20,10 @@ def open_orbax() -> Any:
     """Returns an orbax checkpointer that involves no other process."""
     from orbax import checkpoint as orbax
 
-    alone = orbax.options.MultiprocessingOptions(
+    single_process = orbax.options.MultiprocessingOptions(
         primary_host=jax.process_index(), active_processes={jax.process_index()}
     )
-    return orbax.Checkpointer(_make_handler(alone), multiprocessing_options=alone)
+    return orbax.Checkpointer(_make_handler(single_process), multiprocessing_options=single_process)
 
 
 def open_collective_orbax(
@@ -43,14 +43,14 @@ def open_collective_orbax(
     def barrier(*, key: str, timeout_ms: int) -> None:  # orbax requires this signature
         wait_for_all()
 
-    together = orbax.options.MultiprocessingOptions()
+    all_processes = orbax.options.MultiprocessingOptions()
     if barrier_name is not None:
-        together = orbax.options.MultiprocessingOptions(
+        all_processes = orbax.options.MultiprocessingOptions(
             active_processes=set(range(jax.process_count())), barrier_sync_key_prefix=barrier_name
         )
     options = orbax.AsyncOptions(timeout_secs=math.ceil(seconds), barrier_sync_fn=barrier)
     return orbax.AsyncCheckpointer(
-        _make_handler(together), async_options=options, multiprocessing_options=together
+        _make_handler(all_processes), async_options=options, multiprocessing_options=all_processes
     )
 
 
@@ -68,6 +68,7 @@ def can_store(dtype: Any) -> bool:
 
 @functools.cache
 def _is_type_of_tensorstore(name: str) -> bool:
+    """Whether TensorStore, in which orbax stores arrays, knows the dtype of this name."""
     import tensorstore
 
     try:

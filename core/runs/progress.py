@@ -4,6 +4,8 @@ In a terminal or a notebook `Display` draws one bar with step, loss, learning ra
 second, time left and the last validation.  Elsewhere, as in the log of a cluster job, it prints one
 line per log interval. Speed excludes the first step, validations and compilation (once per batch
 shape). Everything goes to standard error.
+
+The mark is the progress and the time at the start of the interval over which speed is measured.
 """
 
 import datetime
@@ -38,6 +40,7 @@ class Display:
     """
 
     def __init__(self, total: int, *, start: int = 0, enabled: bool = True, console=None):
+        """Stores the options; nothing is shown before the context is entered."""
         self._total = total
         self._start = start
         self._enabled = enabled
@@ -47,6 +50,7 @@ class Display:
         self._waited = 0.0  # seconds since the mark
 
     def __enter__(self) -> "Display":
+        """Starts timing JAX's compilations, and shows the bar, or else a first log line."""
         if not self._enabled:
             self._console = None
             return self
@@ -68,6 +72,7 @@ class Display:
         return self
 
     def __exit__(self, *exception) -> None:
+        """Stops the bar and the timing of compilations."""
         if self._bar is not None:
             self._bar.stop()
         if self._enabled:
@@ -78,7 +83,7 @@ class Display:
     def advance(self, step: int) -> None:
         """Records that `step` steps are finished."""
         if step == self._start + 1:  # The first step includes compilation, so speed counts from it.
-            self._set_mark(step)
+            self._start_interval(step)
         if self._bar is not None:
             self._bar.update(self._task, completed=step)
             if step == self._start + 1:
@@ -114,7 +119,7 @@ class Display:
             return
         self._validation = "  validation: " + _format(metrics, metrics)
         self.say(f"step {step}/{self._total}{self._validation}")
-        self._set_mark(step)  # Speed excludes the time of the validation.
+        self._start_interval(step)  # Speed excludes the time of the validation.
 
     def say(self, line: str) -> None:
         """Prints one line, above the bar where there is one."""
@@ -124,15 +129,15 @@ class Display:
     def _rate(self, step: int) -> float | None:
         """Steps per second since the last mark; None where there were none."""
         (marked_step, marked_time), compiling = self._mark, self._compiling
-        self._set_mark(step)
+        self._start_interval(step)
         if step == marked_step:
             return None
         seconds = self._mark[1] - marked_time
-        # Steps that were started before go on while the next program is compiled. So compilation
+        # Steps that were started before go on while the next function is compiled. So compilation
         # time is subtracted only down to a tenth of the interval.
         return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
 
-    def _set_mark(self, step: int) -> None:
+    def _start_interval(self, step: int) -> None:
         """Starts a new interval for measuring speed, compilation time and data waits."""
         self._mark, self._compiling, self._waited = (step, time.monotonic()), 0.0, 0.0
 
@@ -170,8 +175,9 @@ class Amount:
         time_left: bool = False,
         patience: float = math.inf,
     ):
+        """Stores the options; nothing is shown before the context is entered."""
         self._patience, self._last_line_time = patience, time.monotonic()
-        self._log_lines, self._tells_time_left = lines, time_left
+        self._num_log_lines, self._shows_time_left = lines, time_left
         self._mark: tuple[float, float] | None = None  # the first amount reported, and when
         self._total, self._unit, self._console = total, unit, console
         self._bar, self._lines, self._done = None, 0, 0
@@ -210,25 +216,26 @@ class Amount:
         if self._bar is not None:
             self._bar.update(self._task, completed=done, description=texts.one_line(line))
         elif self._console is not None and self._is_line_due():
-            # The total has `_log_lines` equal shares; this many are complete, and need no line.
-            self._lines = int(done / self._total * self._log_lines)
+            # The total has `_num_log_lines` equal parts; this many are done and reported.
+            self._lines = int(done / self._total * self._num_log_lines)
             self._last_line_time = time.monotonic()
             self._console.out(texts.visible(line + self._describe_time_left()), highlight=False)
 
     def _is_line_due(self) -> bool:
+        """Whether another 1 / `lines` of the total is done, or `patience` seconds have passed."""
         if not self._total:  # There is no work, and so no share of it.
             return False
-        has_next_share = self._done * self._log_lines >= (self._lines + 1) * self._total
-        return has_next_share or time.monotonic() - self._last_line_time >= self._patience
+        is_next_part_done = self._done * self._num_log_lines >= (self._lines + 1) * self._total
+        return is_next_part_done or time.monotonic() - self._last_line_time >= self._patience
 
     def _describe_time_left(self) -> str:
         """Describes the time that the rest takes at the pace so far; empty if that is unknown."""
         assert self._mark is not None
         marked, marked_time = self._mark
         has_pace = self._lines > 0  # within the first share of the work, compiling hides it
-        if not (self._tells_time_left and has_pace and marked < self._done < self._total):
+        if not (self._shows_time_left and has_pace and marked < self._done < self._total):
             return ""
-        pace = (time.monotonic() - marked_time) / (self._done - marked)
+        pace = (time.monotonic() - marked_time) / (self._done - marked)  # seconds per unit
         return f"  {datetime.timedelta(seconds=round(pace * (self._total - self._done)))} left"
 
 
@@ -240,6 +247,7 @@ def _can_draw(console: Any) -> bool:
 
 
 def _make_bar(console):
+    """Returns a `rich` bar with the columns steps done, bar, speed, time left and metrics."""
     from rich import progress
 
     return progress.Progress(

@@ -2,6 +2,9 @@
 
 These are the newest few, and the last one in which an array was finite. Provisional checkpoints,
 which were written after an exception, displace no regular one until a regular one follows them.
+
+A checkpoint's manifest has its findings, which describe each array that holds NaN or infinity, and
+the name of the exception after which it was written, if any.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,12 +32,14 @@ def find_old(
         # A damaged checkpoint counts as no better than the newer ones.
         problems = newer_problems if found is None else _list_problems(found)
         # The problems that all newer checkpoints have, and this one has not: a reason to keep it.
-        absent_here = (newer_problems or set()) - (problems or set())
+        newer_only_problems = (newer_problems or set()) - (problems or set())
         # Provisional checkpoints, saved after an exception, do not make a regular one older.
         age = position if step in provisional else position - len(provisional)
         if age >= keep:
-            yield step, min(absent_here)[0] if absent_here else None
-        newer_problems = problems if newer_problems is None else newer_problems - absent_here
+            yield step, min(newer_only_problems)[0] if newer_only_problems else None
+        newer_problems = (
+            problems if newer_problems is None else newer_problems - newer_only_problems
+        )
 
 
 def _list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:

@@ -2,6 +2,8 @@
 
 `training.fit` on a finished run's folder returns the stored result, which is right only for the
 same call. Values are compared with a tolerance: package versions may differ in the last bits.
+
+A fingerprint (`Start`) maps the name of an argument to two numbers for each of its arrays.
 """
 
 from pathlib import Path

@@ -42,14 +42,14 @@ def find_outsiders(folder: str | os.PathLike[str]) -> list[int]:
         marker.write_text("")
     try:
         processes.wait("the marker is written")
-        is_visible = multihost_utils.process_allgather(np.int32(_appears(marker)))
+        is_visible = multihost_utils.process_allgather(np.int32(_wait_until_visible(marker)))
     finally:
         if processes.is_first():
             marker.unlink(missing_ok=True)
     return np.flatnonzero(is_visible == 0).tolist()
 
 
-def _appears(path: Any) -> bool:
+def _wait_until_visible(path: Any) -> bool:
     """Polls until `path` exists; returns False after `_VISIBLE_SECONDS`."""
     deadline = time.monotonic() + _VISIBLE_SECONDS
     while True:

@@ -30,9 +30,10 @@ class Watchdog:
         option: str = "--learners.patience",
         rescue: Callable[[], None] = lambda: None,
     ):
+        """Starts the clock for the calling thread; it is watched once the context is entered."""
         self._seconds, self._option, self._rescue = seconds, option, rescue
         self._may_exit = not _is_interactive()
-        self._left = threading.Event()
+        self._left = threading.Event()  # set when the context exits
         self._watched_thread = threading.get_ident()
         self.reset()
 

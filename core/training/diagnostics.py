@@ -1,4 +1,7 @@
-"""Diagnostics: the interface of periodic measurements during training."""
+"""Diagnostics: the interface of periodic measurements during training.
+
+A learner is one data-parallel replica.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -41,5 +44,5 @@ def measure_if(is_due: jax.Array | bool, measure: Callable[..., Any], *arguments
     if is_due is True:
         return measure(*arguments)
     shapes = jax.eval_shape(measure, *arguments)
-    absent = jax.tree.map(lambda x: jnp.full(x.shape, jnp.nan, x.dtype), shapes)
-    return jax.lax.cond(is_due, measure, lambda *_: absent, *arguments)
+    nans = jax.tree.map(lambda x: jnp.full(x.shape, jnp.nan, x.dtype), shapes)
+    return jax.lax.cond(is_due, measure, lambda *_: nans, *arguments)

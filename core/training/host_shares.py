@@ -3,6 +3,8 @@
 Only the sharding that a step gives to its batch tells which rows a process needs. A loader must not
 guess it: processes may run independently, or cut their rows from a NumPy batch. On a global array,
 ``batch[jax.process_index()]`` silently gives the sum of all processes' rows.
+
+A row is one example of a batch. A process's share is the set of batch shards on its devices.
 """
 
 import contextlib
@@ -69,8 +71,13 @@ def reading_shares(batches: Any, sharding: jax.NamedSharding | None) -> Iterator
         batches: any iterator.
         sharding: the sharding that the step gives to each array of a batch, if it is known.
     """
-    is_ours = hasattr(batches, "set_sharding")  # a method of `loader.Loader`
-    if sharding is None or sharding.is_fully_addressable or not is_ours or batches.sharding:
+    is_gossamer_loader = hasattr(batches, "set_sharding")  # a method of `loader.Loader`
+    if (
+        sharding is None
+        or sharding.is_fully_addressable
+        or not is_gossamer_loader
+        or batches.sharding
+    ):
         yield
         return
     batches.set_sharding(sharding)

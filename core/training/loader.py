@@ -2,6 +2,9 @@
 
 A batch depends only on the loader's arguments and on its number, and a row not on the other rows
 that are read with it. So the state is the same in all processes, and suits any number of them.
+
+A row is one example of a batch. A `Share` names the shards of a batch that this process reads:
+those on its devices. A whole batch is the full, unsharded one.
 """
 
 import functools
@@ -52,16 +55,17 @@ class Loader(ReadAhead):
         length: int = sys.maxsize,
         copies: bool = True,
     ):
+        """Sets up reading at batch 0; no batch is read before the first `next`."""
         self._load, self._num_devices = load, num_devices
         self._checksums = {name: _checksum(value) for name, value in (arguments or {}).items()}
-        self._whole_batches = 0  # the number of batches read without a sharding
+        self._num_unsharded_batches = 0
         super().__init__(self._bind(Share()), num_readers, length=length, copies=copies)
         self.set_sharding(sharding)
 
     def __next__(self) -> Batch:
         batch = super().__next__()
         if self.sharding is None:
-            self._count_whole_batch()
+            self._count_unsharded_batch()
         return {name: self._arrange(rows) for name, rows in batch.items()}
 
     def set_sharding(self, sharding: jax.NamedSharding | None) -> None:
@@ -113,14 +117,16 @@ class Loader(ReadAhead):
         shape = len(rows) // num_local * num_shards, *rows.shape[1:]  # of the global batch
         return jax.make_array_from_process_local_data(self.sharding, rows, shape)
 
-    def _count_whole_batch(self) -> None:
+    def _count_unsharded_batch(self) -> None:
         """Counts unsharded batches; logs a hint if several processes seem to train on them.
 
         The hint is logged once, and is no error, since the processes may be independent runs.
         """
-        self._whole_batches += 1
+        self._num_unsharded_batches += 1
         # Training draws many batches from an endless loader; initialization and evaluation do not.
-        is_training = self._whole_batches == _TRAINING_BATCHES and self._length == sys.maxsize
+        is_training = (
+            self._num_unsharded_batches == _TRAINING_BATCHES and self._length == sys.maxsize
+        )
         if is_training and jax.distributed.is_initialized() and processes.are_several():
             user_warnings.log(
                 "every process reads whole batches, and with the same seed the same rows. If the "

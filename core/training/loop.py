@@ -3,6 +3,13 @@
 `fit` runs the step of `train_step` without waiting for the device, logs, validates, and writes
 checkpoints of everything that determines a run: state with its random key, data position, unlogged
 metrics, best validation so far. A run killed at any moment resumes bit-exactly.
+
+A learner is a data-parallel replica, and a row is one example of a batch. The loop's memory
+(`_Memory`) is its own state, which each checkpoint stores. The window holds the metrics of the
+steps since the last log line. A position is the state of the data iterator. A fingerprint is a few
+numbers that summarize the initial state, the schedule and the first batch, see `run_start`.
+`processes.largest` and `processes.collect` are the maximum and the all-gather of a Python value
+over all processes, which must all call them.
 """
 
 import copy
@@ -140,8 +147,8 @@ def fit[State](
     fingerprint = None
     if check_start:
         # The learning rates at the start of each quarter of the run stand for the schedule.
-        rates = [schedule(num_steps * part // 4) for part in range(4)] if schedule else []
-        fingerprint = run_start.describe(state=state, schedule=rates)
+        learning_rates = [schedule(num_steps * part // 4) for part in range(4)] if schedule else []
+        fingerprint = run_start.describe(state=state, schedule=learning_rates)
     state, memory = _resume(folder, state, batches, num_steps, fingerprint)
     start = memory.step
     if start < num_steps:  # A finished run may be read-only.
@@ -149,7 +156,7 @@ def fit[State](
     failures = FailedSaves()
     window = metrics.Window(memory.window)
     signal = 0  # the number of a signal that asks to stop
-    values: dict[str, Any] = {}  # the metrics of the latest step
+    step_metrics: dict[str, Any] = {}  # of the latest step
     # The last recorded data position, and its step. `get_state` may be too slow for every step.
     position_step = start
     # Before the first batch, only `check_start` requires a position; without one, batches are
@@ -201,11 +208,11 @@ def fit[State](
         failures.clear()
         return True
 
-    def store_during_validation() -> None:
+    def save_during_validation() -> None:
         """Saves a checkpoint when a stop signal arrives during a validation."""
         # Several processes gather their state by collectives, which `validate` may be running too.
         if saved_step < memory.step and not processes.are_several():
-            store_finished_steps(is_read=True)
+            save_finished_steps(is_read=True)
 
     def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
         """Validates, logs the metrics and saves a new best state; on failure, saves the run."""
@@ -213,19 +220,19 @@ def fit[State](
         number, memory.is_validation_due = memory.step, True
         watchdog.pause()
         try:
-            with preemption.SaveWhenSignaled(lambda: bool(stop.received), store_during_validation):
+            with preemption.SaveWhenSignaled(lambda: bool(stop.received), save_during_validation):
                 measured = {name: float(value) for name, value in validate(state).items()}
         except BaseException as error:
             watchdog.reset()
             # Saving needs all processes, each with a state that `validate` has not donated.
             if _agree_on_validation(state, number, has_failed=True):
-                store_finished_steps()
+                save_finished_steps()
             else:
                 error.add_note(_describe_newest(folder))
             raise
         watchdog.reset()
         if _agree_on_validation(state, number, has_failed=False):
-            store_finished_steps()
+            save_finished_steps()
             raise RuntimeError(f"`validate` has failed in another process; step {number} is saved.")
         memory.is_validation_due = False
         folder_lock.check(folder)
@@ -240,11 +247,14 @@ def fit[State](
         ):
             memory.best = measured[best_metric]
 
-    def store_finished_steps(is_read: bool = False) -> None:
-        """Checks the unlogged steps for divergence, records the data position, and saves."""
+    def save_finished_steps(is_read: bool = False) -> None:
+        """Checks the unlogged steps for divergence, records the data position, and saves.
+
+        `is_read` says that `state` is already the result of `read`, and so no placeholder.
+        """
         nonlocal state, known_position, position_step
         _watch(memory, window.drain(), max_skipped, schedule, folder)
-        if not is_read:  # `state` may still be a placeholder, see `read` of `fit`.
+        if not is_read:  # see `read` of `fit`
             state = read(state)
         known_position, position_step = _position(batches), memory.step
         save_checkpoint()
@@ -263,7 +273,7 @@ def fit[State](
     ):
         if memory.is_validation_due and validate is not None:
             run_validation(validate)
-            try_saving(store_finished_steps)
+            try_saving(save_finished_steps)
         for number in range(start + 1, num_steps + 1):
             # Record how the run begins; `_resume` compares later calls on a finished run with it.
             if number == 1 and fingerprint is not None:
@@ -288,13 +298,13 @@ def fit[State](
                 if not signal:
                     raise
                 break
-            if _is_computed(values):  # else the devices still had work meanwhile
+            if _has_step_finished(step_metrics):  # else the devices still had work meanwhile
                 display.note_wait(time.monotonic() - wait_start)
             # The first batch can be compared later only if the iterator can go back to it.
             if number == 1 and memory.start and memory.origin is not None:
                 memory.start |= _describe_batch(batch)
-            state, values = step(state, place(batch))
-            window.add(values)
+            state, step_metrics = step(state, place(batch))
+            window.add(step_metrics)
             memory.step = number
             watchdog.reset()
             display.advance(number)
@@ -320,7 +330,7 @@ def fit[State](
                 signal = processes.largest(stop.received or 0)
             is_stopping = signal > 0
             if is_last or is_stopping or number % checkpoint_every == 0:
-                try_saving(store_finished_steps)
+                try_saving(save_finished_steps)
             if is_stopping:
                 break
     if signal and memory.step < num_steps:
@@ -456,9 +466,11 @@ def _describe_batch(batch: Any) -> run_start.Start:
 
 
 def _watch(memory, steps, max_skipped, schedule, folder) -> None:
-    """Raises after `max_skipped` consecutive non-finite steps; `steps` are the latest metrics.
+    """Raises `FloatingPointError` after `max_skipped` consecutive non-finite steps.
 
-    It updates the count of skipped steps and the last finite loss in `memory`.
+    `steps` has the metrics of each step since the last call, up to ``memory.step``. The count of
+    skipped steps and the last finite loss in `memory` are updated. `schedule` and `folder` serve
+    only the error message.
     """
     for number, values in enumerate(steps, start=memory.step - len(steps) + 1):
         # `train_step` reports 0 for a skipped step; a mean over replicas may be a fraction.
@@ -491,12 +503,13 @@ def _improves(memory: _Memory, measured: dict[str, float], name: str, mode: str)
     return value < memory.best if mode == "min" else value > memory.best
 
 
-def _is_computed(values: dict[str, Any]) -> bool:
+def _has_step_finished(values: dict[str, Any]) -> bool:
     """Tells, without waiting, whether the step that gave these metrics has ended."""
     return all(x.is_ready() for x in values.values() if hasattr(x, "is_ready"))
 
 
 def _next(batches: Iterator[Any], number: int, total: int) -> Any:
+    """Returns the batch of step `number` of `total`; raises `ValueError` if the data end."""
     try:
         return next(batches)
     except StopIteration:
@@ -515,6 +528,7 @@ def _position(batches: Any) -> Any:
 
 
 def _decode_position(position: dict[str, Any]) -> Any:
+    """Returns the iterator state that `_position` has encoded as JSON, for ``set_state``."""
     return position["bytes"].encode() if "bytes" in position else position["json"]
 
 

@@ -1,9 +1,11 @@
 """Reads numbered batches ahead of the step: by grain's threads, and if need be by its processes.
 
-Threads start at once, but share Python's lock, so that more than a few gain little. Processes take
+Threads start at once, but share Python's GIL, so that more than a few gain little. Processes take
 seconds to start. Batches depend on their numbers alone, so a run can begin with threads, and change
 to processes once it has waited for long enough to pay for them. For the same reason, a worker that
 dies loses nothing: new workers continue at the next number.
+
+A reader is a worker thread or worker process. grain is Google's data loading library.
 """
 
 import atexit
@@ -68,11 +70,12 @@ class ReadAhead(grain.DatasetIterator):
         state_key: str = "next_index",
         copies: bool = True,
     ):
+        """Sets up reading by threads at batch 0; they start with the first `next`."""
         super().__init__()
         self._read, self._num_readers = load, num_readers
         self._length, self._state_key = length, state_key
-        # Whether threads may yet give way to processes, which pays only with more readers.
-        self._may_change = copies and num_readers > _MOST_THREADS
+        # Processes pay off only if there may be more of them than threads.
+        self._may_switch_to_processes = copies and num_readers > _MOST_THREADS
         self.num_processes = 0  # that read at present
         self._number = 0
         self._died_at: int | None = None  # the batch number at which a worker last died
@@ -80,6 +83,10 @@ class ReadAhead(grain.DatasetIterator):
         self._started = self._waited = 0.0
 
     def __next__(self) -> Any:
+        """Returns the next batch, retrying it if a worker process fails.
+
+        After long waits for the threads, it may switch to processes for the batches that follow.
+        """
         if self._number >= self._length:
             raise StopIteration
         while True:
@@ -92,7 +99,7 @@ class ReadAhead(grain.DatasetIterator):
                 self._recover(error)
         self._number += 1
         # After waiting for threads for so many seconds in all, processes may be worth their start.
-        if self._may_change and self._waited > _PATIENCE:
+        if self._may_switch_to_processes and self._waited > _PATIENCE:
             self._consider_processes(batch)
         return batch
 
@@ -119,30 +126,30 @@ class ReadAhead(grain.DatasetIterator):
             # The wait for the first batch includes the workers' start, and does not count.
             self._started, self._waited = time.monotonic(), 0.0
         else:
-            asked = time.monotonic()
+            wait_start = time.monotonic()
             batch = next(self._stream)
-            self._waited += time.monotonic() - asked
+            self._waited += time.monotonic() - wait_start
         return batch
 
-    def _remaining(self, load: Callable[[int], Any], num_threads: int) -> grain.IterDataset:
+    def _remaining_batches(self, load: Callable[[int], Any], num_threads: int) -> grain.IterDataset:
         """Returns the dataset of the batches from the current position on."""
         batches = grain.MapDataset.source(range(self._number, self._length)).map(load)
         options = grain.ReadOptions(num_threads, prefetch_buffer_size=2 * num_threads)
         return batches.to_iter_dataset(options)
 
     def _start_threads(self) -> Iterator[Any]:
-        return iter(self._remaining(self._read, min(self._num_readers, _MOST_THREADS)))
+        return iter(self._remaining_batches(self._read, min(self._num_readers, _MOST_THREADS)))
 
     def _start_processes(self) -> Iterator[Any]:
         """Starts grain's worker processes, waits until all are running, and returns the batches."""
-        # Python unblocks the signals when it starts its tracker, so that has to happen first.
+        # Starting the resource tracker unblocks signals, so it must precede `shield_children`.
         resource_tracker.ensure_running()
         with (
-            _through_file(self._read) as load,
+            _proxy_through_file(self._read) as load,
             _without_main_script(),
             contextlib.ExitStack() as on_failure,
         ):
-            batches = self._remaining(load, num_threads=0).mp_prefetch(
+            batches = self._remaining_batches(load, num_threads=0).mp_prefetch(
                 grain.MultiprocessingOptions(self.num_processes),
                 worker_init_fn=lambda _index, _count: interruption.exit_with_parent(),
             )
@@ -177,12 +184,14 @@ class ReadAhead(grain.DatasetIterator):
         """Switches to processes if the threads are too slow and memory allows more readers."""
         if self._waited < _NOTABLE_SHARE * (time.monotonic() - self._started):
             return
-        self._may_change = False  # The decision is made only once.
+        self._may_switch_to_processes = False  # The decision is made only once.
         batch_bytes = sum(x.nbytes for x in jax.tree.leaves(batch))
-        number = min(self._num_readers, _max_processes(batch_bytes, _pickled_bytes(self._read)))
-        if number > _MOST_THREADS:
+        num_processes = min(
+            self._num_readers, _max_processes(batch_bytes, _pickled_bytes(self._read))
+        )
+        if num_processes > _MOST_THREADS:
             self.close()  # The next batch starts the processes.
-            self.num_processes = number
+            self.num_processes = num_processes
             atexit.register(_close_at_exit, weakref.ref(self))
 
 
@@ -223,7 +232,7 @@ def _pickled_bytes(load: Callable[[int], Any]) -> float:
 
 
 @contextlib.contextmanager
-def _through_file(load: Callable[[int], Any]) -> Iterator[Callable[[int], Any]]:
+def _proxy_through_file(load: Callable[[int], Any]) -> Iterator[Callable[[int], Any]]:
     """Yields a small proxy for `load`, which each worker must first call inside this context.
 
     `multiprocessing` writes a new worker's arguments to a pipe. If they exceed the pipe's buffer

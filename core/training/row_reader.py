@@ -3,6 +3,8 @@
 Remote storage answers after milliseconds, so many requests must be under way. But a thread costs
 more than a row from memory or a local disk, so such rows stay in the calling thread. On a busy
 host, long computations seem to wait too; so callers leave them out of the function that reads.
+
+A row is one example of a batch.
 """
 
 import time
@@ -12,8 +14,8 @@ from typing import Any
 
 NUM_THREADS = 32  # twice grain's default, since each batch waits for its slowest row
 _SLOW_SECONDS = 1e-3  # of waiting for a row; a local SSD answers in a tenth of it
-_SLOW_SHARE = 0.5  # of a row's CPU time, below which waiting is the scheduler's noise
-_SLOW_ROWS = 8  # in succession; single rows also wait for Python's lock, or for a core
+_SLOW_CPU_FRACTION = 0.5  # of a row's CPU time, below which waiting is the scheduler's noise
+_SLOW_ROWS = 8  # in succession; single rows also wait for Python's GIL, or for a core
 _CONCURRENT_BATCHES = 50  # until storage is timed again, since caches fill
 
 
@@ -25,9 +27,10 @@ class RowReader:
     """
 
     def __init__(self, concurrent: bool = True):
+        """Starts in the mode for fast storage, in which the calling thread reads all rows."""
         self._may_use_threads = concurrent
-        self._concurrent_batches = 0  # that are left; a race only shifts the next timing
-        self._slow_rows = 0  # in succession, also across batches of few rows
+        self._threaded_batches_left = 0  # A race only shifts the next timing.
+        self._consecutive_slow_rows = 0  # counted also across batches of few rows
         # It starts its threads at their first use, and keeps them. grain's iterators would start
         # new ones for each batch, which takes longer than slow storage on a busy host.
         self._pool = ThreadPoolExecutor(NUM_THREADS, thread_name_prefix="gossamer-rows")
@@ -41,10 +44,10 @@ class RowReader:
         """Returns ``[read(row) for row in rows]``; `read` must not depend on the order of calls."""
         if not self._may_use_threads:
             return [read(row) for row in rows]
-        # Once storage has proved slow, the next `_concurrent_batches` go straight to the threads.
-        results = self._read_while_fast(read, rows) if self._concurrent_batches <= 0 else []
+        # Once storage has proved slow, the next batches go straight to the threads.
+        results = self._read_while_fast(read, rows) if self._threaded_batches_left <= 0 else []
         if len(results) < len(rows):
-            self._concurrent_batches -= 1
+            self._threaded_batches_left -= 1
             results += self._pool.map(read, rows[len(results) :])
         return results
 
@@ -58,15 +61,15 @@ class RowReader:
             results.append(read(row))
             start, clock = clock, time.perf_counter()
             if clock - start < _SLOW_SECONDS:  # The CPU's clock is a system call; spare it.
-                self._slow_rows = 0
+                self._consecutive_slow_rows = 0
                 continue
             cpu_start, cpu_clock = cpu_clock, time.thread_time()
             cpu_seconds = cpu_clock - cpu_start  # also for any fast rows since the last slow one
             io_seconds = clock - start - cpu_seconds  # time spent waiting rather than computing
-            is_slow = io_seconds > max(_SLOW_SECONDS, _SLOW_SHARE * cpu_seconds)
-            self._slow_rows = self._slow_rows + 1 if is_slow else 0
+            is_slow = io_seconds > max(_SLOW_SECONDS, _SLOW_CPU_FRACTION * cpu_seconds)
+            self._consecutive_slow_rows = self._consecutive_slow_rows + 1 if is_slow else 0
             # After enough slow rows in succession, threads read the rest, and the next batches too.
-            if self._slow_rows >= _SLOW_ROWS:
-                self._slow_rows, self._concurrent_batches = 0, _CONCURRENT_BATCHES
+            if self._consecutive_slow_rows >= _SLOW_ROWS:
+                self._consecutive_slow_rows, self._threaded_batches_left = 0, _CONCURRENT_BATCHES
                 break
         return results

@@ -9,6 +9,10 @@ gradient is not finite on any learner, all of them skip the step: if only that o
 matrix of gossip would not be doubly stochastic and the mean of the learners would drift.  That
 takes a message from all to all; without `global_messages` such a gradient counts as zero instead.
 With microbatches the gradient of a batch is accumulated in parts, one in memory at a time.
+
+A learner is one data-parallel replica, a row is one example of a batch, and a part is a microbatch.
+Gossip is decentralized averaging, in which each replica mixes its parameters with those of its
+neighbors. The guard is the skipping of non-finite steps.
 """
 
 import functools
@@ -58,7 +62,8 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
     if num_parts == 1:
         return gradient
 
-    def divide(rows: jax.Array) -> jax.Array:
+    def split_into_microbatches(rows: jax.Array) -> jax.Array:
+        """Reshapes ``[batch, ...]`` to ``[num_parts, batch / num_parts, ...]``."""
         if len(rows) % num_parts:
             raise ValueError(
                 f"`num_parts` must divide the per-replica batch size, got {num_parts} for "
@@ -68,10 +73,12 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
         return rows.reshape(num_parts, len(rows) // num_parts, *rows.shape[1:])
 
     def accumulate(params, batch, key):
+        """Returns ``((loss, details), gradients)``, averaged over the batch's microbatches."""
+
         def add(total, part):
             return jax.tree.map(jnp.add, total, gradient(params, *part)), None
 
-        parts = (jax.tree.map(divide, batch), jax.random.split(key, num_parts))
+        parts = (jax.tree.map(split_into_microbatches, batch), jax.random.split(key, num_parts))
         shapes = jax.eval_shape(gradient, params, *jax.tree.map(lambda x: x[0], parts))
         zeros = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), shapes)
         # Unlike `jax.lax.scan`, it lets the zeros become per-device sums under `shard_map`.
@@ -234,6 +241,10 @@ def train_step(
     can_skip = axis_name is None or global_messages
 
     def differentiate(state, batch):
+        """The step's first phase: returns the gradients, statistics and metrics of a batch.
+
+        The `_Outcome` also says whether loss and gradients were finite. No parameter changes here.
+        """
         key = jax.random.fold_in(state.key, state.step)
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)
@@ -261,6 +272,11 @@ def train_step(
         return _Outcome(gradients, finite, statistics, metrics)
 
     def update(state, outcome):
+        """The step's second phase: applies the optimizer; returns the new state and metrics.
+
+        After a non-finite gradient, the statistics stay as they were, and with `can_skip` so do the
+        parameters and the optimizer state.
+        """
         gradients, finite, statistics, metrics = outcome
         with surroundings.guarded():  # A bad gradient is zero here, or its step is undone below.
             updates, opt_state = optimizer.update(
@@ -318,13 +334,13 @@ def staged(
         >>> sparse = gossamer.train_step(loss, optimizer, axis_name="learner")
         >>> step = staged(gossamer.parallelize(dense, 8), 500, gossamer.parallelize(sparse, 8))
     """
-    past = False  # whether the first `num_first` steps are over
+    has_switched = False
 
     def step(state, batch):
-        nonlocal past
+        nonlocal has_switched
         # Reading the counter waits for the device, so it is not read again after the switch.
-        past = past or int(np.max(processes.local(state.step))) >= num_first
-        return (then if past else first)(state, batch)
+        has_switched = has_switched or int(np.max(processes.local(state.step))) >= num_first
+        return (then if has_switched else first)(state, batch)
 
     return step
 
@@ -344,8 +360,12 @@ def _weighted(
 
 
 def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) -> jax.Array:
-    """`gossip.consensus_distance` after each `every` steps, else NaN."""
-    are_equal = _keeps_learners_equal(state.opt_state)
+    """Returns the replicas' distance from their mean parameters every `every` steps, else NaN.
+
+    It is `gossip.consensus_distance`, or 0 without communication if the optimizer keeps the
+    replicas identical.
+    """
+    are_equal = _keeps_replicas_equal(state.opt_state)
 
     def measure(params: Any) -> jax.Array:
         return trees.widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
@@ -355,22 +375,25 @@ def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) ->
     return measure_if(is_due, measure, state.params)
 
 
-def _keeps_learners_equal(opt_state: Any) -> bool:
+def _keeps_replicas_equal(opt_state: Any) -> bool:
     """Whether an optimizer keeps all replicas identical, by averaging their gradients.
 
     With `optax.partition`, the optimizer of every parameter group must do so.
     """
     states = _links(opt_state)
-    kinds = set(map(type, states))
-    if gossip.MixState in kinds:  # gossip, which only draws the replicas together
+    state_types = set(map(type, states))
+    if gossip.MixState in state_types:  # gossip, which only draws the replicas together
         return False
-    if kinds & {gossip.MeanState, ErrorFeedbackState}:  # `all_reduce`, or a gradient compressor
+    if state_types & {
+        gossip.MeanState,
+        ErrorFeedbackState,
+    }:  # `all_reduce`, or a gradient compressor
         return True
     partitions: list[Any] = [
         x.inner_states.values() for x in states if isinstance(x, optax.PartitionState)
     ]
     return any(
-        all(_keeps_learners_equal(group.inner_state) for group in groups) for groups in partitions
+        all(_keeps_replicas_equal(group.inner_state) for group in groups) for groups in partitions
     )
 
 

@@ -2,6 +2,12 @@
 
 A compiled program tells how large its messages are, but neither which arrays are packed into them
 nor how often a branch is taken. `measure_traffic` reads that from these notes.
+
+A note is a no-op in the jaxpr that carries facts, the named tuples below. A transform is an optax
+transform that communicates, and an exchange is its `shard_map` of collectives. A node is a group of
+devices with fast links; the slow axis is the mesh axis between nodes. Dense training all-reduces
+uncompressed gradients. A mark is a `jax.named_scope` that says how often a branch runs; it survives
+in the operation names of the compiled HLO.
 """
 
 import contextlib
@@ -16,7 +22,7 @@ import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
 from jax.interpreters import partial_eval
 
-UNCOMPRESSED = "uncompressed"  # the scope of an exchange that was asked for a rate of 1
+UNCOMPRESSED = "uncompressed"  # the scope of an exchange with a requested compression ratio of 1
 _AT_THE_START = "only_at_the_start"
 _AS_A_BRANCH = "as_a_branch"
 _PERIOD = contextvars.ContextVar("period", default=1)  # in steps, of the branch that is traced
@@ -103,11 +109,11 @@ def read(jaxpr: Any) -> list[Fact]:
     facts = list(walk(jaxpr, 1, attached=False))
     # An attached fact counts only if its array is used, so those are read after removing dead code.
     if any(walk(jaxpr, 1, attached=True)):
-        used, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
-        facts += walk(used, 1, attached=True)
+        live_jaxpr, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
+        facts += walk(live_jaxpr, 1, attached=True)
     # Each call of a step of `per_node` notes its gradients once, without names.
     unnamed_gradients = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
-    # Those are summed. Equal misses all stay, as each stands for bytes sent; other facts stay once.
+    # Those are summed. Each `Miss` stands for bytes sent, so equal ones stay; others stay once.
     others: list[Fact] = [
         x for x in dict.fromkeys(facts) if x not in unnamed_gradients and not isinstance(x, Miss)
     ]
@@ -155,5 +161,5 @@ def find_shares(text: str) -> set[float]:
 
     `once_in(n)` gives 1 / n, and `at_the_start` gives 0.
     """
-    shares = {1 / int(period) for period in re.findall(r"once_in_(\d+)_steps", text)}
-    return shares | {0.0} if _AT_THE_START in text else shares
+    fractions = {1 / int(period) for period in re.findall(r"once_in_(\d+)_steps", text)}
+    return fractions | {0.0} if _AT_THE_START in text else fractions

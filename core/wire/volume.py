@@ -9,6 +9,10 @@ sends, by the ring algorithms,
 
 M is the whole result of a gather, and one device's operand otherwise.
 
+A program is the parsed HLO of a compiled step, and a message is one collective in it. An
+instruction's `rest` is the text of its operands and attributes. A mark is a named scope of `notes`
+in that text, which says in what fraction of the training steps a branch runs.
+
 References:
     P. Patarasuk, X. Yuan, "Bandwidth optimal all-reduce algorithms for clusters of workstations",
         2009, Journal of Parallel and Distributed Computing 69.
@@ -54,44 +58,47 @@ def list_messages(
         with_periodic: whether to include branches that run in only a share of the steps.
     """
 
-    def in_computation(name: str, counted: set[float]) -> list[Message]:
-        """Lists an HLO computation's messages; `counted` are the step fractions already applied."""
+    def list_in_computation(name: str, counted: set[float]) -> list[Message]:
+        """Lists the messages of an HLO computation, and of those that it calls.
+
+        `counted` are the step fractions of enclosing branches, which the caller applies itself.
+        """
         messages, computation = [], program.computations[name]
         shapes = computation.shapes
         for instruction in computation.instructions:
             if is_collective(instruction):
                 messages.append(measure(instruction, shapes, node_of))
             elif instruction.kind == "conditional":
-                branches = (in_branch(branch, counted) for branch in instruction.called)
+                branches = (list_in_branch(branch, counted) for branch in instruction.called)
                 messages += max(branches, key=total_bytes)
             # A loop with this mark runs at most once, see `in_place.only_if`.
             elif instruction.kind == "while" and notes.is_branch(instruction.rest):
-                messages += in_branch(instruction.called[0], counted)
+                messages += list_in_branch(instruction.called[0], counted)
             elif instruction.kind == "while":
                 parts = (*instruction.called, *instruction.condition)
                 per_iteration = [
-                    message for part in parts for message in in_computation(part, counted)
+                    message for part in parts for message in list_in_computation(part, counted)
                 ]
                 if instruction.trip_count is None:
                     messages += [x._replace(source=IN_OPEN_LOOP + x.source) for x in per_iteration]
                 else:
                     messages += _repeat(per_iteration, instruction.trip_count)
             elif is_call(program, instruction):
-                messages += in_computation(instruction.called[0], counted)
+                messages += list_in_computation(instruction.called[0], counted)
         return [message for message in messages if message.sent and message.times]
 
-    def in_branch(name: str, counted: set[float]) -> list[Message]:
+    def list_in_branch(name: str, counted: set[float]) -> list[Message]:
         """Lists a branch's messages, weighted by the fraction of steps that take the branch."""
         # Compilers merge collectives and drop their names, so any operation may bear the mark.
         text = "".join(x.rest for x in program.computations[name].instructions)
-        shares = notes.find_shares(text)
+        fractions = notes.find_shares(text)
         # The marks of enclosing branches appear here too, and must not be applied twice.
-        share = math.prod(shares - counted)
-        if share < 1 and not with_periodic:
+        fraction = math.prod(fractions - counted)
+        if fraction < 1 and not with_periodic:
             return []
-        return _repeat(in_computation(name, counted | shares), share)
+        return _repeat(list_in_computation(name, counted | fractions), fraction)
 
-    return in_computation(program.entry, set())
+    return list_in_computation(program.entry, set())
 
 
 def total_bytes(messages: list[Message]) -> float:

@@ -3,6 +3,12 @@
 Channels that hold the same speech become one: those of stereo and surround sound, and the
 microphones of a room. The sides of a call stay apart, as do microphones that each belong to one
 talker; what they overhear of each other is removed. `track_choice` compares several tracks.
+
+A track is one audio stream of a file, with one or more channels. A block is an array of consecutive
+samples. A copy is a channel that equals another up to level, sign and a small delay. A `Comparison`
+describes one second: each channel's power, whether it has sound (more than silence or steady
+noise), and which pairs of channels are alike, that is, hear the same. The swing of two channels is
+the range, in dB, of their level difference over time.
 """
 
 import itertools
@@ -55,9 +61,10 @@ def split_tracks(
         chosen = [
             index for index in range(num_processed) if channel in (None, num_earlier + index + 1)
         ]
-        for index, copy in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
-            channels[num_earlier + index + 1] = _column(copy, index)
-        num_earlier += num_channels  # before merging, so that later tracks keep their numbers
+        for index, track_blocks in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
+            channels[num_earlier + index + 1] = _column(track_blocks, index)
+        # Count the channels before merging, so that later tracks keep their numbers.
+        num_earlier += num_channels
     if not channels:
         raise ValueError(f"{name}: has {num_earlier} channel(s), so there is no {channel}.")
     return channels
@@ -65,10 +72,12 @@ def split_tracks(
 
 def join(channels: Iterable[Iterator[np.ndarray]], size: int) -> Iterator[np.ndarray]:
     """Joins channels to blocks ``[size, channels]``; silence follows one that ends early."""
-    repacked = (_repack(channel, size) for channel in channels)
-    for pieces in itertools.zip_longest(*repacked, fillvalue=np.zeros(0, np.float32)):
-        length = max(map(len, pieces))
-        yield np.stack([np.pad(piece, (0, length - len(piece))) for piece in pieces], axis=1)
+    resized = (_resize_blocks(channel, size) for channel in channels)
+    for channel_blocks in itertools.zip_longest(*resized, fillvalue=np.zeros(0, np.float32)):
+        length = max(map(len, channel_blocks))
+        yield np.stack(
+            [np.pad(block, (0, length - len(block))) for block in channel_blocks], axis=1
+        )
 
 
 def take_one(
@@ -99,7 +108,7 @@ def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.
         return all_blocks
     # For each second: the channels' powers, and which of them hear the same.
     seconds = [comparison for _, comparison in microphones.compare_all([beginning], sample_rate)]
-    if _is_one_sound(beginning, seconds, sample_rate):
+    if _have_same_speech(beginning, seconds, sample_rate):
         return microphones.merge(all_blocks, sample_rate, microphones.find_best(seconds))
     return crosstalk.remove(all_blocks, sample_rate)
 
@@ -138,14 +147,13 @@ def peek(blocks: Iterator[np.ndarray], sample_rate: int) -> tuple[np.ndarray, It
 def hear_the_same(samples: np.ndarray, sample_rate: int) -> bool:
     """Returns whether all channels hold the same speech, as copies or as microphones of a room."""
     seconds = [comparison for _, comparison in microphones.compare_all([samples], sample_rate)]
-    return _is_one_sound(samples, seconds, sample_rate)
+    return _have_same_speech(samples, seconds, sample_rate)
 
 
-def _is_one_sound(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
+def _have_same_speech(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
     """Implements `hear_the_same`; `seconds` has the channel comparison of each second."""
-    # The swing is how far, in dB, the level difference of two channels moves over time. A large
-    # one means that each channel has its own talker.
-    swing = _least_swing(seconds)
+    # A large swing means that each channel has its own talker.
+    swing = _min_level_swing(seconds)
     if swing < _CALL_SWING and _are_copies(samples, sample_rate):
         return True
     return swing < _OWN_MICROPHONE_SWING and _is_room(samples, seconds, sample_rate)
@@ -162,7 +170,7 @@ def _count_channels(blocks: Iterator[np.ndarray]) -> tuple[int, Iterator[np.ndar
     return first.shape[1], itertools.chain([first], blocks)
 
 
-def _repack(blocks: Iterable[np.ndarray], size: int) -> Iterator[np.ndarray]:
+def _resize_blocks(blocks: Iterable[np.ndarray], size: int) -> Iterator[np.ndarray]:
     """Regroups blocks ``[samples]`` to one size; only the last may be shorter."""
     for excerpt in excerpts.regroup(blocks, size, margin=0):
         yield from np.split(excerpt.samples, range(size, len(excerpt.samples), size))
@@ -172,7 +180,7 @@ def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
     return (block[:, index] for block in blocks)
 
 
-def _least_swing(seconds: Sequence[Comparison]) -> float:
+def _min_level_swing(seconds: Sequence[Comparison]) -> float:
     """Returns the range in dB of two channels' level difference over time, in the steadiest pair.
 
     It is large if each channel has a talker of its own. Channels without sound are left out.
@@ -182,8 +190,10 @@ def _least_swing(seconds: Sequence[Comparison]) -> float:
     swings = []
     for first, second in itertools.combinations(np.flatnonzero(has_sound.any(0)), 2):
         # The level difference in each second in which either channel has sound.
-        balance = (levels[:, first] - levels[:, second])[has_sound[:, [first, second]].any(1)]
-        low, high = np.quantile(balance, _SWING_QUANTILES)
+        level_difference = (levels[:, first] - levels[:, second])[
+            has_sound[:, [first, second]].any(1)
+        ]
+        low, high = np.quantile(level_difference, _SWING_QUANTILES)
         swings.append(float(high - low))
     return min(swings, default=0.0)
 

@@ -6,6 +6,8 @@ first minute decides, and whatever a channel has of its own later on is kept.
     copies    the same audio in two codecs, or the microphones of a room, become one channel
     stems     screen recorders store a mix beside its sources (stems), which are muted
     talkers   the sides of a call stay apart, without their echoes of each other
+
+A track is one audio stream of a file, and a block is an array of consecutive samples.
 """
 
 import functools
@@ -99,9 +101,9 @@ def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
             is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
             # A much quieter channel has only an echo of the stem, and is no mix of it.
             shared[mix] += energies * is_alike * (energies[mix] >= _MIN_MIXED_POWER * energies)
-    shares = shared / np.maximum(totals, 1e-20)  # [mix, stem]
+    shared_fractions = shared / np.maximum(totals, 1e-20)  # [mix, stem]
 
     # A mix contains more than its stem. It is never muted itself, so a cycle cannot mute all audio.
-    is_stem = (shares > _MIN_STEM_SHARE) & (shares > shares.T)
+    is_stem = (shared_fractions > _MIN_STEM_SHARE) & (shared_fractions > shared_fractions.T)
     is_stem[is_stem.any(axis=0)] = False  # A channel that is a stem cannot serve as a mix.
     return {int(stem): int(mix) for mix, stem in np.argwhere(is_stem)}

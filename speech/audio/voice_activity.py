@@ -1,5 +1,10 @@
 """Voice activity detection by Silero's network, while a recording comes in.
 
+Audio arrives in blocks of any size, and is cut into chunks of 32 ms, for each of which the network
+returns a speech probability. Loud sound is audio that stands out from the background level (see
+`loudness`), whether or not the network takes it for speech. The margin is the audio that an
+utterance keeps before and after its speech. The sender is the source of live audio.
+
 References:
     Silero Team, "Silero VAD", https://github.com/snakers4/silero-vad.
 """
@@ -30,7 +35,7 @@ _CONTINUE_PROBABILITY = 0.25  # above which a chunk within an utterance is no pa
 _MARGIN_CHUNKS = 16  # are kept before and after speech: half a second
 _LOUD_START_CHUNKS = _MARGIN_CHUNKS + loudness.RECENT_CHUNKS // 2  # loud sound is noticed later
 _SURE_PROBABILITY = 0.9  # above it, the next chunks count as speech without running the network
-_UNSEEN_CHUNKS = 6  # the number of those chunks
+_SKIPPED_CHUNKS = 6  # the number of those chunks
 _JOINED_SECONDS = 0.1  # spans of speech or sound with less between them are one
 _IDLE_SECONDS = 30  # of silence, after which the reader is told how far the recording has come
 # Quiet sound is amplified until its recent peak has this level, where full scale is 1.
@@ -110,8 +115,8 @@ def utterances(
         before the next one. A long silence gives empty utterances, so that other channels need not
         wait for this one.
     """
-    judged = _judge(blocks, sample_rate)
-    position = 0  # samples that have been judged
+    scored_chunks = _judge(blocks, sample_rate)
+    position = 0  # samples that have been scored
     recent: collections.deque[np.ndarray] = collections.deque(maxlen=_LOUD_START_CHUNKS)
 
     def advance(chunk: np.ndarray, is_speech: bool, follows_speech: bool) -> bool:
@@ -125,26 +130,26 @@ def utterances(
         """Yields an utterance's samples, from its leading margin until a long enough pause."""
         yield np.concatenate(recent)
         recent.clear()
-        quiet_chunks, held = 0, []  # beyond the margin, chunks are held until speech goes on
+        quiet_chunks, pending = 0, []  # beyond the margin, chunks wait until speech goes on
         speech_chunks = 0
-        for chunk, probability in judged:
+        for chunk, probability in scored_chunks:
             speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
             # Speech starts after several likely chunks in a row, and goes on at a lower threshold.
             has_speech |= speech_chunks == _START_CHUNKS
             is_speech = has_speech and probability > _CONTINUE_PROBABILITY
             is_loud = advance(chunk, is_speech, has_speech)
             quiet_chunks = 0 if is_speech or is_loud else quiet_chunks + 1
-            held.append(chunk)
+            pending.append(chunk)
             if quiet_chunks <= _MARGIN_CHUNKS:
-                yield np.concatenate(held)
-                held = []
+                yield np.concatenate(pending)
+                pending = []
             if probability == _ENDED or quiet_chunks * _CHUNK_SECONDS >= pause:
                 break
-        recent.extend(held)
+        recent.extend(pending)
 
     # Between utterances: wait for speech or loud audio, and keep the latest chunks as a margin.
-    speech_chunks, reported = 0, 0
-    for chunk, probability in judged:
+    speech_chunks, reported_position = 0, 0
+    for chunk, probability in scored_chunks:
         speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
         is_speech = speech_chunks == _START_CHUNKS
         is_loud = advance(chunk, is_speech, False)
@@ -154,11 +159,11 @@ def utterances(
             while is_speech and len(recent) > _MARGIN_CHUNKS + _START_CHUNKS:
                 recent.popleft()
             yield position - sum(map(len, recent)), follow_utterance(is_speech)
-            speech_chunks, reported = 0, position
-        elif position - reported > _IDLE_SECONDS * sample_rate:
+            speech_chunks, reported_position = 0, position
+        elif position - reported_position > _IDLE_SECONDS * sample_rate:
             # An empty utterance reports progress, up to the margin that the next one may include.
-            reported = position - sum(map(len, recent))
-            yield reported, iter(())
+            reported_position = position - sum(map(len, recent))
+            yield reported_position, iter(())
 
 
 def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.ndarray, float]]:
@@ -187,7 +192,7 @@ def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.
                 samples = samples - samples.mean()
                 peak = max(_PEAK_DECAY * peak, float(np.abs(samples).max()), _MIN_PEAK)
                 probability = detect(np.asarray(samples * max(1, _TARGET_PEAK / peak), np.float32))
-                chunks_to_skip = _UNSEEN_CHUNKS if probability > _SURE_PROBABILITY else 0
+                chunks_to_skip = _SKIPPED_CHUNKS if probability > _SURE_PROBABILITY else 0
                 yield chunk, probability
             if block is STALL:
                 yield rest, _ENDED
@@ -206,8 +211,8 @@ def _detector(rate: int) -> Iterator[Callable[[np.ndarray], float]]:
 
     The function always returns 1 if no VAD network is installed.
     """
-    spares = _SPARE_DETECTORS[rate]
-    detector = spares.pop() if spares else _make_detector(rate)
+    idle_detectors = _SPARE_DETECTORS[rate]
+    detector = idle_detectors.pop() if idle_detectors else _make_detector(rate)
     if detector is None:  # An exported recognizer may run without one.
         yield lambda chunk: 1.0
         return
@@ -216,7 +221,7 @@ def _detector(rate: int) -> Iterator[Callable[[np.ndarray], float]]:
         yield lambda chunk: detector.process(memoryview(chunk.data))
     else:
         yield lambda chunk: detector.process_samples(_resample(chunk, rate, 16_000).tolist())
-    spares.append(detector)
+    idle_detectors.append(detector)
 
 
 def _make_detector(rate: int) -> Any:

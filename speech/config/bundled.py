@@ -1,4 +1,8 @@
-"""The bundled transducers and their decoding options; without NumPy, for quick help."""
+"""The bundled transducers and their decoding options; without NumPy, for quick help.
+
+Bundled, or shipped, models are installed with the package. A packed model is a single safetensors
+file of weights and metadata.
+"""
 
 import json
 from pathlib import Path
@@ -25,8 +29,8 @@ def shipped_file(name: str) -> Path:
 
 def _shipped_files() -> dict[str, Path]:
     """The file of each bundled transducer by name; some lie in a folder with language models."""
-    alone = {path.stem: path for path in _SHIPPED.glob("*.safetensors")}
-    return alone | {path.parent.name: path for path in _SHIPPED.glob(f"*/{PACKED}")}
+    single_files = {path.stem: path for path in _SHIPPED.glob("*.safetensors")}
+    return single_files | {path.parent.name: path for path in _SHIPPED.glob(f"*/{PACKED}")}
 
 
 def shipped_search(name: str) -> dict[str, Any]:

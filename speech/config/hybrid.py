@@ -1,4 +1,9 @@
-"""Configurations of hybrid recognizers and their acoustic models; without JAX, for quick help."""
+"""Configurations of hybrid recognizers and their acoustic models; without JAX, for quick help.
+
+A hybrid is an HMM recognizer whose states are scored by a neural acoustic model. Its targets are
+the HMM states that an alignment assigns to the frames. `start_from` is the option `--model`.
+Learners are data-parallel replicas, and a conversation side is one channel of one file.
+"""
 
 import dataclasses
 from dataclasses import dataclass, field
@@ -22,7 +27,8 @@ from .run import (
 Encoder = Literal["lstm", "whisper-tiny", "whisper-base"]
 SEGMENT_FRAMES = 21  # over which the papers unroll their LSTMs
 
-# These learn or fix the clips of activations, and arXiv:2108.12074 trains by them from scratch.
+# Policies that learn or fix the activations' clipping thresholds; arXiv:2108.12074 trains with them
+# from scratch.
 _FROM_SCRATCH = ("int4_pact", "int4_bac", "int4_bac_float_first")
 
 
@@ -165,10 +171,10 @@ class HybridRun:
         return Path(self.run or "runs/hybrid")
 
     def check(self) -> None:
-        """Refuses options that are out of range or would misalign frames and targets.
+        """Raises `ValueError`, with the option's name, for an invalid combination of options.
 
-        Raises `ValueError` with the option's name; options that exclude each other are refused too,
-        and the nested configurations are checked last.
+        Options are invalid if they are out of range, exclude each other, or would misalign frames
+        and targets. The nested configurations are checked last.
         """
         check_ranges(
             self,
@@ -220,7 +226,7 @@ class HybridRun:
                 "`data.replicas` and `data.shortest_first` are for transducers; leave them out."
             )
         # Augmentations that move frames away from their targets, with their values for off.
-        moving = {
+        misaligning = {
             "data.tempo": (self.data.tempo, (1.0, 1.0)),
             "data.join_probability": (self.data.join_probability, 0.0),
             "augmentation.length_perturb.probability": (
@@ -228,7 +234,7 @@ class HybridRun:
                 0.0,
             ),
         }
-        for name, (value, off) in moving.items():
+        for name, (value, off) in misaligning.items():
             if value != off:
                 raise ValueError(
                     f"`{name}` must be {off} for a hybrid, whose frames have targets of their "
@@ -293,7 +299,7 @@ RUNS = {
     "adapted": _ADAPTED,
     # Adapts it to a voice without forgetting other voices.
     "gentle": dataclasses.replace(_ADAPTED, frozen_layers=3, interpolation=0.3),
-    # Adapts it in 4 bits, by four learners on a ring; only short recordings, to compile once.
+    # Adapts it in 4 bits, by four replicas on a ring; only short recordings, to compile once.
     "demo": dataclasses.replace(
         _ADAPTED,
         data=dataclasses.replace(_ADAPTED.data, buckets=((3.0, 8),), on_error="skip"),

@@ -1,4 +1,8 @@
-"""File names in the run folder of a hybrid recognizer, and the bundled ones."""
+"""File names in the run folder of a hybrid recognizer, and the bundled ones.
+
+A hybrid is an HMM recognizer with a neural acoustic model. Bundled, or shipped, models are
+installed with the package.
+"""
 
 from pathlib import Path
 

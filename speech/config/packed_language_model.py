@@ -1,4 +1,8 @@
-"""Paths and headers of packed language models; without JAX, for a quick start."""
+"""Paths and headers of packed language models; without JAX, for a quick start.
+
+A packed model is a single safetensors file of weights, whose header holds its metadata as strings.
+`Pieces` is a vocabulary of subwords, and a policy says how each layer is quantized.
+"""
 
 import json
 import os

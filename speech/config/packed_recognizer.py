@@ -1,4 +1,9 @@
-"""Paths and headers of packed transducers; without JAX, for a quick start."""
+"""Paths and headers of packed transducers; without JAX, for a quick start.
+
+A packed model is a single safetensors file of weights, whose header holds its metadata as strings.
+A trunk is a frozen encoder of another model, which computes the transducer's input features. A
+policy says how each layer is quantized.
+"""
 
 import json
 from collections.abc import Mapping
@@ -40,7 +45,10 @@ def run_file(folder: str | Path) -> Path:
 
 
 def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
-    """Parses the configuration and vocabulary; the former does not name an edited policy."""
+    """Parses a packed transducer's configuration and vocabulary from its header.
+
+    The configuration's `quantize` is None if the user has edited the quantization policy.
+    """
     stored = upgrade_config(json.loads(header["config"]))
     # A policy that the user has edited is stored as "custom", which is no valid `quantize` option.
     if stored.get("quantize") == CUSTOM:

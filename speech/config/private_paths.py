@@ -4,6 +4,10 @@ In a recognizer's file, and in an export, the corpus's path is replaced by a dig
 That digest identifies the manifest later, so it is read by the rules the model was trained with.
 What the model needs, a frozen encoder or a lexicon, keeps a relative path or its base name. Within
 its run folder, a model gets its paths back from `config.json`.
+
+To hide a path is to replace it by a placeholder: `HIDDEN`, for a corpus followed by the digest. A
+manifest is a file that lists recordings and their transcripts. `trunk` names a frozen encoder, and
+`start_from` the model from which a run was initialized.
 """
 
 import contextlib
@@ -20,7 +24,7 @@ from .run import DataConfig, SpeechConfig
 
 HIDDEN = "(private)"  # the prefix of a placeholder for a path
 _BUNDLED_CORPUS = "prompts"
-# What a list may have been when a model was trained on it. Releases up to 0.10.0 read code pages.
+# Encodings that a manifest may have had at training time. Releases up to 0.10.0 read code pages.
 _EARLIER_ENCODINGS = "utf-8", "utf-8-sig", "utf-16", "cp1252", "cp1250", "cp1254"
 
 
@@ -42,7 +46,7 @@ def hide_corpus(name: str) -> str:
         content = path.read_bytes()
     else:
         return HIDDEN
-    return _hide_content(content)
+    return _make_placeholder(content)
 
 
 def stands_for(hidden: str, name: str) -> bool:
@@ -60,7 +64,7 @@ def stands_for(hidden: str, name: str) -> bool:
     versions = itertools.product({text, unix, unix.replace("\n", "\r\n")}, _EARLIER_ENCODINGS)
     for version, encoding in versions:
         with contextlib.suppress(UnicodeEncodeError):
-            if hidden == _hide_content(version.encode(encoding)):
+            if hidden == _make_placeholder(version.encode(encoding)):
                 return True
     return False
 
@@ -87,7 +91,7 @@ def hide_transducer(config: SpeechConfig) -> SpeechConfig:
 
 def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
     """Returns a hybrid's `config.json` without local paths; `data` is hidden already."""
-    # "learned" is the record of the training recordings.
+    # "learned" holds the hashes of the training recordings, see `corpora.learned`.
     return stored | {
         "data": stored["data"] | {"corpus": data.corpus, "learned": ""},
         "lexicon": _shorten(stored["lexicon"]),
@@ -124,7 +128,7 @@ def restore_transducer(config: SpeechConfig, model_file: str | os.PathLike[str])
     )
 
 
-def _hide_content(content: bytes) -> str:
+def _make_placeholder(content: bytes) -> str:
     return f"{HIDDEN} {hashlib.sha256(content).hexdigest()[:16]}"
 
 

@@ -1,6 +1,9 @@
 """Configuration of a transducer's training run, for the command line.
 
 `presets` has named configurations; `speech.training.recipe` builds the training from them.
+
+Learners are data-parallel replicas. A manifest is a file that lists recordings and their
+transcripts. A bucket holds recordings of similar length, and its rows are its global batch size.
 """
 
 from dataclasses import dataclass, field
@@ -17,7 +20,8 @@ from .field_checks import check_ranges
 from .language_model import LanguageModelConfig
 from .transducer import PRESETS, TransducerConfig
 
-# See `networks.policies`. These four are of arXiv:2108.12074, and for LSTM networks alone.
+# Quantization policies, see `networks.policies`. These four are of arXiv:2108.12074, and for LSTM
+# networks alone.
 LayerwisePolicyName = Literal["int4_sawb", "int4_pact", "int4_bac", "int4_bac_float_first"]
 PolicyName = Literal[
     "int4_paper", "int4_max", "int4_weights", "int8", "int3", "int2", LayerwisePolicyName

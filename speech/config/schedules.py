@@ -15,14 +15,15 @@ def annealed(epochs: int, *, after: int, factor: float, start: float = 1.0) -> K
 
     Args:
         epochs: of the whole run.
-        after: epochs before the first such cut.
-        factor: of each cut.
-        start: the first rate, as a fraction of the peak, to which it rises until the first cut.
+        after: epochs before the first such decay.
+        factor: multiplier of each decay.
+        start: the initial learning rate, as a fraction of the peak; it rises to the peak until the
+            first decay.
     """
     knots = [(0.0, start), (after / epochs, 1.0)]
-    for cuts, epoch in enumerate(range(after, epochs), start=1):
+    for num_decays, epoch in enumerate(range(after, epochs), start=1):
         # Two knots with the same factor keep the rate constant throughout an epoch.
-        knots += [(epoch / epochs, factor**cuts), ((epoch + 1) / epochs, factor**cuts)]
+        knots += [(epoch / epochs, factor**num_decays), ((epoch + 1) / epochs, factor**num_decays)]
     return tuple(knots)
 
 

@@ -3,6 +3,9 @@
 Whoever reads a stored configuration passes it through `upgrade_config`, so that no other code needs
 to know which release wrote it. A missing key that is not named here takes its field's default. So
 whoever changes such a default, or adds a field whose default changes results, names it here.
+
+`table_rules` is the version of the manifest parsing rules; `DataConfig` and `HybridRun` describe
+the other keys.
 """
 
 from typing import Any

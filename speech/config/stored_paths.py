@@ -1,4 +1,7 @@
-"""Resolves the paths in a stored run's configuration, from any working directory."""
+"""Resolves the paths in a stored run's configuration, from any working directory.
+
+A transducer's trunk is the frozen encoder of another model, which computes its input features.
+"""
 
 import dataclasses
 import os

@@ -3,6 +3,10 @@
 Records follow the manifest's order within each split, whereas a compressed file can only be read
 from front to back. So when the first row of a file is due, all its rows are read, and the others
 wait in a temporary file.
+
+A row is one utterance of a manifest: a recording's path, a time range and a text. A record is its
+decoded form: name, text and 16-bit samples. An outcome is a row's samples as bytes, or its error
+message as a string. A spool is the temporary file in which outcomes wait.
 """
 
 import collections
@@ -89,12 +93,13 @@ class _Spool:
     def __init__(self, folder: str):
         self._folder = folder
         self._file: IO[bytes] | None = None
-        self._places: dict[int, range | str] = {}  # by the index of a row: its bytes, or its fault
+        self._places: dict[int, range | str] = {}  # by the index of a row: its bytes, or its error
 
     def __contains__(self, index: int) -> bool:
         return index in self._places
 
     def put(self, index: int, outcome: bytes | str) -> None:
+        """Keeps a row's outcome for `take`: samples in the file, an error message in memory."""
         if isinstance(outcome, str):
             self._places[index] = outcome
             return
@@ -105,6 +110,7 @@ class _Spool:
         self._places[index] = range(start, start + len(outcome))
 
     def take(self, index: int) -> bytes | str:
+        """Returns and forgets a row's samples or error message; deletes the file once empty."""
         outcome = self._places.pop(index)
         if isinstance(outcome, range):
             assert self._file is not None
@@ -150,8 +156,8 @@ def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, byt
         row = rows[index]
         if isinstance(waveform, AudioError):
             yield index, f"{row.source}: {waveform}"
-        elif fault := _describe_shortness(row, len(waveform), reading):
-            yield index, f"{row.source}: {path}: {fault}."
+        elif problem := _describe_shortness(row, len(waveform), reading):
+            yield index, f"{row.source}: {path}: {problem}."
         else:
             samples = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
             yield index, samples.astype(np.int16).tobytes()

@@ -1,4 +1,9 @@
-"""Rows of recordings, the options for reading them, and the name of their prepared folder."""
+"""Rows of recordings, the options for reading them, and the name of their prepared folder.
+
+A row is one utterance of a manifest. The prepared folder caches the rows' decoded audio, as
+records. `TableRules` is the version of the manifest parsing rules, which a run keeps from its
+start. Joined files are several media files concatenated into one.
+"""
 
 import dataclasses
 import functools
@@ -73,18 +78,18 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"timestamps")
     if reading.checks_recordings and _may_fail_checks(rows):
         digest.update(b"checked")
-    states = {path: _describe_state(path) for path in paths}
+    file_stamps = {path: _describe_size_and_mtime(path) for path in paths}
     for row in rows:
-        digest.update(repr(row).encode() + states[row.path])
+        digest.update(repr(row).encode() + file_stamps[row.path])
     return digest.hexdigest()[:16]
 
 
-def _describe_state(path: pathlib.Path) -> bytes:
+def _describe_size_and_mtime(path: pathlib.Path) -> bytes:
     """Returns a file's size and modification time, for a digest; empty if it is missing."""
     if not path.is_file():
         return b""
-    state = path.stat()
-    return f"{state.st_size} {state.st_mtime_ns}".encode()
+    status = path.stat()
+    return f"{status.st_size} {status.st_mtime_ns}".encode()
 
 
 def _may_fail_checks(rows: Sequence[Row]) -> bool:

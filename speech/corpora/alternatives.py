@@ -6,6 +6,9 @@ They are decoded once and stored, one utterance per line, as JSON Lines:
 
 Lines with the same name, e.g. from several recognizers, are pooled. Batches hold them as
 ``[batch, number, labels]``; a row of only padding is a missing alternative.
+
+An alternative is one hypothesis of an utterance's n-best list, and the reference is its true
+transcript.
 """
 
 import json

@@ -8,6 +8,9 @@
 
 They are written once as array_record files (see ``records``) and then read by random access.  The
 preparation folder is ``data_dir``, else that of `core.files.data_folder`.
+
+A row is one parsed line of a manifest. To prepare rows is to decode their audio into those files,
+as records. A side is one channel of one file, such as one party of a telephone call.
 """
 
 import contextlib
@@ -76,9 +79,11 @@ class Utterances(Sequence[Utterance]):
     @classmethod
     def of(cls, utterances: Iterable[Utterance]) -> "Utterances":
         """Utterances that are in memory."""
-        held = tuple(utterances)
-        seconds = [len(utterance.waveform) / utterance.sample_rate for utterance in held]
-        return cls(held.__getitem__, np.array(seconds), tuple(utterance.text for utterance in held))
+        loaded = tuple(utterances)
+        seconds = [len(utterance.waveform) / utterance.sample_rate for utterance in loaded]
+        return cls(
+            loaded.__getitem__, np.array(seconds), tuple(utterance.text for utterance in loaded)
+        )
 
     def __len__(self) -> int:
         """Number of utterances."""
@@ -101,7 +106,7 @@ class Utterances(Sequence[Utterance]):
         return Utterances(_Chosen(self.read, indices), seconds, texts, self.moments)
 
     def moments_of(self, some: Iterable[Utterance]) -> list[np.ndarray] | None:
-        """Returns the `moments` of some of these utterances, if they have any."""
+        """Returns the log-mel mean and variance of each of `some`; None without `moments`."""
         return None if self.moments is None else [self.moments[x.name] for x in some]
 
 
@@ -121,6 +126,7 @@ class _Joined(NamedTuple):
     parts: tuple[Utterances, ...]
 
     def __call__(self, index: int) -> Utterance:
+        """Loads the utterance at `index`, counted through all `parts` in order."""
         for part in self.parts:
             if index < len(part):
                 return part[index]
@@ -162,7 +168,10 @@ class Corpus:
     speakers: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False, compare=False)
 
     def find_sources(self) -> list[learned.Source]:
-        """Fingerprints the recording of each of `rows`."""
+        """Returns the content hash, time range, speaker and split of each of `rows`.
+
+        A saved model stores them in hashed form, to recognize its training data; see `learned`.
+        """
         return learned.find_sources(self.rows, self.speakers, self.prepared)
 
     def with_splits(self, splits: Sequence[str]) -> "Corpus":
@@ -283,7 +292,7 @@ def manifest(
         on_error: ``"raise"`` rejects a manifest with an unusable line; ``"skip"`` drops such lines
             and warns with their count.
         data_dir: folder of prepared data; see the module docstring for the default.
-        rules: the edition of the rules for reading tables; a run keeps the one it began with.
+        rules: the version of the manifest parsing rules; a run keeps the one it began with.
         whole: False gives the samples of releases up to 0.6.0, see `audio.read`.
 
     Returns:
@@ -399,6 +408,7 @@ def _read_words(path: pathlib.Path, rows: Sequence[records.Row]) -> tuple[tuple[
             words_by_recording.setdefault(line["name"], []).append(word)
 
     def words_of(row: records.Row) -> tuple[Word, ...]:
+        """Returns the words that begin within a row, with times relative to its start."""
         recording = row.path.relative_to(path.parent).with_suffix("").as_posix()
         start, end = row.start or 0.0, row.end or math.inf
         return tuple(

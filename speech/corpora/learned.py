@@ -9,6 +9,10 @@ unlock. This also keeps "speaker 1" of an unrelated corpus from being taken for 
 
 A record is a JSON list with one `_Training` for each run, the earliest first. An empty string
 stands for a model that has none.
+
+A row is one utterance of a manifest. Learned means seen in a training split. A fingerprint is the
+hash of a recording's file, with the channel. To lock the key is to encrypt it with a fingerprint,
+so that only someone who has the recording can unlock it.
 """
 
 import bisect
@@ -30,7 +34,7 @@ from .records import SPLITS, Row
 
 _HEAD_BYTES = 2**20  # of a file are hashed, with its size: a whole clip, or half a minute
 _DIGITS = 16  # of each hexadecimal digest and of the key; 64 bits do not collide by chance
-_UNLOCKING = 256  # maximum of recordings that unlock the key; a copy for each would double the size
+_MAX_KEY_COPIES = 256  # each locked by one recording; one for every recording doubles the size
 _CACHE = "fingerprints.json"  # in the folder of the prepared recordings
 
 
@@ -110,8 +114,10 @@ def describe(sources: Sequence[Source]) -> str:
 
     # Speakers are hashed with `key`, which is stored only encrypted, once per unlocking recording.
     key = _hash("key", *(parts[0].fingerprint for parts in by_recording.values()))
-    unlocking = list(by_recording.items())[:_UNLOCKING]
-    locked_keys = {name: _toggle_lock(key, parts[0].fingerprint) for name, parts in unlocking}
+    unlocking = list(by_recording.items())[:_MAX_KEY_COPIES]
+    locked_keys = {
+        name: _encrypt_or_decrypt(key, parts[0].fingerprint) for name, parts in unlocking
+    }
     named = {(source.speaker, source.split) for source in sources if source.speaker}
     trained = {_hash(key, speaker) for speaker, split in named if split == "train"}
     held_out = {_hash(key, speaker) for speaker, split in named if split != "train"}
@@ -165,7 +171,7 @@ def _find_earlier_splits(
     run: _Training, sources: Sequence[Source], *, has_splits: bool
 ) -> list[str | None]:
     """Finds the split that each row's audio had in a run; None for audio that is new to it."""
-    whole = {name: split for split, names in run.recordings.items() for name in names}
+    split_of_recording = {name: split for split, names in run.recordings.items() for name in names}
     timelines = {}
     for recording, parts in run.segments.items():
         timelines[recording] = {
@@ -174,9 +180,10 @@ def _find_earlier_splits(
         }
 
     def find(source: Source) -> str | None:
+        """Returns the split that a row's audio had in `run`, or None if the run lacked it."""
         recording = source.recording
-        if recording in whole:
-            return whole[recording]
+        if recording in split_of_recording:
+            return split_of_recording[recording]
         # A recording that several splits shared is matched by the times of its segments.
         by_split = timelines.get(recording, {})
         found = {split for split, timeline in by_split.items() if timeline.holds(source)}
@@ -192,6 +199,7 @@ class _Timeline:
     """Segments of one recording, ordered so that a row is compared only with its neighbors."""
 
     def __init__(self, segments: Sequence[tuple[float, float | None]]):
+        """Sorts ``(start, end)`` pairs in seconds; an end of None is the end of the file."""
         self._segments = sorted(
             (start, math.inf if end is None else end) for start, end in segments
         )
@@ -222,7 +230,7 @@ def _find_speakers(
     shared = set()
     unlocking = next((source for source in sources if source.recording in run.locked_keys), None)
     if unlocking is not None:  # With the key, speakers also match by name, whichever rows remain.
-        key = _toggle_lock(run.locked_keys[unlocking.recording], unlocking.fingerprint)
+        key = _encrypt_or_decrypt(run.locked_keys[unlocking.recording], unlocking.fingerprint)
         names = {_hash(key, speaker): speaker for speaker in {x.speaker for x in sources}}
         trained |= {names[digest] for digest in run.trained_speakers if digest in names}
         shared = {names[digest] for digest in run.shared_speakers if digest in names}
@@ -265,13 +273,14 @@ def _hash(*parts: str) -> str:
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:_DIGITS]
 
 
-def _toggle_lock(key: str, fingerprint: str) -> str:
+def _encrypt_or_decrypt(key: str, fingerprint: str) -> str:
     """XORs a key with a pad derived from a recording, which both encrypts and decrypts it."""
     pad = _hash("pad", fingerprint)
     return f"{int(key, 16) ^ int(pad, 16):0{_DIGITS}x}"
 
 
 def _read(record: str) -> list[_Training]:
+    """Parses a record into its training runs; raises `ValueError` if it is damaged."""
     try:
         return cattrs.structure(json.loads(record or "[]"), list[_Training])
     except (ValueError, cattrs.BaseValidationError):

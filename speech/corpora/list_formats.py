@@ -7,6 +7,9 @@
     LibriSpeech      a folder with ``*.trans.txt`` anywhere below
 
 Each is converted to the same columns, see `manifest_file`.
+
+A list is a manifest. `TableRules` is the version of the parsing rules, which a run keeps from its
+start; its properties say which behaviors that version has. Reports go to standard error.
 """
 
 import contextlib
@@ -55,7 +58,7 @@ JSON = (".jsonl", ".json", ".jsonl.gz")
 _PEEKED_BYTES = 1 << 16  # hundreds of lines, which suffice to tell the format of a list
 _TITLE_LINES = 20  # of titles and comments that may stand above a header
 _TIMES = ("start", "end", "duration")
-# Columns whose accents are composed. Paths must keep the form that they have on the disk.
+# Columns that are normalized to Unicode NFC. Paths must keep the form that they have on the disk.
 _WORDS = ("text", "speaker")
 _ENTITY = re.compile(r"&#?\w{1,32};")  # of HTML, which subtitles leave in a transcript
 # 01:02:03.5 or 02:03.5; with a comma in subtitles, and with days from a workbook.
@@ -89,7 +92,7 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
 
     Args:
         path: the manifest.
-        rules: the edition of the rules for reading tables; a run keeps the one it began with.
+        rules: the version of the manifest parsing rules; a run keeps the one it began with.
 
     Returns:
         The columns of each line, or its error.
@@ -111,17 +114,17 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     parsed = [columns for _, columns in lines if isinstance(columns, dict)]
     if not path.name.endswith(JSON):
         # A spreadsheet may write times with a decimal comma.
-        _set_points(parsed)
+        _convert_decimal_commas(parsed)
     if rules.follows_toolkits:
         clips = path.parent / "clips"  # where Common Voice keeps its recordings
         clips = clips if os.path.isdir(_note_lookup(clips)) else None
         for columns in parsed:
-            _follow_toolkits(columns, clips)
+            _apply_toolkit_conventions(columns, clips)
     # In a list of segments, a `duration` without a `start` counts from the recording's beginning.
     if rules.reads_lone_durations and any("start" in columns for columns in parsed):
         for columns in parsed:
             _start_at_zero(columns)
-    return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
+    return _report_unused_columns(path, [(number, _with_end(columns)) for number, columns in lines])
 
 
 def is_list(path: pathlib.Path, lines: Sequence[str]) -> bool:
@@ -149,7 +152,7 @@ def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
         listed = {path / columns["audio"] for _, columns in lines}
         unlisted = [file for file in files if _is_recording(file) and file not in listed]
         reason = "for no text, or as they lie in a linked folder"
-        _tell_left_out(path, [str(file.relative_to(path)) for file in unlisted], reason)
+        _report_left_out(path, [str(file.relative_to(path)) for file in unlisted], reason)
         return lines
     if (path / "metadata.csv").is_file():
         return open_list(path / "metadata.csv", rules)
@@ -163,7 +166,7 @@ def _is_recording(file: pathlib.Path) -> bool:
     return file.suffix.lower() in suffixes.RECORDINGS
 
 
-def _tell_left_out(path: pathlib.Path, names: Sequence[str], reason: str) -> None:
+def _report_left_out(path: pathlib.Path, names: Sequence[str], reason: str) -> None:
     """Reports how many recordings or utterances are left out, and why, if there are any."""
     if names:
         text_file.tell(path, f"{len(names)} left out {reason}, such as {names[0]:.200}.")
@@ -200,6 +203,7 @@ def _json_lines(path: pathlib.Path, rules: TableRules) -> list[tuple[int, Column
 
 
 def _parse_object(line: str) -> Columns:
+    """Parses one line of JSON Lines; raises `ValueError` unless it is a JSON object."""
     try:
         record = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -219,8 +223,8 @@ def _rename(record: Columns) -> Columns:
     return renamed
 
 
-def _follow_toolkits(columns: Columns, clips: pathlib.Path | None) -> None:
-    """Reads the split, entities and Common Voice's columns as their toolkits do, in place.
+def _apply_toolkit_conventions(columns: Columns, clips: pathlib.Path | None) -> None:
+    """Maps split names to ours, unescapes HTML and reads Common Voice's columns, in place.
 
     `clips` is the folder of that name beside the list, if any. Common Voice keeps its recordings
     there, and lists only their names.
@@ -248,7 +252,7 @@ def _locate(audio: str, *folders: pathlib.Path) -> str:
 
 
 def _clean(columns: Columns | ValueError, rules: TableRules) -> Columns | ValueError:
-    """The columns of a line with composed accents, no ``#N/A`` for words, and times in seconds."""
+    """The columns of a line with Unicode NFC, no ``#N/A`` text or speaker, times in seconds."""
     if isinstance(columns, ValueError):
         return columns
     cleaned = {}
@@ -272,7 +276,7 @@ def _to_seconds(clock_time: re.Match[str]) -> float:
     return float(f"{whole_seconds}.{parts['fraction']}")
 
 
-def _set_points(lines: list[Columns]) -> None:
+def _convert_decimal_commas(lines: list[Columns]) -> None:
     """Converts decimal commas in times to points, unless some time already has a point."""
     times = [(line, name) for line in lines for name in _TIMES if isinstance(line.get(name), str)]
     if not any("." in line[name] for line, name in times):
@@ -304,8 +308,10 @@ def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
         return ValueError("`start` and `duration` must be numbers of seconds.")
 
 
-def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError]]) -> Lines:
-    """Reports unused columns, since one might hold segment boundaries."""
+def _report_unused_columns(
+    path: pathlib.Path, lines: list[tuple[int, Columns | ValueError]]
+) -> Lines:
+    """Returns `lines`, after reporting unused columns, which might hold segment boundaries."""
     names = dict.fromkeys(name for _, line in lines if isinstance(line, dict) for name in line)
     if unused := [name for name in names if name not in COLUMNS and name]:
         text_file.tell(path, f"not used: {', '.join(unused):.200}.")
@@ -315,12 +321,12 @@ def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError
 def _is_ljspeech(path: pathlib.Path) -> bool:
     """Whether a file has LJSpeech's three columns, ``name|text|normalized text``."""
     with path.open("rb") as file:
-        first, further = file.readline(_PEEKED_BYTES), file.read(_PEEKED_BYTES)
+        first, following = file.readline(_PEEKED_BYTES), file.read(_PEEKED_BYTES)
     # A workbook or Parquet file is a table, and so is a file with a header such as
     # "audio|text|...".
     if table_source.is_binary(first) or first.lower().startswith(b"audio"):
         return False
-    is_title = bool(further.strip()) and b"|" not in further  # as "Calls | March | final"
+    is_title = bool(following.strip()) and b"|" not in following  # as "Calls | March | final"
     return first.count(b"|") == 2 and not is_title
 
 
@@ -355,26 +361,26 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
     speakers = _read_pairs(path / "utt2spk") if (path / "utt2spk").is_file() else {}
     texts = _read_pairs(path / "text")
     untranscribed = [name for name in segments or recordings if name not in texts]
-    _tell_left_out(path, untranscribed, "for no text")
+    _report_left_out(path, untranscribed, "for no text")
     lines = []
     for number, (name, text) in enumerate(texts.items(), start=1):
         # A line of `segments` is "recording start end [channel]". Without one, the utterance is the
         # whole recording of the same name.
-        recording, *part = (segments.get(name) or name).split()
+        recording, *segment_fields = (segments.get(name) or name).split()
         source = recordings.get(recording, "")
         # Kaldi ends a shell command with "|"; such commands are not run.
         if not source or source.endswith("|"):
             reason = "is made by a command" if source else "is missing"
             lines.append((number, ValueError(f"{recording:.80} {reason} in wav.scp; name a file.")))
             continue
-        if name in segments and len(part) not in (2, 3):
+        if name in segments and len(segment_fields) not in (2, 3):
             rule = "a recording, start, end and perhaps a channel"
             lines.append((number, ValueError(f"{name:.80} must have {rule} in `segments`.")))
             continue
         audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
         text = rules.drop_break_hints(text)
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
-        columns |= zip(("start", "end", "channel"), part, strict=False)
+        columns |= zip(("start", "end", "channel"), segment_fields, strict=False)
         if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # the end of the recording
             del columns["end"]
         lines.append((number, columns))
@@ -405,5 +411,5 @@ def _read_pairs(path: pathlib.Path) -> dict[str, str]:
         if key in values:
             repeated.append(key)
         values[key] = "".join(rest).strip()
-    _tell_left_out(path, repeated, "for a later line of the same name")
+    _report_left_out(path, repeated, "for a later line of the same name")
     return values

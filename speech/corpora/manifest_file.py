@@ -8,6 +8,11 @@ Lines without a text are left out with a note.
 Lines without a split are divided by speakers where there are three or more, else by files, else one
 by one: a fifth is held out for dev and test, and the largest group goes to train. Runs of release
 0.1.0 divide by a hash of the text.
+
+`Columns` are the raw cells of one line by name, and a `Row` is that line once checked. `TableRules`
+is the version of the parsing rules, which a run keeps from its start. English rules are the text
+normalization for English, which keeps only the letters a to z. Marks are non-speech annotations
+such as ``[noise]``.
 """
 
 import collections
@@ -65,7 +70,7 @@ def read(
         unsplit: collects the names of the lines without a ``split``.
         speakers: collects the manifest's speakers, by utterance name.
         written: collects the columns as the manifest has them, by utterance name.
-        rules: the edition of the rules for reading tables; a run keeps the one it began with.
+        rules: the version of the manifest parsing rules; a run keeps the one it began with.
 
     Returns:
         One row per usable line. A repeated name gets its start time, line number or both appended.
@@ -80,7 +85,7 @@ def read(
     names: set[str] = set()
     faults: list[str] = []
     untranscribed: list[int] = []
-    changed: dict[int, str] = {}  # texts that English rules may have damaged, by line number
+    changed_texts: dict[int, str] = {}  # by line number; English rules may have damaged them
     for number, columns in open_lines(path, rules):
         if lacks_text(columns):
             untranscribed.append(number)
@@ -100,7 +105,7 @@ def read(
             faults.append(f"line {number}: {error}")
             continue
         if row_language == "en" and _may_be_damaged(columns["text"], read_language(columns)):
-            changed[number] = remove_marks(columns["text"])
+            changed_texts[number] = remove_marks(columns["text"])
         # Names must be unique, but segments of one file have the same default name.
         if row.name in names and row.start is not None:
             row = row._replace(name=f"{row.name}@{row.start:g}")
@@ -126,7 +131,7 @@ def read(
         raise ManifestError(_join_faults(path, faults))
     else:
         tell_untranscribed(path, untranscribed)
-    english_rules.log_changes(path, changed)
+    english_rules.log_changes(path, changed_texts)
     if split_by == "texts":
         splits = [_choose_split(rows[index].text, split_seed) for index in groups]
     else:
@@ -179,7 +184,7 @@ def lacks_text(columns: Columns | ValueError) -> bool:
 
 
 def tell_untranscribed(path: str | os.PathLike[str], numbers: Sequence[int]) -> None:
-    """Names the lines that are left out for lack of a text, if any."""
+    """Prints to standard error the lines that are left out for lack of a text, if any."""
     if numbers:
         tell(path, f"left out for no text: {name_lines(numbers)}.")
 
@@ -272,6 +277,7 @@ def _parse_seconds(columns: Columns, column: str) -> float | None:
 
 
 def _parse_channel(value: Any) -> int | None:
+    """Returns the index in a ``channel`` cell, or None; raises `ValueError` if it is no index."""
     if value is None:
         return None
     if not re.fullmatch("[0-9]{1,9}", str(value)):
@@ -309,8 +315,8 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
     ):
         num_held_out += 1
     num_held_out = min(num_held_out, len(lines) - sizes[names[order[-1]]])
-    for place, index in enumerate(order[:num_held_out]):
-        splits[index] = "test" if place < num_held_out // 2 else "dev"
+    for rank, index in enumerate(order[:num_held_out]):
+        splits[index] = "test" if rank < num_held_out // 2 else "dev"
     return splits
 
 

@@ -1,4 +1,8 @@
-"""Opens the recordings of a training script: bundled, listed in a manifest, or in data sources."""
+"""Opens the recordings of a training script: bundled, listed in a manifest, or in data sources.
+
+A manifest is a file that lists recordings and their transcripts. `table_rules` is the version of
+the rules by which it is parsed.
+"""
 
 import dataclasses
 import os

@@ -3,6 +3,8 @@
 Recordings are decoded, checked and resampled once, then kept as 16-bit samples in files that
 allow random access. The folder's name holds a digest of everything that went in, so that changed
 recordings are never mistaken for prepared ones, and it appears only when it is complete.
+
+A row is one utterance of a manifest, and a record is its decoded form.
 """
 
 import contextlib

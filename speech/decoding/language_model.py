@@ -1,4 +1,8 @@
-"""A trained language model of labels, and its packed file."""
+"""A trained language model of labels, and its packed file.
+
+A packed file is a safetensors file of the weights, with the metadata in its header. A policy says
+how each layer is quantized.
+"""
 
 import json
 import os
@@ -22,7 +26,7 @@ class TrainedLanguageModel(NamedTuple):
 
     config: LanguageModelConfig
     vocabulary: Vocabulary
-    params: Any  # the variables of `model`: float32, or codes and clips if quantized
+    params: Any  # of `model`: float32, or quantized values and clipping thresholds
     quantize: PolicyName | Policy | None = None  # the quantization policy
 
     @property
@@ -32,7 +36,7 @@ class TrainedLanguageModel(NamedTuple):
 
 
 def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
-    """Packs a language model into one file, atomically, in half precision or as codes."""
+    """Packs a language model into one file, atomically, in half precision or quantized."""
     header = {
         # `Pieces` are the subword labels of a pretrained recognizer; others are characters.
         "format": PIECES_FORMAT if isinstance(trained.vocabulary, Pieces) else FORMAT,
@@ -52,6 +56,7 @@ def load(path: str | os.PathLike, policy: Policy | None = None) -> TrainedLangua
     """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
+        """Makes the model of a file's header and weights, after checking the weights' shapes."""
         config, vocabulary, name = read_header(header)
         shape_checks.check(
             packing.leaves_by_name(params), shape_checks.of_language_model(config, len(vocabulary))

@@ -1,4 +1,8 @@
-"""Decoding options of each family of recognizers; without NumPy, for quick help."""
+"""Decoding options of each family of recognizers; without NumPy, for quick help.
+
+A hybrid is an HMM recognizer with a neural acoustic model, decoded by a search over a graph of
+words. The external language model is added in shallow fusion, and the source model is subtracted.
+"""
 
 import dataclasses
 from pathlib import Path
@@ -31,7 +35,10 @@ class SearchOptions:
 
     @property
     def weighted_paths(self) -> dict[str, tuple[Path, float]]:
-        """The language models as `packed_transducer.read` takes them."""
+        """The path and weight of each language model that is set, as "external" or "source".
+
+        This is the form that `packed_transducer.read` accepts.
+        """
         both = {
             "external": (self.language_model, self.language_weight),
             "source": (self.source_model, self.source_weight),

@@ -208,7 +208,11 @@ def spec_augment(
 def _draw_masks(
     key: jax.Array, num_masks: int, extents: jax.Array, bounds: jax.Array, size: int
 ) -> jax.Array:
-    """Draws ``num_masks`` runs below ``extents``, as one boolean mask ``[batch, size]``."""
+    """Draws `num_masks` random intervals per example; returns their union, ``[batch, size]``.
+
+    An interval is at most ``bounds [batch]`` wide, and lies within the first ``extents [batch]``
+    positions: the valid frames, or the mel filters.
+    """
     width_key, start_key = jax.random.split(key)
     shape = (num_masks, len(extents))
     widths = jax.random.randint(width_key, shape, 0, bounds[None] + 1)

@@ -13,6 +13,9 @@ follow. The cumulative sum of ``r`` gives every position of the output its sourc
 `length_perturb` is a variant with one decision for both steps and runs of a fixed length n. It
 keeps a frame with probability C(T - n, m) / C(T, m), for m = r_s T starts; see `lost_share`.
 
+A run is a stretch of consecutive frames that is deleted or inserted. A row is one recording of the
+batch, and the chosen rows (`is_chosen`) are those that a random draw has selected for the step.
+
 References:
     Cui, Saon, Nagano, Suzuki, Fukuda, Kingsbury, Kurata, Improving generalization of deep neural
     network acoustic models with length perturbation and n-best based label smoothing, 2022,
@@ -61,7 +64,7 @@ def drop_and_insert(
         insert_probability: that a recording gets insertions; p_p.
         insert_fraction: share of the remaining frames that an insertion follows; r_p.
         insert_run: frames of the longest insertion; T_p.
-        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
+        min_frames: ``[batch]``, at min_kept 1 (the default); a recording that would be left shorter
             gets no deletions.
 
     Returns:
@@ -128,7 +131,7 @@ def length_perturb(
         insert_fraction: frames followed by an insertion, per frame left, in [0, 1].
         insert_run: frames of an insertion; 0 inserts nothing.
         probability: of perturbing a recording at all.
-        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
+        min_frames: ``[batch]``, at min_kept 1 (the default); a recording that would be left shorter
             gets no deletions.
         with_replacement: allow repeated draws of a frame; deletions then coincide, insertions add.
         drawn_runs: draw the length of each run uniformly from 1 to `drop_run` or `insert_run`.
@@ -148,9 +151,13 @@ def length_perturb(
     _check(insert_fraction, insert_run, "insert")
     choice_key, drop_key, insert_key = jax.random.split(key, 3)
     is_chosen = jax.random.bernoulli(choice_key, probability, (len(features),))
-    draws = {"with_replacement": with_replacement, "drawn_runs": drawn_runs}
-    kept = _keep(drop_key, paddings == 0, is_chosen, drop_fraction, drop_run, min_frames, **draws)
-    return _insert(insert_key, features, kept, is_chosen, insert_fraction, insert_run, **draws)
+    draw_options = {"with_replacement": with_replacement, "drawn_runs": drawn_runs}
+    kept = _keep(
+        drop_key, paddings == 0, is_chosen, drop_fraction, drop_run, min_frames, **draw_options
+    )
+    return _insert(
+        insert_key, features, kept, is_chosen, insert_fraction, insert_run, **draw_options
+    )
 
 
 def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False) -> float:
@@ -163,8 +170,8 @@ def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False)
     """
     # A frame is kept unless a run that starts d frames before it is longer than d.
     distances = np.arange(drop_run)
-    reaches = 1 - distances / drop_run if drawn_runs else np.ones(drop_run)
-    return float(1 - np.prod(1 - drop_fraction * reaches))
+    reach_probabilities = 1 - distances / drop_run if drawn_runs else np.ones(drop_run)
+    return float(1 - np.prod(1 - drop_fraction * reach_probabilities))
 
 
 def _keep(
@@ -184,8 +191,8 @@ def _keep(
     # `drawn_runs`. A recording that would keep fewer than `min_frames` keeps all its frames.
     starts = _draw(key, valid, is_chosen, fraction, with_replacement)
     kept = valid & ~_mark_runs(starts, _run_lengths(key, run, valid.shape, drawn_runs))
-    least = 1 if min_frames is None else jnp.maximum(min_frames, 1)
-    is_long_enough = jnp.sum(kept, axis=1) >= least
+    min_kept = 1 if min_frames is None else jnp.maximum(min_frames, 1)
+    is_long_enough = jnp.sum(kept, axis=1) >= min_kept
     return jnp.where(is_long_enough[:, None], kept, valid)
 
 
@@ -241,11 +248,11 @@ def _draw(
     is_used = jnp.arange(uniforms.shape[1])[None] < counts[:, None]
     # Count the draws of each rank, then look them up for each candidate.
     zeros = jnp.zeros(candidates.shape[1], jnp.int32)
-    times = per_example(  # a `vmap` over the batch
+    draws_by_rank = per_example(  # a `vmap` over the batch
         lambda rank, used: zeros.at[rank].add(used), ranks.astype(jnp.int32), is_used
     )
     rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
-    return jnp.where(candidates, jnp.take_along_axis(times, rank, axis=1), 0)
+    return jnp.where(candidates, jnp.take_along_axis(draws_by_rank, rank, axis=1), 0)
 
 
 def _counts(fraction: float, num_frames: int) -> np.ndarray:

@@ -260,11 +260,15 @@ def add_deltas(features: jax.Array, paddings: jax.Array | None = None) -> jax.Ar
 
 
 def deltas_inside(features: jax.Array) -> jax.Array:
-    """Deltas with context, ``[..., REACH + frames + REACH, size] -> [..., frames, 3 * size]``."""
+    """Appends first and second deltas to the frames that have `REACH` frames on either side.
+
+    The shapes are ``[..., REACH + frames + REACH, size] -> [..., frames, 3 * size]``.
+    """
     num_frames = features.shape[-2] - 2 * REACH
     second_delta_filter = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
 
     def correlate(taps: np.ndarray) -> jax.Array:
+        """Applies an FIR filter along time, centered on each of the `num_frames` inner frames."""
         first = REACH - len(taps) // 2  # centers a filter that is shorter than the context
         parts = (
             float(tap) * features[..., first + offset : first + offset + num_frames, :]

@@ -82,8 +82,8 @@ def _design_filter(period: int) -> _Filter:
     distances = times - inputs[:, None]
 
     # A Kaiser window is I_0(beta sqrt(1 - (distance / radius)^2)), and 0 beyond the radius.
-    inside = np.maximum(0, 1 - (distances / radius) ** 2)
-    window = np.where(inside > 0, np.i0(_KAISER_BETA * np.sqrt(inside)), 0)
+    radicand = np.maximum(0, 1 - (distances / radius) ** 2)
+    window = np.where(radicand > 0, np.i0(_KAISER_BETA * np.sqrt(radicand)), 0)
     weights = window * np.sinc(_CUTOFF * distances / filter_stretch)
     weights /= weights.sum(axis=1, keepdims=True)  # A constant stays as it is.
     return _Filter(weights.astype(np.float32), int(-inputs[0]), hop)

@@ -11,6 +11,11 @@ of two cumulative sums per order, whatever the size of the vocabulary.
 A small mass, `ESCAPE`, is spread over all letters, so that an out-of-vocabulary word can still be
 spelled; it then counts as ``<unk>``. The end of a sentence is not scored.
 
+A mass is a sum of word probabilities. A code is a letter's Unicode code point, or 0 for the end of
+a word. The n-gram model is a trie whose nodes are numbered n-grams, and a context is the node of
+the history h. A row is one hypothesis of the search. Its prefix s is stored as `first`, the index
+of the first word in sorted order that begins with s, and `length`, the number of letters in s.
+
 References:
     T. Hori, J. Cho and S. Watanabe, End-to-end Speech Recognition with Word-based RNN Language
     Models, 2018, arXiv:1808.02608 (look-ahead by cumulative sums).
@@ -81,7 +86,9 @@ class Spelling:
         high, low, first, length = np.asarray(state).astype(np.int64).T
         contexts, first, length = self._read(np.asarray(tokens), high * _HALF + low, first, length)
         # M(h, s c) for each character c. If no word has the prefix s, all are equally likely.
-        masses = self._masses(contexts, self._words(first, length, self._codes[None, 1:]))
+        masses = self._sum_probabilities(
+            contexts, self._words(first, length, self._codes[None, 1:])
+        )
         total = masses.sum(axis=1, keepdims=True)
         uniform = 1 / masses.shape[1]
         probs = np.divide(masses, total, out=np.full_like(masses, uniform), where=total > 0)
@@ -113,14 +120,18 @@ class Spelling:
         return contexts, np.where(is_letter, begin, 0), np.where(is_letter, length, 0)
 
     def _words(self, first: np.ndarray, length: np.ndarray, codes: np.ndarray) -> np.ndarray:
-        """Ranges ``[2, rows, codes]`` of the words that continue the prefix with each code."""
+        """Finds the words that continue each row's prefix with each of ``codes [rows, codes]``.
+
+        Returns ``[2, rows, codes]``: the begin and end index of each range among the sorted words.
+        The range is empty if no word has that prefix.
+        """
         # See `_prefix_keys`. Each prefix length has its own block of `_num_words` keys.
         block_start = (length * self._num_words)[:, None]
         keys = (block_start + first[:, None]) * _CODES + codes
         indices = np.searchsorted(self._keys, [keys, keys + 1]) - block_start
         return np.where(length[:, None] == _LOST, 0, indices)
 
-    def _masses(self, contexts: np.ndarray, words: np.ndarray) -> np.ndarray:
+    def _sum_probabilities(self, contexts: np.ndarray, words: np.ndarray) -> np.ndarray:
         """The total probability of each range of words after each context, ``[rows, ranges]``.
 
         `contexts` ``[rows]`` are n-gram nodes; `words` ``[2, rows, ranges]`` has the first and the
@@ -179,8 +190,10 @@ def _excess(model: NGram) -> np.ndarray:
     excess = np.exp(model.log_probs)
     # From bigrams on, for the n-gram "h w", backing off gives backoff(h) p(w | suffix of h).
     # Unigrams have nothing to back off to.
-    longer = slice(model.offsets[2], None)
-    parents = model.parents[longer]
-    lower, _ = model.advance(model.suffixes[parents], model.last_words[longer])
-    excess[longer] -= np.exp(model.log_backoffs[parents] + lower)
+    higher_orders = slice(model.offsets[2], None)
+    parents = model.parents[higher_orders]
+    lower_order_log_probs, _ = model.advance(
+        model.suffixes[parents], model.last_words[higher_orders]
+    )
+    excess[higher_orders] -= np.exp(model.log_backoffs[parents] + lower_order_log_probs)
     return excess
