@@ -165,15 +165,15 @@ class Vocabulary:
     ) -> tuple[str, list[tuple[str, float]]]:
         """The text of labels with single spaces, and each character with its time."""
         labels = list(labels)
-        emitted = [
+        timed_characters = [
             (self.decode([label]), float(time)) for label, time in zip(labels, seconds, strict=True)
         ]
-        return " ".join(self.decode(labels).split()), emitted
+        return " ".join(self.decode(labels).split()), timed_characters
 
 
 @dataclasses.dataclass(frozen=True)
 class Pieces(Vocabulary):
-    """The vocabulary of a pretrained recognizer: pieces of words, as they are written.
+    """The vocabulary of a pretrained recognizer: subword tokens (pieces), as they are written.
 
     Attributes:
         characters: the text of each label after the blank; a space begins a word.

@@ -1,4 +1,8 @@
-"""Transcripts of recordings, their words with times, and the joining of their pieces."""
+"""Transcripts of recordings, their words with times, and the joining of their pieces.
+
+A *piece* is a chunk of a recording that was decoded by itself. `labels` are a transcript's
+characters, each with the time in seconds at which it was emitted.
+"""
 
 import heapq
 import itertools
@@ -57,8 +61,8 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
     best = [Transcript("", [], 0.0)]
     # Extend each of the best transcripts so far by each hypothesis of the next piece.
     for piece in pieces:
-        pairs = [_concatenate(left, right) for left in best for right in piece]
-        ranked = sorted(pairs, key=lambda transcript: -transcript.score)
+        extended = [_concatenate(left, right) for left in best for right in piece]
+        ranked = sorted(extended, key=lambda transcript: -transcript.score)
         # In reverse, so that the best of several equal texts overwrites the others.
         distinct = {transcript.text: transcript for transcript in reversed(ranked)}
         best = heapq.nlargest(nbest, distinct.values(), key=lambda transcript: transcript.score)
@@ -68,10 +72,10 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
 def _concatenate(left: Transcript, right: Transcript) -> Transcript:
     """Joins the transcripts of two consecutive pieces by a space; their log scores add up."""
     # The space is a timed character too; it takes the time of the character after it.
-    between = [(" ", right.labels[0][1])] if left.labels and right.labels else []
+    timed_space = [(" ", right.labels[0][1])] if left.labels and right.labels else []
     return Transcript(
         " ".join(text for text in (left.text, right.text) if text),
-        left.labels + between + right.labels,
+        left.labels + timed_space + right.labels,
         left.score + right.score,
     )
 

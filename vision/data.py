@@ -7,6 +7,12 @@
 
 Images are kept as bytes ``[height, width, channels]`` and read by random access; `loader` makes
 batches of them.
+
+A *prepared* set is one that tensorflow-datasets has written to disk. `rules` (`ImageRules`) is the
+version of the code that lists, splits and decodes images; a training run stores its version, so
+that later releases give it the same pixels and the same split. `pixel_bits` is how many bits a
+folder's 16-bit files use, by which they are scaled to 8 bits. A *row* is one image file of a
+folder, with its split and class.
 """
 
 import os
@@ -98,7 +104,7 @@ class Images:
         return records.get_pixel_bits(self.read)
 
     def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "Images":
-        """Returns the same images, decoded by an edition of the rules, and by a run's bits."""
+        """Returns the same images, decoded by this version of `rules` and these `pixel_bits`."""
         return replace(self, read=records.with_rules(self.read, rules, pixel_bits))
 
 
@@ -119,34 +125,39 @@ class ImageData:
         return len(self.scale.mean)
 
     def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "ImageData":
-        """Returns the same splits, decoded by an edition of the rules, and by a run's bits."""
+        """Returns the same splits, decoded by this version of `rules` and these `pixel_bits`."""
         train, test = (split.with_rules(rules, pixel_bits) for split in (self.train, self.test))
         return replace(self, train=train, test=test)
 
     def with_split_of(self, options: DataConfig) -> "ImageData":
-        """Splits the data as a run did, so that its training images are not scored."""
-        draw, rules, keys = self.test.draw, options.image_rules, options.held_out
+        """Splits the data as a run did, so that its training images are not scored.
+
+        `options` is that run's data configuration. The data is opened again only if its test set
+        was chosen automatically, and with other rules or held-out images than the run's: from the
+        splits of a prepared set (`chosen_from`), or by sampling a folder (`draw`).
+        """
+        draw, rules, held_out = self.test.draw, options.image_rules, options.held_out
         if self.test.chosen_from is not None:
-            path, used = self.test.chosen_from
-            if used != rules:
-                own = _open_prepared(self.name, path, rules)
-                return replace(self, train=own.train, test=own.test)
-        if draw is None or (draw.rules, draw.held_out) == (rules, keys):
+            path, used_rules = self.test.chosen_from
+            if used_rules != rules:
+                resplit = _open_prepared(self.name, path, rules)
+                return replace(self, train=resplit.train, test=resplit.test)
+        if draw is None or (draw.rules, draw.held_out) == (rules, held_out):
             return self
         try:
-            with warnings.catch_warnings(action="ignore"):  # Opening it has given them.
-                own = folder(
+            with warnings.catch_warnings(action="ignore"):  # The first opening has warned.
+                resplit = folder(
                     draw.path,
                     data_dir=draw.data_dir,
                     on_error=draw.on_error,
                     rules=rules,
-                    held_out=keys,
+                    held_out=held_out,
                 )
         except ValueError:  # It is not that run's folder.
             return self
-        if own.test.paths == draw.files:  # Whatever the caller has changed in the splits stays.
-            return replace(self, test=replace(self.test, draw=own.test.draw))
-        return replace(own, scale=self.scale).with_rules(rules, options.pixel_bits)
+        if resplit.test.paths == draw.files:  # Whatever the caller has changed in the splits stays.
+            return replace(self, test=replace(self.test, draw=resplit.test.draw))
+        return replace(resplit, scale=self.scale).with_rules(rules, options.pixel_bits)
 
 
 def open_data(
@@ -272,7 +283,7 @@ def folder(
     Args:
         path: the folder.
         data_dir: folder of prepared data; see `open_data`.
-        on_error: refuse the folder at the first corrupt image, or leave those out with a warning.
+        on_error: raise an error at the first corrupt image, or leave those out with a warning.
         rules: how files are listed and decoded.
         held_out: the images that a run has drawn for tests; see `open_data`.
 
@@ -282,8 +293,8 @@ def folder(
     """
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
-    path, prepared = pathlib.Path(path).resolve(), data_dir or default_data_dir()
-    opened, rows = records.open_with_rows(path, prepared, on_error, rules, held_out)
+    path, cache_dir = pathlib.Path(path).resolve(), data_dir or default_data_dir()
+    opened, rows = records.open_with_rows(path, cache_dir, on_error, rules, held_out)
     data = _gather(path.name, opened, IMAGENET_SCALE, rows)
     if folders.has_test_set(path, rules):
         return data
@@ -327,6 +338,7 @@ def _open_prepared(name: str, path: pathlib.Path, rules: ImageRules) -> ImageDat
 def _gather(
     name: str, opened: records.Opened, scale: Scale, rows: Sequence[folders.Row] = ()
 ) -> ImageData:
+    """Builds `ImageData` from each split's reader and labels, and a folder's file paths, if any."""
     train, test = (
         Images(*opened.splits[split], [row.path for row in rows if row.split == split])
         for split in ("train", "test")

@@ -1,4 +1,9 @@
-"""Scoring a recognizer on held-out recordings."""
+"""Scoring a recognizer on held-out recordings.
+
+An `Engine` is a loaded recognizer with its search. To *read* recordings is to transcribe them. A
+*side* is one channel of a conversation, and its *moments* are the mean and variance of its
+features, by which some models normalize.
+"""
 
 import math
 import time
@@ -55,14 +60,14 @@ def evaluate_engine(
         written: see `evaluate_reader`.
     """
 
-    def read(part: list[Utterance]) -> list[Transcript]:
+    def transcribe_part(part: list[Utterance]) -> list[Transcript]:
         # The feature mean and variance of each utterance's channel, if the model needs them.
         moments = utterances.moments_of(part) if isinstance(utterances, Utterances) else None
-        lists = transcribe(engine, part, moments, vad=vad)
-        # Any language but English keeps all letters, so this drops only case and punctuation.
-        return [best._replace(text=normalize(best.text, language="und")) for (best,) in lists]
+        nbest_lists = transcribe(engine, part, moments, vad=vad)
+        # "und" (undetermined language) keeps all letters, and drops only case and punctuation.
+        return [best._replace(text=normalize(best.text, language="und")) for (best,) in nbest_lists]
 
-    return _evaluate(read, utterances, written, timed=timed)
+    return _evaluate(transcribe_part, utterances, written, timed=timed)
 
 
 def evaluate(
@@ -98,6 +103,7 @@ def transcribe(
 
 
 def _resample(utterance: Utterance, sample_rate: int) -> np.ndarray:
+    """Returns an utterance's waveform ``[samples]`` at `sample_rate`."""
     if utterance.sample_rate == sample_rate:
         return utterance.waveform
     blocks = reading.convert_samples([utterance.waveform], utterance.sample_rate, sample_rate)
@@ -129,7 +135,11 @@ def evaluate_reader(
 def score(
     texts: Sequence[str], transcripts: list[Transcript], written: Mapping[int, str] | None
 ) -> Evaluation:
-    """Scores transcripts against normalized texts, or against `written` where that has an entry."""
+    """Computes the WER of `transcripts` against the normalized reference `texts`.
+
+    `written` maps the index of each reference with numerals to its unnormalized text ("room 101"),
+    which is spelled out and replaces the entry of `texts`.
+    """
     hypotheses, references = [transcript.text for transcript in transcripts], list(texts)
     for index, text in (written or {}).items():
         # A numeral has several correct readings; use the one nearest to the hypothesis.
@@ -146,21 +156,21 @@ def _evaluate(
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):
         utterances = Utterances.of(utterances)
-    order = np.argsort(utterances.seconds, kind="stable")
-    minutes = np.cumsum(utterances.seconds[order]) / 60
+    by_length = np.argsort(utterances.seconds, kind="stable")
+    minutes = np.cumsum(utterances.seconds[by_length]) / 60  # running total
     transcripts: dict[int, Transcript] = {}
     compute_seconds = 0.0
+    # The progress bar is shown only for more than one part.
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
-    # `Amount` is a progress bar, shown only for more than one part.
-    with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
+    with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as progress_bar:
         # A new part begins wherever the total passes a multiple of `PART_MINUTES`.
-        for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
+        for part in np.split(by_length, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
             loaded = [utterances[int(index)] for index in part]
             start = time.perf_counter()
             decoded = read(loaded)
             compute_seconds += time.perf_counter() - start
             transcripts |= zip(part.tolist(), decoded, strict=True)
-            amount.report(minutes[len(transcripts) - 1])
+            progress_bar.report(minutes[len(transcripts) - 1])
     ordered = [transcripts[index] for index in range(len(utterances))]
     result = score(utterances.texts, ordered, written)
     real_time_factor = compute_seconds / (60 * float(minutes[-1])) if timed else math.nan
@@ -191,7 +201,7 @@ def is_sentence(text: str) -> bool:
 
 
 def prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
-    """A recording and its transcript as a report shows them, with the log-mel spectrogram."""
+    """Returns a report's entry for one recording: reference, hypothesis, audio and log-mels."""
     extract = jax.jit(mel.log_mel, static_argnums=1)  # compiles once a length, not each operation
     log_mel, _ = extract(utterance.waveform[None], utterance.sample_rate)
     return PromptResult(

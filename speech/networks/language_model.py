@@ -6,6 +6,8 @@ The transducer's blank (index 0) starts a sequence; its logit is unused and only
 aligned. A density ratio takes two such models: one of the recognizer's training transcripts, one of
 more text.
 
+A `policy` chooses the quantizer of each weight and activation; None means float.
+
 References:
     Saon, Tueske, Bolanos, Kingsbury, Advancing RNN transducer technology for speech recognition,
     2021, arXiv:2103.09935.

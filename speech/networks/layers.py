@@ -1,7 +1,9 @@
 """Quantizable dense and embedding layers.
 
-Weights are used as given, in float or as codes (see ``core.quantization``), and multiplied with
-`tensor.matmul`. A layer only quantizes its activations, see ``core.quantization.in_layers.sites``.
+A `Tensor` is a float array or a `Quantized` one: integer codes with a scale. Weights are used as
+given, in either form, and multiplied with `tensor.matmul`. A layer only quantizes its activations,
+by the quantizer that its `policy` has for each *site*: an activation's path, such as
+"output/input". See ``core.quantization.in_layers.sites``.
 """
 
 import math
@@ -93,13 +95,18 @@ class LookAhead(nn.Module):
         waiting = x[:, x.shape[1] - self.frames :]  # frames whose future has not arrived
         if is_last:
             x = jnp.pad(x, ((0, 0), (0, self.frames), (0, 0)))
-        ready = x.shape[1] - self.frames
-        mixed = (weights[None, [k]] * x[:, k : k + ready] for k in range(self.frames + 1))
-        return sum(mixed, start=x[:, :ready]), waiting
+        num_ready = x.shape[1] - self.frames
+        weighted_frames = (
+            weights[None, [k]] * x[:, k : k + num_ready] for k in range(self.frames + 1)
+        )
+        return sum(weighted_frames, start=x[:, :num_ready]), waiting
 
 
 def check_policy(policy: Policy | None) -> None:
-    """Raises `ValueError` for a policy that only tracing can apply, like `low_bits(4, 4)`."""
+    """Raises `ValueError` for a policy that these layers cannot apply, like `low_bits(4, 4)`.
+
+    `gossamer.quantize` applies such a policy from outside, by tracing the model's matmuls.
+    """
     if policy is not None and needs_tracing(policy):
         raise ValueError(
             "a speech model's `policy` cannot have the quantizers of `low_bits`. Create the model "

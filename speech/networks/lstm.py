@@ -3,8 +3,11 @@
 The input projection ``x W_x + b`` is one matmul for all frames and directions, outside the
 recurrence (`core.layers.recurrence`); CPU training uses a native kernel (`native_recurrence`).
 
-Inputs, weights and hidden states may be codes. The hidden state is quantized once, when it is
-produced: the recursion and the next layer see the same codes, if the policy `shares_codes`.
+Inputs, weights and hidden states are each a `Tensor`: a float array, or `Quantized` integers
+(*codes*) with a scale. The `policy` chooses the quantizer of each weight and of each *site*, an
+activation such as "input" or "hidden"; `clips` are a quantizer's clipping thresholds. The hidden
+state is quantized once, when it is produced: the recursion and the next layer see the same codes,
+if the policy `shares_codes`.
 
 References:
     Wan et al., Regularization of neural networks using DropConnect, 2013 (here on the recurrent
@@ -155,28 +158,33 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
     """``x W_x`` for all frames and directions, ``[batch, time, directions, 4 size]``.
 
     `inputs` are ``[batch, time, in]`` and `kernel` ``[directions, in, 4 size]``, each float or
-    quantized. The directions' matrices are put side by side, so that one product serves all; only
-    packed codes are multiplied direction by direction.
+    quantized. The directions' matrices are put side by side, so that one matmul serves all; only
+    bit-packed codes are multiplied direction by direction. `name` is the kernel's path.
     """
-    directions, _, gates = kernel.shape
+    directions, _, num_columns = kernel.shape
     if isinstance(kernel, Quantized) and isinstance(kernel.codes, PackedCodes):
         products = [matmul(inputs, select(kernel, i), name=name) for i in range(directions)]
         return jnp.stack(products, axis=2)
 
-    def join(matrices: jax.Array) -> jax.Array:
-        return jnp.moveaxis(matrices, 0, 1).reshape(-1, directions * gates)
+    def side_by_side(matrices: jax.Array) -> jax.Array:
+        return jnp.moveaxis(matrices, 0, 1).reshape(-1, directions * num_columns)
 
-    joined = map_codes(join, kernel)
+    joined = map_codes(side_by_side, kernel)
     # Scales that differ by direction or column must be rearranged as their codes were.
     if isinstance(joined, Quantized) and joined.scale.ndim:
-        scale = jnp.broadcast_to(joined.scale, (directions, joined.scale.shape[-2], gates))
-        joined = joined.replace(joined.codes, join(scale))
+        scale = jnp.broadcast_to(joined.scale, (directions, joined.scale.shape[-2], num_columns))
+        joined = joined.replace(joined.codes, side_by_side(scale))
     product = matmul(inputs, joined, name=name)
-    return product.reshape(*inputs.shape[:2], directions, gates)
+    return product.reshape(*inputs.shape[:2], directions, num_columns)
 
 
 def _scan(projected, recurrent, lengths, state, clips, *, quantizer, name):
-    """`lstm_scan` for ``[batch, time, directions, 4 size]``, the second direction backward."""
+    """Returns the hidden states ``[batch, time, directions, size]`` and the last state.
+
+    `projected` is ``x W_x + b``, ``[batch, time, directions, 4 size]``. The second direction runs
+    backward: `flip_second` reverses its first `lengths` frames before `lstm_scan`, and again after
+    it. `quantizer` and `clips` are the hidden state's; `name` is the path of `recurrent`.
+    """
     frames = jnp.moveaxis(flip_second(projected, lengths), 0, 2)
     hidden, last = lstm_scan(frames, recurrent, state, clips, quantizer, name)
     return flip_second(jnp.moveaxis(hidden, 2, 0), lengths), last

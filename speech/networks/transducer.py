@@ -9,6 +9,9 @@ of Saon et al.).  ``encode`` and ``predict`` return their vectors already projec
 size, so that the loss, which visits every pair (t, u), repeats only ``join``.  A small linear layer
 on the encoder, ``connect``, gives the logits of an auxiliary CTC loss.
 
+A `policy` chooses the quantizer of each weight and activation. Between layers, an activation is a
+`Tensor`: a float array, or `Quantized` integers (*codes*) with a scale.
+
 References:
     Graves, Sequence transduction with recurrent neural networks, 2012, arXiv:1211.3711.
     Saon, Tueske, Bolanos, Kingsbury, Advancing RNN transducer technology for speech recognition,
@@ -182,7 +185,7 @@ class Transducer(nn.Module):
                 "`features` must be whole recordings for an encoder that is bidirectional."
             )
 
-        def reduce(hidden, paddings):
+        def halve_frame_rate(hidden, paddings):
             if not is_last and hidden.shape[1] % 2:
                 raise ValueError(
                     "`features` must not end within a pair of frames of the encoder, got "
@@ -191,29 +194,33 @@ class Transducer(nn.Module):
             return join_pairs(hidden, paddings)
 
         # The last frame of an odd length is joined with a padded one.
-        hidden, last_states, waiting = layers.zero_padding(features, paddings), [], []
+        hidden, last_states, lookahead_buffers = layers.zero_padding(features, paddings), [], []
         # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
         if 0 in self.config.reduce_after:
-            hidden, paddings = reduce(hidden, paddings)
+            hidden, paddings = halve_frame_rate(hidden, paddings)
         next_layers = [*self.encoder_layers[1:], self.encoder_projection]
         for layer, lstm in enumerate(self.encoder_layers):
             layer_state = None if state is None else state.layers[layer]
-            hidden, last = lstm(hidden, paddings, state=layer_state, deterministic=deterministic)
-            last_states.append(last)
+            hidden, last_state = lstm(
+                hidden, paddings, state=layer_state, deterministic=deterministic
+            )
+            last_states.append(last_state)
             if self.lookaheads:
+                # The look-ahead sums floats. `hidden` is float already, since an LSTM before a
+                # look-ahead returns no codes; `dequantize` only narrows its type to an array.
                 frames = dequantize(hidden)
                 past = frames[:, :0] if state is None else state.waiting[layer]
                 hidden, buffered = self.lookaheads[layer](frames, past, is_last=is_last)
                 # The output begins with the buffered frames, which are never padding.
                 paddings = jnp.pad(paddings, ((0, 0), (past.shape[1], 0)))[:, : hidden.shape[1]]
-                waiting.append(buffered)
+                lookahead_buffers.append(buffered)
             if layer + 1 in self.config.reduce_after:
-                hidden, paddings = reduce(hidden, paddings)
+                hidden, paddings = halve_frame_rate(hidden, paddings)
             # A fixed clipping threshold holds only before dropout has scaled the values up.
             hidden = quantize_before_dropout(self.policy, next_layers[layer], hidden)
             hidden = self._dropout(hidden, deterministic)
-        state = EncoderState(tuple(last_states), tuple(waiting))
-        return _unfused_rows(self.encoder_projection(hidden)), paddings, state
+        state = EncoderState(tuple(last_states), tuple(lookahead_buffers))
+        return _force_row_major_on_gpu(self.encoder_projection(hidden)), paddings, state
 
     def predict(self, labels: jax.Array, *, deterministic: bool = True) -> jax.Array:
         """Runs the predictor over whole label sequences.
@@ -229,7 +236,9 @@ class Transducer(nn.Module):
         rate = self.config.embedding_dropout
         embedded = layers.dropout(self, embedded, rate, deterministic=deterministic, by_vector=True)
         hidden, _ = self.predictor(embedded, deterministic=deterministic)
-        return _unfused_rows(self.predictor_projection(self._dropout(hidden, deterministic)))
+        return _force_row_major_on_gpu(
+            self.predictor_projection(self._dropout(hidden, deterministic))
+        )
 
     def _dropout(self, x: Tensor, deterministic: bool) -> Tensor:
         return layers.dropout(self, x, self.config.dropout, deterministic=deterministic)
@@ -270,7 +279,7 @@ class Transducer(nn.Module):
         return self.ctc_output(jnp.tanh(encoded))
 
 
-def _unfused_rows(x: jax.Array) -> jax.Array:
+def _force_row_major_on_gpu(x: jax.Array) -> jax.Array:
     """Returns `x`, but makes a GPU store it and its gradient as a row-major matrix.
 
     Otherwise XLA may lay out the gradient of a joiner input with time last, and then fails to
@@ -297,6 +306,6 @@ def join_pairs(frames: Tensor, paddings: jax.Array) -> tuple[Tensor, jax.Array]:
         return x.reshape(batch, (num_frames + odd) // 2, 2 * size)
 
     joined = map_codes(join, frames)
-    if isinstance(joined, Quantized) and joined.scale.ndim:  # one scale for each part of a frame
+    if isinstance(joined, Quantized) and joined.scale.ndim:  # one scale per LSTM direction
         joined = joined.replace(joined.codes, jnp.tile(joined.scale, 2))
     return joined, paddings[:, ::2]

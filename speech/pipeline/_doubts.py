@@ -6,6 +6,9 @@ too. Loud audio that ends up without words is reported.
 
 Recognizers also omit speech that VAD did find. Such a gap is decoded again on its own. A phrase
 that still has no words at all is reported, however short it is.
+
+A *phrase* is a run of words between pauses or sentence ends. A `Span` is (start, end) in seconds,
+and `_gaps.find` returns the parts of spans that have no word and a minimum duration.
 """
 
 import dataclasses
@@ -19,11 +22,11 @@ from ._gaps import MARGIN, MIN_PHRASE_SECONDS
 from .engine import Result
 
 _PHRASE_PAUSE = 0.6  # s without a word that end a phrase
-_MIN_SKIPPED_SECONDS = 2.0  # of sound without words; anything shorter is reported if it is speech
+_MIN_SKIPPED_SECONDS = 2.0  # of loud audio without words; less is reported only if it is speech
 
-# Chosen on development scenes and on music, see docs/experiments/whisper.md.
+# Chosen on validation recordings and on music, see docs/experiments/whisper.md.
 _SURE_CONFIDENCE = 0.6  # the mean over the characters of a phrase
-_SURE_WORDS = 3  # a shorter phrase is too easily found in any sound
+_MIN_WORDS = 3  # a shorter phrase is too easily found in any audio
 
 
 def settle(
@@ -39,7 +42,7 @@ def settle(
     words = [
         word
         for phrase in _split(result.words)
-        if _is_sure(phrase) or _touches(phrase, heard.speech)
+        if _is_confident(phrase) or _overlaps_any(phrase, heard.speech)
         for word in phrase
     ]
     if words and decode_again is not None:
@@ -61,13 +64,18 @@ def _fill_gaps(
     gaps = _gaps.find(join_spans(speech, MARGIN), words, MIN_PHRASE_SECONDS)
     while gaps:
         start, end = gaps.pop(0)
-        again = decode_again((max(0.0, start - MARGIN), end + MARGIN))
-        found = [word for phrase in _split(again) if _is_sure(phrase) for word in phrase]
-        # The span has a margin, in which the words around the gap may be recognized again.
-        before = [word for word in words if word.start < start]
-        words = _seams.join(_seams.join(before, found), words[len(before) :])
-        rest = _gaps.find([(start, end)], found, MIN_PHRASE_SECONDS)
-        gaps += [(first, last) for first, last in rest if last - first < end - start - MARGIN]
+        retried_words = decode_again((max(0.0, start - MARGIN), end + MARGIN))
+        confident_words = [
+            word for phrase in _split(retried_words) if _is_confident(phrase) for word in phrase
+        ]
+        # The span has a margin, in which the words around the gap may be recognized again;
+        # `_seams.join` merges two overlapping word lists without such duplicates.
+        words_before = [word for word in words if word.start < start]
+        words = _seams.join(_seams.join(words_before, confident_words), words[len(words_before) :])
+        remaining_gaps = _gaps.find([(start, end)], confident_words, MIN_PHRASE_SECONDS)
+        gaps += [
+            (first, last) for first, last in remaining_gaps if last - first < end - start - MARGIN
+        ]
     return words
 
 
@@ -75,12 +83,12 @@ def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
     """Finds long spans of loud audio without words, and speech segments without any word."""
     # `heard.sound` is all loud audio, and `heard.speech` what VAD took for speech.
     long_gaps = _gaps.find(join_spans(heard.sound, MARGIN), words, _MIN_SKIPPED_SECONDS)
-    phrases = [
+    wordless_speech = [
         (start, end)
         for start, end in join_spans(heard.speech, MARGIN)
         if not any(word.start < end and start < word.end for word in words)
     ]
-    return _gaps.unite([*long_gaps, *_gaps.find(phrases, words, MIN_PHRASE_SECONDS)])
+    return _gaps.unite([*long_gaps, *_gaps.find(wordless_speech, words, MIN_PHRASE_SECONDS)])
 
 
 def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
@@ -95,14 +103,14 @@ def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
         yield phrase
 
 
-def _is_sure(phrase: list[Word]) -> bool:
+def _is_confident(phrase: list[Word]) -> bool:
     """Whether a phrase has enough distinct words, and a high mean confidence per character."""
     lengths = [len(word.text) for word in phrase]
     confidence = statistics.fmean([word.confidence or 0.0 for word in phrase], lengths)
-    return len({word.text for word in phrase}) >= _SURE_WORDS and confidence >= _SURE_CONFIDENCE
+    return len({word.text for word in phrase}) >= _MIN_WORDS and confidence >= _SURE_CONFIDENCE
 
 
-def _touches(phrase: list[Word], spans: Sequence[Span]) -> bool:
+def _overlaps_any(phrase: list[Word], spans: Sequence[Span]) -> bool:
     """Whether a phrase, widened by `MARGIN`, overlaps any of `spans`."""
     first, last = phrase[0].start - MARGIN, phrase[-1].end + MARGIN
     return any(start <= last and first <= end for start, end in spans)

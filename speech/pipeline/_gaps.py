@@ -1,12 +1,15 @@
-"""Gaps: the parts of speech or sound near which a text has no word."""
+"""Gaps: the spans of speech or loud audio near which a transcript has no word.
+
+A `Span` is (start, end) in seconds. "Near" means within `MARGIN` seconds.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 
 from ..audio.voice_activity import Span
 from ..transcript import Word
 
-MARGIN = 0.5  # s, by which the detector and the times of words may be off
-MIN_PHRASE_SECONDS = 0.3  # of speech by the detector; less is a click or a breath
+MARGIN = 0.5  # s, by which voice activity detection (VAD) and the times of words may be off
+MIN_PHRASE_SECONDS = 0.3  # of speech by VAD; less is a click or a breath
 
 
 def find(spans: Sequence[Span], words: Sequence[Word], min_seconds: float) -> list[Span]:

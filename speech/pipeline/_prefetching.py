@@ -30,6 +30,7 @@ class Prefetcher[Item]:
         return self
 
     def __next__(self) -> Item:
+        """Returns the next item and refills the buffer; raises the source's error at its end."""
         if not self._ready and self._end is None:
             self._read()
         self._read_ahead(self._number + 1)  # with the one that leaves now
@@ -41,10 +42,12 @@ class Prefetcher[Item]:
         raise end
 
     def _read_ahead(self, number: int) -> None:
+        """Buffers items until there are `number`, the source ends, or `is_wanted` is false."""
         while self._end is None and len(self._ready) < number and self._is_wanted():
             self._read()
 
     def _read(self) -> None:
+        """Buffers the source's next item, or stores its exception in `_end` to raise it later."""
         try:
             self._ready.append(next(self._items))
         except Exception as end:  # `StopIteration` too

@@ -1,4 +1,4 @@
-"""Cuts a long utterance into pieces that overlap, and joins their words where both agree.
+"""Cuts a long utterance into overlapping chunks (*pieces*), and merges their words.
 
 A recognizer takes the ends of a piece for those of a sentence: it writes a period and a capital
 there, and drops or invents a word. So a piece goes on for some seconds beyond the pause at which
@@ -8,6 +8,7 @@ the next one begins, and the text changes over at a word that both have heard:
     second piece                    | Went to the station, where ...
     text            ... and then we   went to     the station, where ...
 
+The *seam* is the time at which the next piece begins; the text switches where both pieces agree.
 No piece waits for the text of the one before it, so they can be decoded in one batch.
 """
 
@@ -45,6 +46,7 @@ class Cutter:
     """
 
     def __init__(self, sample_rate: int, max_seconds: float, overlap_seconds: float):
+        """Converts the limits to samples, and starts with an empty buffer."""
         self._rate, self._max_own_seconds = sample_rate, max_seconds - overlap_seconds
         self._longest = int(max_seconds * sample_rate)
         self._overlap = int(overlap_seconds * sample_rate)
@@ -57,13 +59,14 @@ class Cutter:
         self._length += len(block)
         cuts = []
         while self._length > self._longest:
-            rest = np.concatenate(self._held) if len(self._held) > 1 else self._held[0]
-            first = rest[: self._longest + 1]  # too long for one piece, so it will be cut
+            buffered = np.concatenate(self._held) if len(self._held) > 1 else self._held[0]
+            window = buffered[: self._longest + 1]  # too long for one piece, so it will be cut
             # The next piece begins at a pause, early enough that this one has room for the overlap.
-            own = pauses.cut(first, self._rate, max_seconds=self._max_own_seconds)[1]
-            cuts.append(Cut(self._offset, rest[: own + self._overlap], own))
-            self._offset += own
-            self._held, self._length = [rest[own:]], len(rest) - own
+            # `pauses.cut` returns boundaries in samples, from 0 on.
+            next_offset = pauses.cut(window, self._rate, max_seconds=self._max_own_seconds)[1]
+            cuts.append(Cut(self._offset, buffered[: next_offset + self._overlap], next_offset))
+            self._offset += next_offset
+            self._held, self._length = [buffered[next_offset:]], len(buffered) - next_offset
         return cuts
 
     def finish(self) -> Cut:
@@ -75,8 +78,8 @@ class Joiner:
     """Joins the results of the overlapping pieces of one channel, in their order."""
 
     def __init__(self) -> None:
-        self._ahead: list[Word] = []  # the previous piece's words in its overlap with the next
-        self._skipped_ahead: list[Span] = []  # the spans of that overlap in which it found none
+        self._overlap_words: list[Word] = []  # the previous piece's words beyond the seam
+        self._overlap_gaps: list[Span] = []  # its spans beyond the seam that have no words
 
     def take(self, result: Result, next_start: float | None) -> Result:
         """Returns the part of a result that is final; its times are those of the recording.
@@ -85,30 +88,36 @@ class Joiner:
             result: of the next piece.
             next_start: s, where the piece after it begins, if the two overlap.
         """
-        words, self._ahead = join(self._ahead, result.words), []
+        words, self._overlap_words = join(self._overlap_words, result.words), []
         # `skipped` lists the spans of loud audio that gave no words.
-        result = dataclasses.replace(result, skipped=self._take_skipped(result, words, next_start))
+        result = dataclasses.replace(result, skipped=self._finalize_gaps(result, words, next_start))
         if next_start is not None:
             # The words beyond the seam wait until the next piece has heard them too.
-            own = sum(_middle(word) < next_start for word in words)
-            words, ahead = words[:own], words[own:]
+            num_final = sum(_middle(word) < next_start for word in words)
+            words, overlap_words = words[:num_final], words[num_final:]
             # No word may begin before the result that will hold it.
-            self._ahead = [word._replace(start=max(word.start, next_start)) for word in ahead]
+            self._overlap_words = [
+                word._replace(start=max(word.start, next_start)) for word in overlap_words
+            ]
         if words == result.words:
             return result
         # The words have changed, so rebuild the best transcript, and drop the other hypotheses.
         transcripts = [of_words(words, result.transcripts[0].score)]
         return dataclasses.replace(result, transcripts=transcripts, words=words)
 
-    def _take_skipped(
+    def _finalize_gaps(
         self, result: Result, words: Sequence[Word], next_start: float | None
     ) -> list[Span]:
-        """Returns the spans before the next piece in which neither overlapping piece has words."""
-        spans = _gaps.unite([*self._skipped_ahead, *result.skipped])
+        """Returns the spans before the next piece in which neither overlapping piece has words.
+
+        `words` are the merged words of this piece and the previous one. Spans after `next_start`
+        are kept for the next call.
+        """
+        spans = _gaps.unite([*self._overlap_gaps, *result.skipped])
         gaps = _gaps.find(spans, words, _gaps.MIN_PHRASE_SECONDS)
         seam = math.inf if next_start is None else next_start
         # Gaps beyond the seam wait, since the next piece may find words in them.
-        self._skipped_ahead = [(max(start, seam), end) for start, end in gaps if end > seam]
+        self._overlap_gaps = [(max(start, seam), end) for start, end in gaps if end > seam]
         return [(start, min(end, seam)) for start, end in gaps if start < seam]
 
 
@@ -116,23 +125,23 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
     """Merges the words of two overlapping pieces, switching at a word that both recognized."""
     if not earlier or not later:
         return [*earlier, *later]
-    shared = _pair(earlier, later)
-    if not shared:  # then the later piece is right wherever it has words
+    common_pairs = _pair(earlier, later)
+    if not common_pairs:  # then the later piece is right wherever it has words
         kept = [word for word in earlier if _middle(word) < later[0].start]
-        return _chain(kept, later)
+        return _concatenate_words(kept, later)
 
     def switch_cost(pair: tuple[int, int]) -> tuple[bool, float]:
         """Prefers a word with the same capitals and punctuation, and then the earliest."""
         left, right = earlier[pair[0]], later[pair[1]]
         return left.text != right.text, left.end + abs(left.end - right.end)
 
-    left, right = min(shared, key=switch_cost)
+    left, right = min(common_pairs, key=switch_cost)
     # The earlier piece saw the left context, so it decides the capital; the later, the punctuation.
     text = earlier[left].text[0] + later[right].text[1:]
     # If either word begins with a mark, such as a quote, their first characters do not correspond.
-    is_plain = earlier[left].text[0].isalnum() and later[right].text[0].isalnum()
-    word = later[right]._replace(text=text if is_plain else later[right].text)
-    return _chain(earlier[:left], [word, *later[right + 1 :]])
+    both_start_with_alnum = earlier[left].text[0].isalnum() and later[right].text[0].isalnum()
+    word = later[right]._replace(text=text if both_start_with_alnum else later[right].text)
+    return _concatenate_words(earlier[:left], [word, *later[right + 1 :]])
 
 
 def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int]]:
@@ -146,7 +155,8 @@ def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int
         (round(abs(_middle(word) - _middle(other)), 3), left, right)
         for left, word in enumerate(earlier)
         for right, other in enumerate(later)
-        if abs(word.end - other.end) <= _SAME_WORD_SECONDS and _letters(word) == _letters(other)
+        if abs(word.end - other.end) <= _SAME_WORD_SECONDS
+        and _without_case_or_punctuation(word) == _without_case_or_punctuation(other)
     )
     nearest_later, nearest_earlier = {}, {}
     for _, left, right in candidates:
@@ -155,14 +165,14 @@ def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int
     return sorted(pair for pair in nearest_later.items() if nearest_earlier[pair[1]] == pair[0])
 
 
-def _chain(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
+def _concatenate_words(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
     """Concatenates words, clipping the times of `earlier` to the start of `later`."""
     limit = later[0].start
     ended = [x._replace(start=min(x.start, limit), end=min(x.end, limit)) for x in earlier]
     return [*ended, *later]
 
 
-def _letters(word: Word) -> str:
+def _without_case_or_punctuation(word: Word) -> str:
     return "".join(filter(str.isalnum, word.text.casefold()))
 
 

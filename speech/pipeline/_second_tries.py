@@ -2,6 +2,8 @@
 
 A long piece is halved at a pause: a recognizer that has drifted into another language, or has met a
 second one, recovers where a piece begins. A short phrase is padded with faint noise instead.
+
+A *piece* is a chunk of audio that the recognizer decodes in one pass.
 """
 
 import statistics
@@ -20,7 +22,7 @@ _MIN_HALVED_SECONDS = 5.0  # a shorter piece is one phrase
 _MAX_FIRST_HALF = 0.7  # of a piece; it is cut between half of this and this
 _BREAK_EVEN = 0.5  # the confidence at which a word is as likely wrong as right
 
-# The best of eight windows on three short phrases of a development call.
+# The best of eight windows on three short phrases of a validation call.
 _QUIET_SECONDS = 2.0  # before and after a phrase
 _QUIET_LEVEL = 0.02  # of the phrase's RMS. In pure silence Parakeet finds fewer words.
 
@@ -41,12 +43,12 @@ def improve(
         return result
     seconds = len(waveform) / sample_rate
     if seconds < _MIN_HALVED_SECONDS:
-        again = decode_in_quiet(waveform, sample_rate, decode)
-        return again if _confidence_score(again.words) > _confidence_score(result.words) else result
+        retry = decode_in_quiet(waveform, sample_rate, decode)
+        return retry if _confidence_score(retry.words) > _confidence_score(result.words) else result
 
     # `pauses.cut` returns boundaries in samples, from 0 on; only the first cut is used.
-    cut = pauses.cut(waveform, sample_rate, max_seconds=_MAX_FIRST_HALF * seconds)[1]
-    halves = waveform[:cut], waveform[cut:]
+    cut_sample = pauses.cut(waveform, sample_rate, max_seconds=_MAX_FIRST_HALF * seconds)[1]
+    halves = waveform[:cut_sample], waveform[cut_sample:]
     first, second = map(decode, halves)
     # Where halving has not helped, the speech itself is hard, and further tries would waste time.
     if _confidence_score(first.words) + _confidence_score(second.words) <= _confidence_score(
@@ -55,7 +57,7 @@ def improve(
         return result
     first = improve(first, halves[0], sample_rate, decode, sure_confidence)
     second = improve(second, halves[1], sample_rate, decode, sure_confidence)
-    return join_results([first, second.after(cut / sample_rate)], nbest=1)
+    return join_results([first, second.after(cut_sample / sample_rate)], nbest=1)
 
 
 def decode_in_quiet(waveform: np.ndarray, sample_rate: int, decode: Decode) -> Result:
@@ -67,10 +69,13 @@ def decode_in_quiet(waveform: np.ndarray, sample_rate: int, decode: Decode) -> R
     result = decode(np.concatenate([before, waveform, after]))
     seconds = len(waveform) / sample_rate
 
-    def within(time: float) -> float:
+    def to_phrase_time(time: float) -> float:
         return min(max(time - _QUIET_SECONDS, 0.0), seconds)
 
-    words = [word._replace(start=within(word.start), end=within(word.end)) for word in result.words]
+    words = [
+        word._replace(start=to_phrase_time(word.start), end=to_phrase_time(word.end))
+        for word in result.words
+    ]
     return Result([of_words(words, result.transcripts[0].score)], words, result.language)
 
 

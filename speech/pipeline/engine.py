@@ -3,6 +3,9 @@
 A family of recognizers supplies an `Engine`, of which three fields are required. Reading, voice
 activity detection, cutting, batching, streaming by utterance and all output formats come from the
 pipeline. `speech.recognizers.families` registers the families.
+
+A *piece* is a chunk of audio that is short enough for one pass of the recognizer. A *side* is one
+channel of a conversation, and its *moments* are the mean and variance of its features.
 """
 
 import dataclasses
@@ -55,7 +58,7 @@ class Result:
     language: str | None = None  # its code, if the engine detects languages
     channel: int = 1  # counted from 1
     start: float = 0.0  # s, where the piece begins
-    skipped: Sequence[tuple[float, float]] = ()  # start and end of loud sound that gave no words
+    skipped: Sequence[tuple[float, float]] = ()  # start and end of loud audio that gave no words
     is_provisional: bool = False  # of a live channel; the next result replaces this one
 
     def after(self, seconds: float) -> "Result":
@@ -103,7 +106,7 @@ class Engine:
             the text. If None, the text is matched with a transcript.
         takes_prompt: whether it obeys `Context.prompt`.
         translates: whether it obeys `Context.translate`.
-        compile_all: compiles its programs for pieces of all lengths, which otherwise happens when
+        compile_all: compiles its functions for pieces of all lengths, which otherwise happens when
             each first comes up.
         takes_words: whether it obeys `Context.bias`.
         overlap_seconds: how far a piece of a long utterance reaches into the next one, so that the

@@ -2,6 +2,10 @@
 
 Each format is a function that takes a recording and yields text as soon as it is known. Formats
 with times merge the channels of a call; the others give one channel after the other.
+
+A `Result` holds the words and n-best list of one *piece*, a chunk of a channel's audio. A *segment*
+is a run of one channel's words without a pause, and a *cue* is one subtitle. A *provisional* result
+of a live stream is replaced by the next result.
 """
 
 import heapq
@@ -89,7 +93,7 @@ class _Cue(NamedTuple):
 
 
 def render(recording: Recording, options: Options, *, is_named: bool = False) -> Iterator[str]:
-    """Writes a recording in the format that `options` ask for, without the head of its file.
+    """Writes a recording in the format that `options` ask for, without the header of its file.
 
     Args:
         recording: what to write.
@@ -123,7 +127,7 @@ def complete(recording: Recording) -> Recording:
 def collect(recording: Recording) -> tuple[list[Segment], str | None]:
     """Returns all segments in time order, and the language of most words if that is detected."""
     results = list(heapq.merge(*recording.channels, key=_start))
-    votes = Counter(result.language for result in results for _ in result.words)
+    votes = Counter(result.language for result in results for _ in result.words)  # one per word
     spoken = [segment for segment in _split(results) if segment.words]
     return sorted(spoken, key=_start), max(votes, key=votes.__getitem__, default=None)
 
@@ -163,14 +167,14 @@ def in_reading_order(by_time: Sequence[Segment]) -> list[Segment]:
 
 def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
     """Writes a line of text for each channel, after the path and a tab if `is_named`."""
-    head = f"{texts.one_line(recording.path)}\t" if is_named else ""
+    path_prefix = f"{texts.one_line(recording.path)}\t" if is_named else ""
     has_text = False  # on the current line
-    for result in _by_channel(recording):
+    for result in _results_by_channel(recording):
         if result is None:  # the end of a channel
-            yield "\n" if has_text else f"{head}\n"
+            yield "\n" if has_text else f"{path_prefix}\n"
             has_text = False
         elif text := result.transcripts[0].text:
-            yield f" {text}" if has_text else head + text
+            yield f" {text}" if has_text else path_prefix + text
             has_text = True
 
 
@@ -187,7 +191,7 @@ def listed(
     """Writes each channel's n-best list, with a line of `terminal.format_line` per hypothesis."""
     nbest_lists: list[list[Transcript]] = []  # of the pieces of the current channel
     channel = None
-    for result in _by_channel(recording):
+    for result in _results_by_channel(recording):
         if result is not None:
             nbest_lists.append(result.transcripts)
             channel = result.channel if len(recording.channels) > 1 else None
@@ -272,7 +276,7 @@ def jsonl(recording: Recording) -> Iterator[str]:
 def ctm(recording: Recording) -> Iterator[str]:
     """Writes words as sclite reads them: recording, channel, start, duration, text, confidence."""
     name = texts.one_word(recording.name)
-    for result in filter(None, _by_channel(recording)):  # without the channels' end marks
+    for result in filter(None, _results_by_channel(recording)):  # without the channels' end marks
         for word in result.words:
             confidence = "" if word.confidence is None else f" {word.confidence:.3f}"
             times = f"{word.start:.3f} {word.end - word.start:.3f}"
@@ -297,67 +301,71 @@ def _subtitles(
 
     If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
     """
-    heard: set[int] = set()  # channels with words; a live stream may reveal a second one late
+    channels_with_words: set[int] = set()  # a live stream may reveal a second one late
 
-    def cut(results: Iterable[Result]) -> Iterator[_Cue]:
+    def split_into_cues(results: Iterable[Result]) -> Iterator[_Cue]:
         for segment in _split(results, max_characters=math.inf if wrap else LONGEST):
             channel = segment.channel
             if not segment.words:
                 # An empty cue lets the merge by time go on while this channel is silent.
                 yield _Cue(channel, segment.start, segment.start, "")
                 continue
-            heard.add(channel)
-            is_named = len(recording.channels) > 1 or len(heard) > 1
-            head = label.format(channel) if is_named else ""
+            channels_with_words.add(channel)
+            names_channel = len(recording.channels) > 1 or len(channels_with_words) > 1
+            channel_prefix = label.format(channel) if names_channel else ""
             if wrap:
-                for words, text in _cues.cut(segment.words, head, line_length, lines):
-                    yield _Cue(channel, words[0].start, words[-1].end, text, is_named)
+                for words, text in _cues.cut(segment.words, channel_prefix, line_length, lines):
+                    yield _Cue(channel, words[0].start, words[-1].end, text, names_channel)
             else:
-                text = f"{head} {segment.text}".lstrip()
-                yield _Cue(channel, segment.start, segment.end, text, is_named)
+                text = f"{channel_prefix} {segment.text}".lstrip()
+                yield _Cue(channel, segment.start, segment.end, text, names_channel)
 
     def cues_of(results: Iterable[Result]) -> Iterator[_Cue]:
         if not wrap:  # such a subtitle is a segment, with its times
-            return cut(results)
+            return split_into_cues(results)
         if not is_live:
-            return _prolong(cut(results), last_room=math.inf)
+            return _extend_to_reading_time(split_into_cues(results), last_room=math.inf)
         # The next utterance may begin at any time, so the last cue of each stays as it is.
-        return (cue for result in results for cue in _prolong(cut([result]), last_room=0.0))
+        return (
+            cue
+            for result in results
+            for cue in _extend_to_reading_time(split_into_cues([result]), last_room=0.0)
+        )
 
     merged = heapq.merge(*map(cues_of, recording.channels), key=_start)
     return (cue for cue in merged if cue.text)
 
 
-def _prolong(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
+def _extend_to_reading_time(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
     """Extends each cue of a channel to its reading time, but not into the next cue.
 
     The last cue may stay for `last_room` seconds after its words.
     """
-    short: _Cue | None = None  # waits until it is known how much room follows it
+    pending_cue: _Cue | None = None  # too short to read; waits for the start of the next cue
     wanted_end = 0.0
     try:
         for cue in cues:
-            if short is not None:
+            if pending_cue is not None:
                 # An empty cue only marks progress, so it does not limit the room.
                 if not cue.text and cue.start < wanted_end:
                     continue
-                yield short._replace(end=max(short.end, min(wanted_end, cue.start)))
-                short = None
+                yield pending_cue._replace(end=max(pending_cue.end, min(wanted_end, cue.start)))
+                pending_cue = None
             reading_seconds = len(cue.text) / _READ_CHARACTERS_PER_SECOND
             wanted_end = cue.start + max(_MIN_CUE_SECONDS, reading_seconds)
             if cue.text and cue.end < wanted_end:
-                short = cue
+                pending_cue = cue
             else:
                 yield cue
     except (ValueError, OSError):  # the recording is damaged here, but what came before is written
-        if short is not None:
-            yield short
+        if pending_cue is not None:
+            yield pending_cue
         raise
-    if short is not None:
-        yield short._replace(end=min(wanted_end, short.end + last_room))
+    if pending_cue is not None:
+        yield pending_cue._replace(end=min(wanted_end, pending_cue.end + last_room))
 
 
-def _by_channel(recording: Recording) -> Iterator[Result | None]:
+def _results_by_channel(recording: Recording) -> Iterator[Result | None]:
     """Yields the results of one channel after the other, with None at the end of each channel.
 
     Channels are decoded together: results of the first are yielded at once, the others buffered.
@@ -400,8 +408,8 @@ def _clock(seconds: float, point: str = ".") -> str:
     """Formats a time as ``HH:MM:SS.mmm``, with `point` before the milliseconds."""
     minutes, milliseconds = divmod(round(1000 * seconds), 60_000)
     hours, minutes = divmod(minutes, 60)
-    whole, milliseconds = divmod(milliseconds, 1000)
-    return f"{hours:02}:{minutes:02}:{whole:02}{point}{milliseconds:03}"
+    whole_seconds, milliseconds = divmod(milliseconds, 1000)
+    return f"{hours:02}:{minutes:02}:{whole_seconds:02}{point}{milliseconds:03}"
 
 
 def _times(span: Segment | Word) -> dict[str, float]:

@@ -10,7 +10,12 @@ an utterance into pieces: chunks short enough for the engine. A piece's result p
 Everything is lazy, so that memory stays bounded: audio is read only when a result is asked for. To
 fill the engine's batches, pieces are read ahead, and wait in one queue. The next recording is
 opened early only if the one before has been read to its end.
-Only a recognizer that normalizes by sides needs the speech of a whole channel first.
+
+An *engine* is a loaded recognizer with its search. One that *normalizes by sides* scales its
+features by their mean and variance (`moments`) over one channel of a conversation; only such an
+engine needs the speech of a whole channel first. A `_seams.Cut` is a piece's samples with its
+offset in the utterance, and `heard` holds a piece's spans of speech and of loud audio, by VAD. On a
+live channel, a *preview* gives provisional results, which the final ones replace.
 """
 
 import dataclasses
@@ -141,8 +146,8 @@ class Pipeline:
                 another.
         """
 
-        def start(source: Source) -> Recording:
-            self._latest.clear()  # `read` adds this recording's channels, for `_open_early`
+        def open_recording(source: Source) -> Recording:
+            self._latest.clear()  # `read` adds the new channels, for `_prefetch_recordings`
             try:
                 tracks = source.open_tracks()
                 if channel is None:
@@ -155,7 +160,7 @@ class Pipeline:
                 results = [_raise_when_read(error)]
             return Recording(source.path, source.name, results)
 
-        return self._open_early(map(start, sources))
+        return self._prefetch_recordings(map(open_recording, sources))
 
     def read_whole(
         self, waveforms: Iterable[np.ndarray], moments: Sequence[np.ndarray | None] | None = None
@@ -165,23 +170,26 @@ class Pipeline:
         `moments` are those of each waveform's side, if they are known; see `read`.
         """
 
-        def start(index: int, waveform: np.ndarray) -> Iterator[Result]:
-            self._latest.clear()  # `read` adds this recording's channels, for `_open_early`
+        def open_waveform(index: int, waveform: np.ndarray) -> Iterator[Result]:
+            self._latest.clear()  # `read` adds the new channels, for `_prefetch_recordings`
             return self.read([waveform], moments=None if moments is None else moments[index])
 
-        channels = self._open_early(itertools.starmap(start, enumerate(waveforms)))
+        channels = self._prefetch_recordings(itertools.starmap(open_waveform, enumerate(waveforms)))
         return [join_results(list(results), self._nbest) for results in channels]
 
-    def _open_early[Item](self, recordings: Iterator[Item]) -> Iterator[Item]:
+    def _prefetch_recordings[Item](self, recordings: Iterator[Item]) -> Iterator[Item]:
         """Prefetches recordings, as long as their pieces are needed to fill a batch."""
 
         def is_wanted() -> bool:
-            return self._has_room() and all(channel.has_read_all for channel in self._latest)
+            # `_latest` holds the piece iterators of the channels of the recording opened last.
+            return self._is_batch_incomplete() and all(
+                channel.has_read_all for channel in self._latest
+            )
 
         # The recording that is being read supplies at least one piece of the batch.
         return Prefetcher(recordings, self._engine.batch_size - 1, is_wanted)
 
-    def _has_room(self) -> bool:
+    def _is_batch_incomplete(self) -> bool:
         """Tells whether the queue holds less than a batch."""
         return len(self._queue) < self._engine.batch_size
 
@@ -208,7 +216,7 @@ class Pipeline:
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
         jobs = (self._submit(cut, first, context, activity, moments) for first, cut in cuts)
         # This queues the first pieces at once, where they can join another recording's batch.
-        jobs = Prefetcher(jobs, self._engine.batch_size - 1, self._has_room)
+        jobs = Prefetcher(jobs, self._engine.batch_size - 1, self._is_batch_incomplete)
         self._latest.append(jobs)
         joiner = _seams.Joiner()
         results = (self._finish(job, channel, joiner) for job in jobs)
@@ -258,7 +266,7 @@ class Pipeline:
 
         preview = None
         if provisional:
-            decode = functools.partial(self._decode_alone, context=context)
+            decode = functools.partial(self._decode_unbatched, context=context)
             preview = _provisional.Preview(decode, rate, engine.max_seconds)
 
         for first_sample, samples in utterances:
@@ -290,10 +298,13 @@ class Pipeline:
         submit: Callable[[_seams.Cut], _Job],
         preview: _provisional.Preview,
     ) -> Iterator[Result]:
-        """Yields the result of each piece when it is complete, and provisional ones in between."""
+        """Yields the result of each piece when it is complete, and provisional ones in between.
+
+        `utterance` yields blocks of live samples, and `submit` queues a piece for decoding.
+        """
         cutter, joiner = self._make_cutter(), _seams.Joiner()
 
-        def advance(block: np.ndarray, cuts: list[_seams.Cut]) -> Iterator[Result]:
+        def decode_block(block: np.ndarray, cuts: list[_seams.Cut]) -> Iterator[Result]:
             began = time.monotonic()
             # A final piece takes long, so the preview is brought up to date before it.
             if result := preview.feed(block, at_once=bool(cuts)):
@@ -309,10 +320,11 @@ class Pipeline:
                     yield result
 
         for block in utterance:
-            yield from advance(block, cutter.feed(block))
-        yield from advance(np.zeros(0, np.float32), [cutter.finish()])
+            yield from decode_block(block, cutter.feed(block))
+        yield from decode_block(np.zeros(0, np.float32), [cutter.finish()])
 
     def _make_cutter(self) -> _seams.Cutter:
+        """Returns a cutter, which splits one utterance into pieces that fit the engine."""
         # Only the best text has times, so n-best lists cannot be joined within an overlap.
         overlap_seconds = self._engine.overlap_seconds if self._nbest == 1 else 0.0
         return _seams.Cutter(self._engine.sample_rate, self._engine.max_seconds, overlap_seconds)
@@ -332,17 +344,23 @@ class Pipeline:
         activity: voice_activity.Activity | None,
         moments: np.ndarray | None = None,
     ) -> _Job:
-        """Queues a piece of the utterance that begins at `first_sample`."""
+        """Queues a piece of the utterance that begins at `first_sample`.
+
+        `activity` is the channel's VAD record, or None without VAD. Returns the job, which gets its
+        result when its batch is decoded; an empty piece gets an empty result at once.
+        """
         rate, waveform = self._engine.sample_rate, cut.waveform
         start, heard = (first_sample + cut.offset) / rate, None
         piece = Piece(waveform, context, moments=moments)
         if activity is not None:
             heard = activity.take(start, start + len(waveform) / rate)
-            # s from the piece's start: the middle of each pause between two stretches of speech.
-            gaps = [(left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)]
-            piece = dataclasses.replace(piece, has_speech=bool(heard.speech), pauses=gaps)
-        overlaps = cut.own_samples < len(waveform)
-        job = _Job(piece, start, heard, start + cut.own_samples / rate if overlaps else None)
+            # In seconds from the piece's start, between each two spans of speech.
+            pause_middles = [
+                (left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)
+            ]
+            piece = dataclasses.replace(piece, has_speech=bool(heard.speech), pauses=pause_middles)
+        overlaps_next = cut.own_samples < len(waveform)
+        job = _Job(piece, start, heard, start + cut.own_samples / rate if overlaps_next else None)
         if len(waveform):
             self._queue.append(job)
         else:
@@ -357,9 +375,10 @@ class Pipeline:
         piece, result = job.piece, self._wait_for(job)
         has_speech = piece.has_speech and len(piece.waveform) > 0
         if has_speech and self._nbest == 1:  # a second try would lose the alternatives
-            result = self._improve(result, piece.waveform, piece.moments)
+            result = self._retry_if_unsure(result, piece.waveform, piece.moments)
         if job.heard is not None:
-            result = _doubts.settle(result, job.heard, functools.partial(self._decode_part, job))
+            # Drops doubtful words outside speech, and decodes speech without words again.
+            result = _doubts.settle(result, job.heard, functools.partial(self._decode_span, job))
         if has_speech:
             self._engine.review(result.words)  # may warn of them
         result = joiner.take(result.after(job.start), job.next_start)
@@ -382,20 +401,22 @@ class Pipeline:
             del self._queue[: len(batch)]
         return job.result
 
-    def _decode_part(self, job: _Job, span: voice_activity.Span) -> list[Word]:
+    def _decode_span(self, job: _Job, span: voice_activity.Span) -> list[Word]:
         """Decodes a part of a piece by itself; the words' times count from the piece's start."""
         first, last = (round(seconds * self._engine.sample_rate) for seconds in span)
         part = job.piece.waveform[first:last]
-        result = self._decode_alone(part, moments=job.piece.moments)
-        return self._improve(result, part, job.piece.moments).after(span[0]).words
+        result = self._decode_unbatched(part, moments=job.piece.moments)
+        return self._retry_if_unsure(result, part, job.piece.moments).after(span[0]).words
 
-    def _improve(self, result: Result, waveform: np.ndarray, moments: np.ndarray | None) -> Result:
+    def _retry_if_unsure(
+        self, result: Result, waveform: np.ndarray, moments: np.ndarray | None
+    ) -> Result:
         """Decodes `waveform` again if `result` has low confidence; returns the better result."""
         rate, confidence = self._engine.sample_rate, self._engine.sure_confidence
-        decode = functools.partial(self._decode_alone, moments=moments)
+        decode = functools.partial(self._decode_unbatched, moments=moments)
         return _second_tries.improve(result, waveform, rate, decode, confidence)
 
-    def _decode_alone(
+    def _decode_unbatched(
         self,
         waveform: np.ndarray,
         context: Context | None = None,

@@ -2,6 +2,11 @@
 
 The files are those of `gossamer train`; see `transducer.recognizer`, `decoding.language_model` and
 `deployment.hybrid_export`. A user's own transducer has that of `transducer.module_file`.
+
+A *hybrid* is an `AcousticModel` (here a deep bidirectional LSTM, DBLSTM) whose outputs are tied HMM
+states (*pdfs*), decoded with a lexicon. A *policy* chooses the quantizer of each weight and
+activation, and *packed* weights are stored as low-bit integers. *Our* models are this package's own
+classes, as opposed to a user's module.
 """
 
 import dataclasses
@@ -87,11 +92,11 @@ def save(
         variables: the model's variables, of one replica; see `gossamer.average`. None for an NNX
             module, which holds them itself.
         corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
-            language, and hashes by which `gossamer evaluate` leaves out its training rows.
+            language, and hashes by which `gossamer evaluate` leaves out its training data.
         normalization: how the features were normalized in training.
         decoder: the states, lexicon and language model of an `AcousticModel`, which needs them.
         start_from: the file or run folder that `load_trainable` opened for this training, if any.
-            What that model has learned is then not scored either.
+            That model's training data is then left out of evaluations too.
 
     Raises:
         ValueError: if the variables or the corpus do not fit the model.
@@ -107,10 +112,12 @@ def save(
         raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
     if not isinstance(model, AcousticModel) and decoder is not None:
         raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
-    data = _describe_data(corpus, normalization, start_from)
+    data_config = _describe_data(corpus, normalization, start_from)
     if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
         # A user's own module. `hide_data` replaces the corpus's path with a digest.
-        module_file.save(path, model, variables, private_paths.hide_data(data), corpus.vocabulary)
+        module_file.save(
+            path, model, variables, private_paths.hide_data(data_config), corpus.vocabulary
+        )
         return
     # `quantize` sets this attribute when it applies a policy by tracing; these files cannot
     # describe such a policy.
@@ -135,15 +142,19 @@ def save(
         assert decoder is not None  # by `_check_outputs`
         # Which HMM states share an output of the network, and the log prior of each output.
         states = decoder.alignment.tying, decoder.alignment.log_priors
-        data = private_paths.hide_data(data)
-        trained = hybrid.Hybrid(model.config, data, *states, variables, policy)
+        data_config = private_paths.hide_data(data_config)
+        trained = hybrid.Hybrid(model.config, data_config, *states, variables, policy)
         hybrid_export.save(path, trained, decoder)
         return
     # The configuration can hold only a named policy; the file's header describes an edited one.
-    name: Any = name_policy(model)
-    config = SpeechConfig(data=data, model=model.config, quantize=None if name == CUSTOM else name)
-    shared = private_paths.hide_transducer(config)  # without local paths
-    recognizer.save(path, recognizer.Recognizer(shared, vocabulary, variables, policy))
+    policy_name: Any = name_policy(model)
+    config = SpeechConfig(
+        data=data_config,
+        model=model.config,
+        quantize=None if policy_name == CUSTOM else policy_name,
+    )
+    public_config = private_paths.hide_transducer(config)  # without local paths
+    recognizer.save(path, recognizer.Recognizer(public_config, vocabulary, variables, policy))
 
 
 def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
@@ -167,11 +178,11 @@ def _describe_data(
 ) -> DataConfig:
     """Returns the data configuration to store, with the record of all data the model has seen."""
     # For a corpus that did not come from `open_data`, and so has no configuration.
-    unknown = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
-    data = corpus.data_config or unknown
+    fallback = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
+    data = corpus.data_config or fallback
     # A record holds hashes of training recordings and speakers; see `corpora.learned`.
-    inherited = "" if start_from is None else held_out.read_record(os.fspath(start_from))
-    record = learned.join(inherited, data.learned)
+    earlier_record = "" if start_from is None else held_out.read_record(os.fspath(start_from))
+    record = learned.join(earlier_record, data.learned)
     return dataclasses.replace(data, normalization=normalization, learned=record)
 
 
@@ -251,9 +262,9 @@ def _check_shapes(model: _Model, variables: Any) -> None:
         name = model.config.trunk  # of a frozen encoder that computes the features, if any
         trunk_size = None if name is None else trunk.find(name).size
         expected = shape_checks.of_transducer(model.config, model.vocabulary_size, trunk_size)
-    found = packing.leaves_by_name(variables)
+    arrays_by_path = packing.leaves_by_name(variables)
     for name, shape in expected:
-        actual = getattr(found.get(f"params/{name}"), "shape", None)
+        actual = getattr(arrays_by_path.get(f"params/{name}"), "shape", None)
         if actual != shape:
             raise ValueError(
                 f"`variables` must hold params/{name} with the shape {shape}, got {actual}. Pass "

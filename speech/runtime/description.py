@@ -1,4 +1,8 @@
-"""What `transcriber` needs to know of a recognizer beside its networks."""
+"""What `transcriber` needs to know of a recognizer beside its networks.
+
+The *manifest* is the dictionary of a transducer's settings, as an ONNX export stores it. The *front
+end* is its feature extractor.
+"""
 
 from typing import Any
 

@@ -1,6 +1,12 @@
 """The layers of `speech.networks` in NumPy.
 
 They start at once, since nothing is compiled.
+
+A *packed* model is a file of weights, each a float array or `Coded`: integers (*codes*) with a
+scale. A *site* is the path of an activation that may be quantized, such as "encoder_1/input"; a
+`Site` is its quantizer, and a *clip* its clipping threshold. A `Value` is a float activation or
+`Codes`, whose field `whole` holds the integers. `.numbers` dequantizes either kind. A *policy*
+chooses the quantizers, and `_round` applies one to an activation.
 """
 
 import json
@@ -52,19 +58,20 @@ def read_layers(
     Raises:
         ValueError: if an activation has a quantizer that runs only in JAX.
     """
-    with packed_file.refuse_damage(path, kind):
+    with packed_file.refuse_damage(path, kind):  # reports any error as a damaged file
         if QUANTIZERS in header:  # the entry that describes each quantizer, since release 0.12.0
             description = json.loads(header[QUANTIZERS])
         else:
             description = older_policies.describe(policy_name, variables)
         activations = description["activations"]
-        # A site is the path of a quantized activation; these sites have quantizers that need JAX.
-        in_jax = [site for site, fields in activations.items() if not _is_static(site, fields)]
+        sites_needing_jax = [
+            site for site, fields in activations.items() if not _is_static(site, fields)
+        ]
         layers = Layers(variables, activations, shares_codes=description["shares_codes"])
-    if in_jax:
-        fields = activations[in_jax[0]]
+    if sites_needing_jax:
+        fields = activations[sites_needing_jax[0]]
         raise ValueError(
-            f"{os.fspath(path)}: the activation {in_jax[0]!r:.80} has the quantizer "
+            f"{os.fspath(path)}: the activation {sites_needing_jax[0]!r:.80} has the quantizer "
             f"{fields.get('class', fields['kind'])!r:.80}, which the NumPy runtime cannot run: it "
             "needs one stored scale for each activation. Python can run this model: pass the "
             "quantized module to `gossamer.speech.load` or `gossamer.load_pretrained`."
@@ -73,9 +80,13 @@ def read_layers(
 
 
 def _is_static(site: str, fields: Mapping[str, Any]) -> bool:
-    """Tells whether a quantizer has one stored scale, or one for each direction of an LSTM."""
-    blocks = ("tensor", "matrix") if site.endswith("/hidden") else ("tensor",)
-    return fields["kind"] in _STATIC_KINDS and fields["blocks"]["kind"] in blocks
+    """Tells whether a quantizer has one stored scale, or one for each direction of an LSTM.
+
+    `fields` describes the quantizer of the activation `site`; its "blocks" says which values share
+    a scale. Only such static quantizers run in NumPy.
+    """
+    granularities = ("tensor", "matrix") if site.endswith("/hidden") else ("tensor",)
+    return fields["kind"] in _STATIC_KINDS and fields["blocks"]["kind"] in granularities
 
 
 class Layers:
@@ -135,7 +146,7 @@ class Layers:
 
         if fields["kind"] == "asymmetric":
             num_steps = 2 ** fields["bits"] - 1
-            # The range includes 0 and starts at a whole code, so that 0 is represented exactly.
+            # The range includes 0 and starts at an integer, so that 0 is represented exactly.
             low, high = np.minimum(stored("clip_low"), 0), np.maximum(stored("clip_high"), 0)
             scale = np.maximum((high - low) * (1 / num_steps), LEAST_SCALE)
             lowest_code = np.rint(low * (1 / scale))
@@ -185,33 +196,40 @@ class Layers:
         directions, size = len(bias), bias.shape[1] // 4  # [directions, 4 gates * size]
         if state is None:
             state = State(*np.zeros((2, directions, size), np.float32))
-        x, hidden_site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
-        # The hidden state's quantizer of each direction; none in float.
-        sites = [] if hidden_site is None else list(map(hidden_site.of_row, range(directions)))
+        x, hidden_quantizer = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
+        quantizers = (
+            []
+            if hidden_quantizer is None
+            else list(map(hidden_quantizer.of_row, range(directions)))
+        )
         num_frames = len(x.whole if isinstance(x, Codes) else x)
         # For each direction, the frames in the order in which the recurrence reads them.
         order = step_order.find(lengths or [num_frames])
         outputs, states = np.empty((num_frames, directions, size), np.float32), []
         for direction, frames in enumerate(order.directions[:directions]):
-            z = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
-            z += bias[direction]
+            projected = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
+            projected += bias[direction]
             recurrent = self.weight(f"{name}/recurrent", direction)
-            site = sites[direction] if sites else None
+            quantizer = quantizers[direction] if quantizers else None
             initial = State(*(part[direction : direction + 1] for part in state))
-            hidden_by_step, final = _recur(recurrent, z, site, initial, order.stretches)
+            hidden_by_step, final = _recur(
+                recurrent, projected, quantizer, initial, order.stretches
+            )
             outputs[frames, direction] = hidden_by_step
             states.append(final)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
         shape = num_frames, directions * size
         # Quantized outputs need a quantizer, and a policy that shares them with the next layer.
-        if not (rounds and sites and self._hands_on_codes):
+        if not (rounds and quantizers and self._hands_on_codes):
             return outputs.reshape(shape), last
-        assert hidden_site is not None
-        scales = np.array([quantizer.scale for quantizer in sites])
-        return Codes(hidden_site.codes(outputs).reshape(shape), scales), last
+        assert hidden_quantizer is not None
+        scales = np.array([each.scale for each in quantizers])
+        return Codes(hidden_quantizer.codes(outputs).reshape(shape), scales), last
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """Returns ``step(tokens, state)`` for an LSTM layer whose inputs are token embeddings.
+
+        The step embeds ``[rows]`` tokens, advances the layer `name`, and returns its next state.
 
         The input projection ``x W + b`` is precomputed for the whole vocabulary.
         """
@@ -235,6 +253,7 @@ class Layers:
 
         They are quantized here, unless the next layer has its own input quantizer.
         """
+        # `_hands_on_codes` is the constructor's `shares_codes`.
         return self._round(f"{name}/hidden", hidden) if self._hands_on_codes else hidden
 
     def _step(self, name: str, z: np.ndarray, state: State) -> State:
@@ -242,9 +261,9 @@ class Layers:
 
         `z` ``[rows, 4 size]`` is the input's part of the gates, ``x W + b``.
         """
-        site = self.site(f"{name}/hidden")
+        hidden_quantizer = self.site(f"{name}/hidden")
         recurrent = self.weight(f"{name}/recurrent", 0)
-        return recurrent.recur(z[None], site, state)[1]  # a sequence of one frame
+        return recurrent.recur(z[None], hidden_quantizer, state)[1]  # a sequence of one frame
 
     def _round(self, name: str, x: Value) -> Value:
         """Applies the activation quantizer `name`, if there is one and `x` is still float."""
@@ -272,11 +291,11 @@ class Layers:
         # for a future that has not arrived.
         waiting = x[len(x) - len(weights) + 1 :]
         x = np.pad(x, ((0, padding), (0, 0)))
-        ready = len(x) - len(weights) + 1
-        mixed = x[:ready].copy()
+        num_ready = len(x) - len(weights) + 1
+        outputs = x[:num_ready].copy()
         for offset, weight in enumerate(weights):
-            mixed += weight * x[offset : offset + ready]
-        return mixed, waiting
+            outputs += weight * x[offset : offset + num_ready]
+        return outputs, waiting
 
 
 def _take(x: Value, frames: np.ndarray | slice) -> Value:

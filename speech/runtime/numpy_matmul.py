@@ -1,7 +1,12 @@
-"""Matrix products in NumPy, or in native kernels for quantized weights.
+"""Matmuls in NumPy, or in native kernels for quantized weights.
 
 The kernels (`core.kernels`) are available if gossamer was installed with a compiler;
 they give exactly the same integer sums, without dequantizing the weights.
+
+A quantized weight is `Coded`: integers (*codes*) with a scale for each *group* of consecutive
+inputs. A quantized activation is `Codes`, with a scale for each *part*: an equal slice of its
+features, such as one direction of a bidirectional LSTM. So groups belong to the weight, and parts
+to its input. A `Site` is an activation's quantizer, and `numbers` are dequantized values.
 """
 
 import functools
@@ -67,6 +72,10 @@ class Weight:
     """A float or quantized matrix ``[in, out]`` that multiplies rows."""
 
     def __init__(self, stored: np.ndarray | Coded):
+        """Keeps the stored matrix, and decides whether the native kernels can multiply by it.
+
+        The kernels' weight layouts and calls are prepared on first use, and cached.
+        """
         self._stored = stored
         # The number of groups of inputs that have their own scales; 0 for a float weight.
         self._groups = len(np.atleast_2d(stored.scale)) if isinstance(stored, Coded) else 0
@@ -74,17 +83,20 @@ class Weight:
         if isinstance(stored, Coded) and self._groups > 1:
             # The kernels need groups of equal size, a multiple of four.
             self._is_native &= len(stored.codes) % (4 * self._groups) == 0
-        self._packed: dict[int, list[native.Packed]] = {}  # by the number of parts
-        # Prepared kernel calls, by the input's quantizer. A layer always passes the same one.
-        self._projections: dict[bytes, list[native.Projection]] = {}
-        self._recurrences: dict[tuple[float, ...], native.Recurrence] = {}
+        # The codes in the kernels' layout, by the number of separately scaled parts of the input.
+        self._packed: dict[int, list[native.Packed]] = {}
+        # Prepared kernel calls, by the input's quantizer; a layer always passes the same one. The
+        # key of a matmul is the bytes of its input's scales. The key of an LSTM recurrence is the
+        # hidden state's (scale, lowest code, highest code), or () if that state is float.
+        self._matmul_calls: dict[bytes, list[native.Projection]] = {}
+        self._lstm_calls: dict[tuple[float, ...], native.Recurrence] = {}
 
     def __getstate__(self) -> dict[str, object]:
         """Leaves out the prepared calls, whose addresses hold only in this process."""
-        return {**vars(self), "_projections": {}, "_recurrences": {}}
+        return {**vars(self), "_matmul_calls": {}, "_lstm_calls": {}}
 
     def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
-        """``x W + b``; with packed weights, each row of `x` is first quantized to 8 bits."""
+        """``x W + b``; the kernel for quantized weights first quantizes each row of `x` to int8."""
         if not self._is_native:
             return x @ self._numbers + bias
         return native.project(x, self._pack(1)[0], self._scale, bias)
@@ -96,20 +108,22 @@ class Weight:
         scales, this is an exact integer matmul that is scaled afterwards. Otherwise `x` is float.
         """
         if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
-            numbers = x.numbers if isinstance(x, Codes) else x  # dequantized
+            float_inputs = x.numbers if isinstance(x, Codes) else x
             if not self._is_native:
-                return numbers @ self._numbers
+                return float_inputs @ self._numbers
             # The kernel dequantizes the weight; `rounds=False` leaves the inputs in float.
-            return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
+            return native.project(float_inputs, self._pack(1)[0], self._scale, rounds=False)
         # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
-        first, *others = self._prepare_projections(x.scale)
-        if not others:
+        multiply_first_part, *other_calls = self._prepare_matmul_calls(x.scale)
+        if not other_calls:
             # `x.whole` holds the integers, and `CODE_INPUTS` tells the kernel so.
-            return first(x.whole, native.CODE_INPUTS)
+            return multiply_first_part(x.whole, native.CODE_INPUTS)
         width = x.whole.shape[1] // len(x.scale)
-        total = first(x.whole[:, :width], native.CODE_INPUTS)
-        for part, project in enumerate(others, start=1):
-            total += project(x.whole[:, part * width : (part + 1) * width], native.CODE_INPUTS)
+        total = multiply_first_part(x.whole[:, :width], native.CODE_INPUTS)
+        for part, multiply_part in enumerate(other_calls, start=1):
+            total += multiply_part(
+                x.whole[:, part * width : (part + 1) * width], native.CODE_INPUTS
+            )
         return total
 
     def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
@@ -126,49 +140,50 @@ class Weight:
         # The native kernel has two modes: all float, which beats BLAS only for a few rows, and all
         # integer, for a weight with one group of scales.
         if site is None and native.load() is not None and z.shape[1] < _MIN_BLAS_ROWS:
-            outputs, *last = self._prepare_recurrence(None)(z, *state)
+            outputs, *last = self._prepare_lstm_call(None)(z, *state)
             return outputs, State(*last)
         if site is not None and self._is_native and self._groups == 1:
-            outputs, *last = self._prepare_recurrence(site)(z, *state)
+            outputs, *last = self._prepare_lstm_call(site)(z, *state)
             return outputs, State(*last)
         # Otherwise, step in NumPy; `site(x)` quantizes and dequantizes.
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
         for frame, projected in enumerate(z):
             hidden = state.hidden if site is None else site(state.hidden)
-            sums = hidden @ self._numbers if site is None else self.multiply(hidden)
-            state = advance(projected + sums, state.cell)
+            recurrent_term = hidden @ self._numbers if site is None else self.multiply(hidden)
+            state = advance(projected + recurrent_term, state.cell)
             outputs[frame] = state.hidden
         return outputs, state
 
-    def _prepare_projections(self, scales: np.ndarray) -> list[native.Projection]:
+    def _prepare_matmul_calls(self, scales: np.ndarray) -> list[native.Projection]:
         """Returns a kernel call for each part of an input row, given the parts' scales."""
         key = scales.tobytes()
-        if key not in self._projections:
+        if key not in self._matmul_calls:
             parts = zip(self._pack(len(scales)), scales, strict=True)
-            self._projections[key] = [
+            self._matmul_calls[key] = [
                 # An integer sum is scaled by the input's scale times the weight's.
                 native.Projection(codes, scale * self._scale)
                 for codes, scale in parts
             ]
-        return self._projections[key]
+        return self._matmul_calls[key]
 
-    def _prepare_recurrence(self, site: Site | None) -> native.Recurrence:
+    def _prepare_lstm_call(self, site: Site | None) -> native.Recurrence:
         """Returns the LSTM kernel call for a quantizer of the hidden state, or for none."""
         key = tuple(map(float, site or ()))  # (scale, low, high), or empty
-        if key in self._recurrences:
-            return self._recurrences[key]
+        if key in self._lstm_calls:
+            return self._lstm_calls[key]
         if site is None:
-            self._recurrences[key] = native.Recurrence(self._numbers)
+            self._lstm_calls[key] = native.Recurrence(self._numbers)
         else:
             # The kernel quantizes the hidden state by (1 / scale, low, high), and multiplies its
             # integer sums by the hidden state's scale times the weight's.
             (packed,), scale = self._pack(1), site.scale * self._scale[0]
             quantizer = float(1 / site.scale), float(site.low), float(site.high)
-            self._recurrences[key] = native.Recurrence(packed, quantizer, scale)
-        return self._recurrences[key]
+            self._lstm_calls[key] = native.Recurrence(packed, quantizer, scale)
+        return self._lstm_calls[key]
 
     @functools.cached_property
     def _numbers(self) -> np.ndarray:
+        """The matrix in float32, dequantized if it is stored as codes."""
         return self._stored.numbers if isinstance(self._stored, Coded) else self._stored
 
     @functools.cached_property

@@ -1,4 +1,9 @@
-"""Describes the activations in files up to release 0.11.0, which only name their policy."""
+"""Describes the activations in files up to release 0.11.0, which only name their policy.
+
+A *policy* chooses the quantizers. A *site* is the path of an activation, and a *clip* its clipping
+threshold. A policy *shares codes* if an LSTM passes its quantized hidden states to the next layer.
+A quantizer's "blocks" says which values share a scale.
+"""
 
 import re
 from collections.abc import Iterable
@@ -16,19 +21,22 @@ _BOUNDED_SITES = {
 
 
 def describe(policy: str | None, variables: Iterable[str]) -> dict[str, Any]:
-    """Rebuilds the runtime's part of a `policy_description` from a file's variable names."""
+    """Returns the quantizer of each activation, and `shares_codes`, as newer headers store them.
+
+    They are rebuilt from the name of the file's `policy` (None for float) and its variables' paths.
+    """
     activations = {}
     for name in variables if policy is not None else ():
         # Such as "params/encoder_1/kernel" or "clips/encoder_1/input/clip".
-        collection, layer, part, *clip = name.split("/")
+        collection, layer, tensor_name, *clip_path = name.split("/")
         if collection == "clips":
             # A symmetric quantizer stores "clip", an asymmetric one "clip_low" and "clip_high".
-            kind = "clipped" if clip == ["clip"] else "asymmetric"
-            activations[f"{layer}/{part}"] = {"kind": kind}
-        elif part in ("kernel", "recurrent"):
+            kind = "clipped" if clip_path == ["clip"] else "asymmetric"
+            activations[f"{layer}/{tensor_name}"] = {"kind": kind}
+        elif tensor_name in ("kernel", "recurrent"):
             # A fixed threshold has no variable, so infer it from the weight that the activation
             # multiplies.
-            site = f"{layer}/input" if part == "kernel" else f"{layer}/hidden"
+            site = f"{layer}/input" if tensor_name == "kernel" else f"{layer}/hidden"
             if policy in _BOUNDED_SITES and re.fullmatch(_BOUNDED_SITES[policy], site):
                 activations[site] = {"kind": "fixed", "clip": 1.0}
     for fields in activations.values():

@@ -1,6 +1,11 @@
 """Runs packed transducers through `transcriber`, with networks in NumPy.
 
 No compilation or export step is needed.
+
+A *packed* model is one safetensors file, whose weights may be quantized integers (*codes*).
+`Layers` runs its layers by name, with their quantizers. An `ArrayNetwork` is a function with the
+shapes of its inputs and outputs, like an ONNX graph; "rows" is its batch axis, one row per
+hypothesis. `packed_file.refuse_damage` reports an error in its block as a damaged file.
 """
 
 import json
@@ -22,7 +27,7 @@ from .numpy_matmul import State, Value
 from .transcriber.networks import BatchEncoder
 from .transcriber.transcriber import Transcriber
 
-# Frames times gates that are encoded at once, 64 MB. With 256 cells that is a batch of long pieces.
+# Frames times gates that are encoded at once, 64 MB. With 256 cells that is a batch of long chunks.
 _MAX_GATES = 1 << 24
 
 
@@ -52,9 +57,9 @@ def read(
     name = stored_paths.find_trunk(private_paths.restore_transducer(config, path), path).model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
-        size = None if name is None else trunk.find(name).size
+        trunk_size = None if name is None else trunk.find(name).size
         shape_checks.check(
-            variables, shape_checks.of_transducer(config.model, len(vocabulary), size)
+            variables, shape_checks.of_transducer(config.model, len(vocabulary), trunk_size)
         )
     layers = read_layers(path, "recognizer", header, config.quantize, variables)
     with packed_file.refuse_damage(path, "recognizer"):
@@ -88,10 +93,10 @@ def read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arra
         file, packed_language_model.FORMATS, kind, packed_language_model.REMEDY
     )
     with packed_file.refuse_damage(file, kind):
-        config, model_vocabulary, quantize = packed_language_model.read_header(header)
+        config, model_vocabulary, policy_name = packed_language_model.read_header(header)
         variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
         shape_checks.check(variables, shape_checks.of_language_model(config, len(model_vocabulary)))
-    layers = read_layers(file, kind, header, quantize, variables)
+    layers = read_layers(file, kind, header, policy_name, variables)
     with packed_file.refuse_damage(file, kind):
         network = language_model(layers, config)
     if model_vocabulary != vocabulary:
@@ -140,13 +145,13 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
             next_states |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
             if config.lookahead:
                 assert isinstance(hidden, np.ndarray)
-                past, mixed = states_before.get(f"waiting_{layer}", hidden[:0]), []
+                past, sequences = states_before.get(f"waiting_{layer}", hidden[:0]), []
                 for sequence in _split(hidden, lengths):
                     frames, next_states[f"waiting_{layer}"] = layers.look_ahead(
                         f"lookahead_{layer}", sequence, past, padding
                     )
-                    mixed.append(frames)
-                hidden, lengths = np.concatenate(mixed), [len(frames) for frames in mixed]
+                    sequences.append(frames)
+                hidden, lengths = np.concatenate(sequences), [len(frames) for frames in sequences]
             if layer in config.reduce_after:
                 hidden, lengths = _reduce(hidden, lengths)
         return _split(layers.dense("encoder_projection", hidden), lengths), next_states
@@ -182,11 +187,15 @@ def _reduce(frames: Value, lengths: list[int]) -> tuple[Value, list[int]]:
 
 
 def _split(frames: np.ndarray, lengths: list[int]) -> list[np.ndarray]:
+    """Splits concatenated frames into sequences of these lengths."""
     return np.split(frames, np.cumsum(lengths)[:-1])
 
 
 def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
-    """One step of the predictor with its projection."""
+    """Returns a network for one step of the predictor, with its projection to the joiner.
+
+    It maps `tokens` and the LSTM's `hidden` and `cell` to the projected vector and the next state.
+    """
     step = layers.reader("predictor")  # embeds the tokens, and advances the LSTM
 
     def run(tokens: np.ndarray, hidden: np.ndarray, cell: np.ndarray):
@@ -200,7 +209,7 @@ def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
 
 
 def joiner(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
-    """Log probabilities of pairs of an encoder's and a predictor's vector."""
+    """Returns a network from pairs of encoder and predictor vectors to label log probabilities."""
     merge = np.multiply if config.joiner == "multiplicative" else np.add
 
     def run(encoded: np.ndarray, predicted: np.ndarray):

@@ -1,4 +1,9 @@
-"""Parameter shapes implied by configurations, to validate packed files; without JAX."""
+"""Parameter shapes implied by configurations, to validate packed files; without JAX.
+
+A *packed* file is a saved model, whose weights may be quantized integers (`codes`). A *hybrid* is
+an acoustic model whose outputs are `num_pdfs` tied HMM states. `_lstm`, `_dense` and `_norm` yield
+the (path, shape) pairs of one layer.
+"""
 
 import math
 from collections.abc import Iterator, Mapping
@@ -30,8 +35,8 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
     layers = {name.split("/")[0] for name in params}
     for name, shape in shapes.items():
         # A clipping threshold belongs to a known layer, and is a scalar or one per direction.
-        fits = math.prod(shape) <= 2
-        if name.startswith("clips/") and (name.split("/")[1] not in layers or not fits):
+        has_valid_size = math.prod(shape) <= 2
+        if name.startswith("clips/") and (name.split("/")[1] not in layers or not has_valid_size):
             raise ValueError(f"the header has no place for {name} of the shape {shape}")
 
 

@@ -31,16 +31,16 @@ def find(lengths: Sequence[int]) -> StepOrder:
     if len(lengths) == 1:  # slices copy nothing
         return StepOrder((slice(None), slice(None, None, -1)), [Stretch(slice(None), 1)])
     longest_first = np.argsort(np.negative(lengths), kind="stable")
-    sizes, ends = np.take(lengths, longest_first), np.cumsum(lengths)[longest_first]
+    sorted_lengths, ends = np.take(lengths, longest_first), np.cumsum(lengths)[longest_first]
     # One entry per frame, sorted by time step and then by sequence.
-    steps, sequences = np.nonzero(np.arange(sizes[0])[:, None] < sizes[None])
-    forward = (ends - sizes)[sequences] + steps
+    steps, sequences = np.nonzero(np.arange(sorted_lengths[0])[:, None] < sorted_lengths[None])
+    forward = (ends - sorted_lengths)[sequences] + steps
     backward = ends[sequences] - 1 - steps
     # A new stretch begins at each step at which a sequence has ended.
-    bounds = np.searchsorted(steps, np.unique([0, *lengths])).tolist()
+    stretch_bounds = np.searchsorted(steps, np.unique([0, *lengths])).tolist()
     # The last frame of a stretch belongs to the last of the sequences that are still running.
     stretches = [
         Stretch(slice(first, end), int(sequences[end - 1]) + 1)
-        for first, end in itertools.pairwise(bounds)
+        for first, end in itertools.pairwise(stretch_bounds)
     ]
     return StepOrder((forward, backward), stretches)

@@ -7,6 +7,9 @@ each recording is encoded once and cached.
 It attends to the whole recording.  Streaming encodes windows instead and keeps the middle of each:
 
     | PAST_SECONDS | STEP_SECONDS | FUTURE_SECONDS |
+
+A *hybrid* is an acoustic model of HMM states; the one used here has Whisper's encoder. It is
+*packed*, stored in one file, whose hash (`digest`) identifies it.
 """
 
 import functools
@@ -30,7 +33,7 @@ from .packed_hybrid import FRAME_SECONDS, PackedHybrid
 # times as large, and doubling the future gains little.
 PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
 # Transducers identify `english` by its file of release 0.2.0, which lacks the checksum.
-_SAME = {"b5a41d7748d04f8f": "836079decc295db8"}
+_DIGEST_ALIASES = {"b5a41d7748d04f8f": "836079decc295db8"}
 
 
 class Trunk(NamedTuple):
@@ -102,10 +105,11 @@ class TrunkStream:
     """Encodes one recording in chunks of any length."""
 
     def __init__(self, trunk: Trunk):
+        """Starts with no samples; `_hop` is the number of samples per output frame."""
         self._trunk = trunk
         self._hop = round(FRAME_SECONDS * trunk.sample_rate)
         self._samples = np.zeros(0, np.float32)
-        self._known = 0  # leading frames that were already returned
+        self._known = 0  # frames at the start of `_samples` that were already returned
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
         """Consumes the next samples.
@@ -118,6 +122,7 @@ class TrunkStream:
             The newly available frames, ``[frames, size]`` float32.
         """
         self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
+        # The first `_known` frames of the buffered samples were returned by earlier calls.
         if is_last:
             return self._trunk.encode(self._samples)[self._known :].astype(np.float32)
         past, step, future = map(num_frames, (PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS))
@@ -174,4 +179,4 @@ def _read(path: Path, written: int) -> Trunk:
     """Loads a frozen encoder; the modification time `written` is only a key of the cache."""
     del written  # a file that was replaced is read anew
     digest = hashlib.sha256(path.read_bytes()).hexdigest()[:16]
-    return Trunk(packed_hybrid.read(path), _SAME.get(digest, digest))
+    return Trunk(packed_hybrid.read(path), _DIGEST_ALIASES.get(digest, digest))

@@ -142,7 +142,10 @@ def align(reference: str, hypothesis: str) -> list[Column]:
         [('thank', 'thank'), ('you', 'her'), ('very', 'very'), ('much', None)]
     """
     pairs = kaldialign.align(reference.split(), hypothesis.split(), _GAP)
-    return [(spoken or None, heard or None) for spoken, heard in pairs]
+    return [
+        (reference_word or None, hypothesis_word or None)
+        for reference_word, hypothesis_word in pairs
+    ]
 
 
 def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, int]:
@@ -151,15 +154,15 @@ def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, in
     Words and characters are those of the reference; a run of white space is one character.
     """
     # Pairs of a reference word and a hypothesis word, with None where one has no partner.
-    columns = align(reference, hypothesis)
-    deletions = sum(heard is None for _, heard in columns)
-    insertions = sum(spoken is None for spoken, _ in columns)
-    errors = sum(spoken != heard for spoken, heard in columns)
-    spoken, heard = (" ".join(text.split()) for text in (reference, hypothesis))
-    character_errors = int(kaldialign.edit_distance(spoken, heard)["total"])
+    word_pairs = align(reference, hypothesis)
+    deletions = sum(in_hypothesis is None for _, in_hypothesis in word_pairs)
+    insertions = sum(in_reference is None for in_reference, _ in word_pairs)
+    errors = sum(in_reference != in_hypothesis for in_reference, in_hypothesis in word_pairs)
+    in_reference, in_hypothesis = (" ".join(text.split()) for text in (reference, hypothesis))
+    character_errors = int(kaldialign.edit_distance(in_reference, in_hypothesis)["total"])
     substitutions = errors - deletions - insertions
-    words = len(columns) - insertions
-    return substitutions, deletions, insertions, words, character_errors, len(spoken)
+    words = len(word_pairs) - insertions
+    return substitutions, deletions, insertions, words, character_errors, len(in_reference)
 
 
 def _bootstrap(

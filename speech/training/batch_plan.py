@@ -8,6 +8,12 @@ filler. They are ordinary examples, and a loss needs no weights for them.
 
 All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Seeking to a
 batch plans all earlier epochs without loading audio: under a microsecond for each row and epoch.
+
+A *plan* lists the contents of batches, without their audio. A *row*, or *item*, is one example of a
+batch: one utterance, or several joined by silences. A *bucket* is a batch shape: the longest audio,
+the longest text and the batch size (`rows`). *Speed* resamples the audio, and *tempo* keeps its
+pitch. With `replicas`, an epoch makes one *pass* over the utterances for each fixed speed or tempo;
+these are copies of the data, not of a model.
 """
 
 import bisect
@@ -59,7 +65,7 @@ class Lengths:
 
 
 _MAX_JOINED = JOINED[1]  # maximum number of utterances in one row
-_KEPT_EPOCHS = 2  # cached plans; near an epoch's end, readers need it and the next one
+_CACHED_EPOCHS = 2  # cached plans; near an epoch's end, readers need it and the next one
 
 
 class _Rows(NamedTuple):
@@ -77,6 +83,7 @@ class _Rows(NamedTuple):
         return _Rows(*(array[chosen] for array in self))
 
     def item(self, row: int) -> Item:
+        """Returns one row as an `Item`, without the fill values of its arrays."""
         indices = tuple(index for index in self.indices[row].tolist() if index >= 0)
         gaps = tuple(self.gaps[row, : len(indices) - 1].tolist())
         return Item(indices, gaps, float(self.speed[row]), float(self.tempo[row]))
@@ -123,6 +130,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         shortest_first: bool = False,
         every_shape: bool = False,
     ):
+        """Stores the options; with a number of epochs, plans them all to count the batches."""
         # The last entries are those of the index -1, which stands for no utterance.
         self._seconds = np.append(lengths.seconds, [0.0])
         self._labels = np.append(lengths.labels + 1, [0])  # with a space after each
@@ -164,22 +172,22 @@ class BatchPlan(Sequence[PlannedBatch]):
             # Epochs differ in their number of batches, so all up to this batch's must be planned.
             while self._first_batches[-1] <= index:
                 self._extend()
-            number = bisect.bisect_right(self._first_batches, index) - 1
-            rows, batches = self._epoch(number)
-        bucket, chosen = batches[index - self._first_batches[number]]
-        return PlannedBatch(bucket, tuple(map(rows.item, chosen)))
+            epoch = bisect.bisect_right(self._first_batches, index) - 1
+            rows, batches = self._epoch(epoch)
+        bucket, row_indices = batches[index - self._first_batches[epoch]]
+        return PlannedBatch(bucket, tuple(map(rows.item, row_indices)))
 
     def locate(self, epochs: float) -> int:
         """Returns the index of the batch that follows a fractional number of epochs."""
         if self._num_epochs is not None and epochs >= self._num_epochs:
             return len(self)
-        number = int(epochs)
+        epoch = int(epochs)
         with self._lock:
             # Plan until the first batches of this epoch and of the next are known.
-            while len(self._first_batches) < number + 2:
+            while len(self._first_batches) < epoch + 2:
                 self._extend()
-            first, end = self._first_batches[number : number + 2]
-        return first + round((epochs - number) * (end - first))
+            first, end = self._first_batches[epoch : epoch + 2]
+        return first + round((epochs - epoch) * (end - first))
 
     def _extend(self) -> None:
         """Plans the next epoch, and notes where the one after it starts."""
@@ -189,7 +197,7 @@ class BatchPlan(Sequence[PlannedBatch]):
     def _epoch(self, number: int) -> _Epoch:
         """Returns an epoch's plan, from a cache of the most recently planned epochs."""
         if number not in self._kept:
-            if len(self._kept) == _KEPT_EPOCHS:
+            if len(self._kept) == _CACHED_EPOCHS:
                 del self._kept[next(iter(self._kept))]
             self._kept[number] = self._plan_epoch(number)
         return self._kept[number]
@@ -200,14 +208,18 @@ class BatchPlan(Sequence[PlannedBatch]):
         rows = _concatenate([self._draw_rows(random, *ranges) for ranges in self._list_passes()])
         if np.any(rows.bucket == len(self._buckets)):  # the mark of a row that fits no bucket
             raise ValueError("`lengths` must fit the last bucket; add a longer one.")
-        count = len(rows.speed)
+        num_rows = len(rows.speed)
         # Each pass is shuffled already; only several passes (`replicas`) need to be mixed.
-        order = random.permutation(count) if self._replicas and self._shuffle else np.arange(count)
+        order = (
+            random.permutation(num_rows)
+            if self._replicas and self._shuffle
+            else np.arange(num_rows)
+        )
         batches = self._cut_batches(rows, order)
         if self._shuffle and not self._shortest_first:
             batches = [batches[i] for i in random.permutation(len(batches))]
             if epoch == 0:
-                batches = _lead_with_each_shape(batches)
+                batches = _move_one_of_each_bucket_first(batches)
         return _Epoch(rows, batches)
 
     def _cut_batches(self, rows: _Rows, order: np.ndarray) -> list[tuple[int, np.ndarray]]:
@@ -219,14 +231,14 @@ class BatchPlan(Sequence[PlannedBatch]):
         queue = queue[np.argsort(-rows.bucket[queue], kind="stable")]
 
         batches = []
-        for number, bucket in reversed(list(enumerate(self._buckets))):
-            capacity = num_batches[number] * bucket.rows
+        for bucket_index, bucket in reversed(list(enumerate(self._buckets))):
+            capacity = num_batches[bucket_index] * bucket.rows
             chosen, queue = queue[:capacity], queue[capacity:]
             if not self._shuffle:
                 chosen = np.sort(chosen)
             if len(chosen) < capacity:
                 # Fill the last batch with repeats, preferably of rows that it does not contain.
-                fitting = order[rows.bucket[order] <= number]
+                fitting = order[rows.bucket[order] <= bucket_index]
                 last_rows = chosen[capacity - bucket.rows :]
                 others = fitting[~np.isin(fitting, last_rows)]
                 filler = np.resize(np.concatenate([others, last_rows]), capacity - len(chosen))
@@ -234,7 +246,7 @@ class BatchPlan(Sequence[PlannedBatch]):
             bucket_batches = chosen.reshape(-1, bucket.rows)
             if self._shortest_first:
                 bucket_batches = bucket_batches[::-1, ::-1]  # the queue was longest first
-            batches = [(number, batch) for batch in bucket_batches] + batches
+            batches = [(bucket_index, batch) for batch in bucket_batches] + batches
         return batches
 
     def _list_passes(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
@@ -256,48 +268,55 @@ class BatchPlan(Sequence[PlannedBatch]):
         Some utterances are joined with the next ones, between short silences, as far as the longest
         bucket holds them.
         """
-        count = len(self._seconds) - 1
-        order = random.permutation(count) if self._shuffle else np.arange(count)
+        num_utterances = len(self._seconds) - 1
+        order = random.permutation(num_utterances) if self._shuffle else np.arange(num_utterances)
         # A slowed utterance must still fit where its original does.
         least_speeds = self._seconds[order] / self._buckets[-1].seconds
         speeds = draw_speeds(random, speed_range, least_speeds)
-        gaps = random.uniform(*GAP_SECONDS, count)
-        joins = random.random(count) < self._join_probability
-        sizes = np.where(joins, random.integers(JOINED[0], JOINED[1] + 1, count), 1)
-        tempos = np.ones(count)
+        gaps = random.uniform(*GAP_SECONDS, num_utterances)
+        is_joined = random.random(num_utterances) < self._join_probability
+        num_joined = np.where(
+            is_joined, random.integers(JOINED[0], JOINED[1] + 1, num_utterances), 1
+        )
+        tempos = np.ones(num_utterances)
         if tempo_range != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
-            tempos = random.uniform(*tempo_range, count)
+            tempos = random.uniform(*tempo_range, num_utterances)
         # Speed and tempo together must not slow an utterance beyond the longest bucket.
         tempos = np.maximum(tempos, least_speeds / speeds)
         if not self._join_probability:
-            return self._make_rows(order[:, None], np.zeros((count, 0)), speeds, tempos)
+            return self._make_rows(order[:, None], np.zeros((num_utterances, 0)), speeds, tempos)
 
         # The row that would begin at each position, shortened until it fits.
-        sizes = np.minimum(sizes, count - np.arange(count))
-        positions = (np.arange(count)[:, None] + np.arange(_MAX_JOINED)) % count
+        num_joined = np.minimum(num_joined, num_utterances - np.arange(num_utterances))
+        positions = (np.arange(num_utterances)[:, None] + np.arange(_MAX_JOINED)) % num_utterances
         while True:
-            is_member = np.arange(_MAX_JOINED) < sizes[:, None]
+            is_member = np.arange(_MAX_JOINED) < num_joined[:, None]
             indices = np.where(is_member, order[positions], -1)
             silences = np.where(is_member[:, 1:], gaps[positions[:, :-1]], 0.0)
             rows = self._make_rows(indices, silences, speeds, tempos)
-            is_too_long = (rows.bucket == len(self._buckets)) & (sizes > 1)
+            is_too_long = (rows.bucket == len(self._buckets)) & (num_joined > 1)
             if not is_too_long.any():
                 # Of these overlapping rows, keep those that follow each other without overlap.
-                return rows.take(_row_starts(sizes.tolist()))
-            sizes -= is_too_long
+                return rows.take(_row_starts(num_joined.tolist()))
+            num_joined -= is_too_long
 
     def _make_rows(
         self, indices: np.ndarray, gaps: np.ndarray, speed: np.ndarray, tempo: np.ndarray
     ) -> _Rows:
-        """Builds `_Rows`, computing each row's duration and the first bucket that it fits."""
+        """Builds `_Rows`, computing each row's duration and the first bucket that it fits.
+
+        `indices` ``[rows, utterances]`` are filled up with -1, which has no duration and no labels.
+        """
         seconds = self._seconds[indices].sum(axis=1) / (speed * tempo) + gaps.sum(axis=1)
         labels = self._labels[indices].sum(axis=1) - 1  # no space after the last utterance
         # Shorter buckets overwrite longer ones. The tolerance admits a row that was slowed to
         # exactly a bucket's length, despite rounding.
-        first = np.full(len(indices), len(self._buckets), np.int16)
-        for number, bucket in reversed(list(enumerate(self._buckets))):
-            first[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = number
-        return _Rows(indices, gaps, speed, tempo, seconds, first)
+        first_fit = np.full(len(indices), len(self._buckets), np.int16)
+        for bucket_index, bucket in reversed(list(enumerate(self._buckets))):
+            first_fit[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = (
+                bucket_index
+            )
+        return _Rows(indices, gaps, speed, tempo, seconds, first_fit)
 
 
 def draw_speeds(
@@ -321,19 +340,21 @@ def count_batches(counts: np.ndarray, buckets: Sequence[Bucket], *, every_shape:
     """
     num_fitting = np.cumsum(counts).tolist()  # rows that each bucket could hold
     num_batches, num_left = [0] * len(buckets), num_fitting[-1]
-    for number, bucket in reversed(list(enumerate(buckets))):
+    for bucket_index, bucket in reversed(list(enumerate(buckets))):
         # From the longest bucket down, each takes the remaining rows that no shorter one can hold.
-        num_shorter = num_fitting[number - 1] if number else 0
-        are_too_few = num_shorter < min(buckets[number - 1].rows, num_fitting[-1])
+        num_shorter = num_fitting[bucket_index - 1] if bucket_index else 0
+        are_too_few = num_shorter < min(buckets[bucket_index - 1].rows, num_fitting[-1])
         if are_too_few and not every_shape:
             num_shorter = 0  # They stay here, since a batch of their own would be mostly copies.
         needed = math.ceil((num_left - num_shorter) / bucket.rows)
-        num_batches[number] = max(needed, 1 if every_shape else 0)
-        num_left -= num_batches[number] * bucket.rows
+        num_batches[bucket_index] = max(needed, 1 if every_shape else 0)
+        num_left -= num_batches[bucket_index] * bucket.rows
     return num_batches
 
 
-def _lead_with_each_shape(batches: list[tuple[int, np.ndarray]]) -> list[tuple[int, np.ndarray]]:
+def _move_one_of_each_bucket_first(
+    batches: list[tuple[int, np.ndarray]],
+) -> list[tuple[int, np.ndarray]]:
     """Moves a batch of each bucket to the front, so that a lack of memory shows at once.
 
     The most frequent bucket is first, since scripts calibrate their models on the first batch.

@@ -1,5 +1,10 @@
 """Loading of a planned batch: audio, speed perturbation, splicing and padding.
 
+A `PlannedBatch` names a *bucket*, the padded shape, and has an `Item` for each *row* (example): the
+utterances to join, the silences between them, and a speed and tempo. *Learners* are data-parallel
+replicas, *alternatives* are n-best hypotheses for label smoothing, and *targets* are the tied HMM
+states of frames.
+
 References:
     T. Ko et al., "Audio Augmentation for Speech Recognition", 2015.
 """
@@ -71,17 +76,17 @@ def read_batch(
         ValueError: if an utterance has another sample rate.
     """
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
-    samples = round(bucket.seconds * sample_rate)
+    max_samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
     to_encode, lengths, texts, nbest_lists, moments = [], [], [], [], []
-    width = samples if encode is None else 0  # a frozen encoder's frames replace the samples
+    width = max_samples if encode is None else 0  # a frozen encoder's frames replace the samples
     waveforms, paddings = (buffers or BufferPool()).empty((2, num_rows, width))
     positions = [usable[index] for item in planned.items for index in item.indices]
     loaded = iter((read_rows or map)(utterances.read, positions))
     for row, item in enumerate(planned.items):
         row_utterances = [next(loaded) for _ in item.indices]
         # Resampling may round the length up by a sample.
-        audio = _join(item, row_utterances, sample_rate)[:samples]
+        audio = _join(item, row_utterances, sample_rate)[:max_samples]
         lengths.append(length := len(audio))
         if encode is None:
             waveforms[row, :length], waveforms[row, length:] = audio, 0
@@ -111,9 +116,9 @@ def read_batch(
         labels, shape = [vocabulary.encode(text) for text in texts], (num_rows, bucket.labels)
         batch["labels"], batch["label_paddings"] = pad_rows(labels, shape, np.int32)
     if vocabulary is not None and alternatives is not None:
-        number = num_alternatives or count_alternatives(alternatives)
+        nbest_size = num_alternatives or count_alternatives(alternatives)
         batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
-            nbest_lists, vocabulary, number=number, length=bucket.labels
+            nbest_lists, vocabulary, number=nbest_size, length=bucket.labels
         )
     if with_step:
         batch["step"] = np.full(num_rows, step, np.int32)
@@ -129,7 +134,7 @@ def read_batch(
             )
             for item, length in zip(planned.items, lengths, strict=True)
         ]
-        shape = num_rows, frame_targets.num_frames(samples, sample_rate)
+        shape = num_rows, frame_targets.num_frames(max_samples, sample_rate)
         batch["targets"], batch["target_paddings"] = pad_rows(states, shape, np.int32)
     if num_learners is None:
         return batch
@@ -149,7 +154,7 @@ def _join(item: Item, utterances: Sequence[Utterance], sample_rate: int) -> np.n
     Each utterance is played at the item's speed and tempo, and all but the last are followed by the
     item's gap, in seconds of silence.
     """
-    pieces = []
+    segments = []
     for utterance, gap in zip(utterances, (*item.gaps, 0.0), strict=True):
         if utterance.sample_rate != sample_rate:
             raise ValueError(
@@ -157,7 +162,7 @@ def _join(item: Item, utterances: Sequence[Utterance], sample_rate: int) -> np.n
                 f"got {sample_rate}."
             )
         waveform = change_speed(utterance.waveform, sample_rate, item.speed)
-        pieces.append(tempo_perturb(waveform, sample_rate, tempo=item.tempo))
+        segments.append(tempo_perturb(waveform, sample_rate, tempo=item.tempo))
         if gap:
-            pieces.append(np.zeros(int(gap * sample_rate), np.float32))
-    return pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
+            segments.append(np.zeros(int(gap * sample_rate), np.float32))
+    return segments[0] if len(segments) == 1 else np.concatenate(segments)

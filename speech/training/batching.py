@@ -1,6 +1,10 @@
 """Batches of a corpus for a training script, with buckets that are fitted to the recordings.
 
 `bucket_fitting` chooses the shapes, and `loader` plans and reads the batches.
+
+A *bucket* is a padded batch shape, and a *row* is one example of a batch. The *plan* lists each
+batch's recordings without loading them. A `Share` is the rows that this process reads. A *trunk* is
+a frozen pretrained encoder, whose output frames replace the waveforms.
 """
 
 import math
@@ -59,7 +63,7 @@ def batches(
     a few to fill one batch; no row is empty, so a loss needs no weights.
 
     The batches do not depend on the number of readers, devices or hosts. To resume a run, store the
-    iterator's `get_state()` in the checkpoint, and pass it to `set_state`, which refuses the state
+    iterator's `get_state()` in the checkpoint, and pass it to `set_state`, which rejects the state
     of other arguments or recordings.
 
     Args:
@@ -118,7 +122,7 @@ def batches(
         raise ValueError(
             f"`num_devices` must divide `batch_size`, got {num_devices} and {batch_size}."
         )
-    Share.of(sharding).select_rows(batch_size)  # refuses a size that the shards cannot share
+    Share.of(sharding).select_rows(batch_size)  # raises unless the shards divide it
     if batch_seconds is not None and not batch_seconds > 0:
         raise ValueError(f"`batch_seconds` must be positive, got {batch_seconds}.")
     if max_padding is None:
@@ -137,9 +141,10 @@ def batches(
         remedy = "raise `max_seconds`" if len(utterances) else "name some in the column `split`"
         raise ValueError(f"the split {split} of {corpus.name} has no recording to read; {remedy}.")
     text_lengths = np.array([len(text) for text in utterances.texts])
-    is_fitted = is_kept & (utterances.seconds > 0)  # The loader names an empty recording.
+    # An empty recording shapes no bucket; the loader reports it by name.
+    is_kept_and_nonempty = is_kept & (utterances.seconds > 0)
     shapes = bucket_fitting.fit_buckets(
-        Lengths(utterances.seconds[is_fitted], text_lengths[is_fitted]),
+        Lengths(utterances.seconds[is_kept_and_nonempty], text_lengths[is_kept_and_nonempty]),
         batch_size=batch_size,
         batch_seconds=batch_seconds,
         max_padding=max_padding,
@@ -206,6 +211,7 @@ class _Batches(Loader):
     def __init__(
         self, read: loader.ShareReader, num_readers: int, *, older_epoch: float, **options: Any
     ):
+        """Keeps the plan and the old epoch length, by which `set_state` converts a position."""
         super().__init__(read, num_readers, **options)
         self._plan, self._older_epoch = read.plan, older_epoch
 

@@ -4,6 +4,10 @@ Each shape costs a compilation, and each second of padding costs its share of ev
 size is its duration or, if that is more, the time that a fast speaker needs for its text. Dynamic
 programming finds the cuts between sizes that pad least, for one bucket, for two, and so on. A
 bucket is as long and as wide as its rows need, so an outlier gets a shape of its own.
+
+A *row* is one example of a batch, and a `Bucket` is a batch shape: seconds, labels and batch size
+(`rows`). A *bin* is a narrow range of row sizes in a histogram; a bucket covers consecutive bins.
+*Filler* rows are repeats that complete a batch.
 """
 
 import dataclasses
@@ -22,7 +26,8 @@ _FASTEST_TEXT = 3.0  # times the median labels per second; in a small corpus, on
 # A bucket has all rows up to this many times the median duration. That includes the longest
 # recordings of AN4 and of the bundled prompts.
 _USUAL_DURATIONS = 3.0
-_SAMPLED_ROWS, _MOST_DRAWS = 100_000, 16  # for the mean padding of epochs with random speeds
+# For the mean padding of epochs with random speeds.
+_SAMPLED_ROWS, _MAX_SAMPLED_EPOCHS = 100_000, 16
 _MARGIN = 0.01  # of padding: what a run's epochs may differ from that mean, or not worth a shape
 
 
@@ -54,20 +59,20 @@ def fit_buckets(
     """
     bins = _sort_into_bins(lengths, speed)
     # Buckets up to this duration have the full batch size.
-    usual_seconds = _USUAL_DURATIONS * _quantile_of_audio(lengths.seconds, lengths, 0.5)
+    usual_seconds = _USUAL_DURATIONS * _duration_weighted_quantile(lengths.seconds, lengths, 0.5)
 
     def make_bucket(last_bin: int, is_first: bool) -> Bucket:
         seconds = float(bins.seconds[last_bin])
         if batch_seconds is not None:
-            rows = batch_seconds / seconds
+            max_rows = batch_seconds / seconds
         elif is_first:
-            rows = batch_size
+            max_rows = batch_size
         else:  # A transducer's lattice grows with the product of frames and labels.
-            rows = batch_size * usual_seconds**2 / (seconds * bins.sizes[last_bin])
-        return Bucket(seconds, int(bins.labels[last_bin]), _halve_rows(batch_size, rows))
+            max_rows = batch_size * usual_seconds**2 / (seconds * bins.sizes[last_bin])
+        return Bucket(seconds, int(bins.labels[last_bin]), _halve_rows(batch_size, max_rows))
 
     tried = []
-    for last_bins in _cut_bins(bins, num_buckets):
+    for last_bins in _partition_bins(bins, num_buckets):
         buckets = tuple(make_bucket(last, last == last_bins[0]) for last in last_bins)
         if len(set(buckets)) < len(buckets):  # two cuts gave the same shape
             continue
@@ -75,11 +80,11 @@ def fit_buckets(
         if padding <= max_padding - _MARGIN:
             return buckets
         tried.append((padding, buckets))
-    least = min(padding for padding, _ in tried)
-    return next(buckets for padding, buckets in tried if padding <= least + _MARGIN)
+    least_padding = min(padding for padding, _ in tried)
+    return next(buckets for padding, buckets in tried if padding <= least_padding + _MARGIN)
 
 
-def _quantile_of_audio(values: np.ndarray, lengths: Lengths, share: float) -> float:
+def _duration_weighted_quantile(values: np.ndarray, lengths: Lengths, share: float) -> float:
     """Returns the `share` quantile of per-utterance `values`, weighted by duration."""
     return float(np.quantile(values, share, weights=lengths.seconds, method="inverted_cdf"))
 
@@ -89,14 +94,14 @@ def _sort_into_bins(lengths: Lengths, speed: tuple[float, float]) -> _Bins:
     label_rates = lengths.labels / lengths.seconds
     # A fast speaker's labels per second, which convert a text's length into a size in seconds.
     fast_rate = min(
-        _quantile_of_audio(label_rates, lengths, _FITTING_TEXTS),
-        _FASTEST_TEXT * _quantile_of_audio(label_rates, lengths, 0.5),
+        _duration_weighted_quantile(label_rates, lengths, _FITTING_TEXTS),
+        _FASTEST_TEXT * _duration_weighted_quantile(label_rates, lengths, 0.5),
     )
     longest = _round_up(lengths.seconds.max())
 
     # The seed is fixed, so that runs of all seeds share their shapes and compiled steps.
     random = np.random.default_rng(0)
-    num_epochs = min(_MOST_DRAWS, math.ceil(_SAMPLED_ROWS / len(label_rates)))
+    num_epochs = min(_MAX_SAMPLED_EPOCHS, math.ceil(_SAMPLED_ROWS / len(label_rates)))
     least_speeds = np.tile(lengths.seconds / longest, (num_epochs, 1))
     seconds = lengths.seconds / draw_speeds(random, speed, least_speeds)  # [epochs, rows]
     sizes = np.maximum(seconds, lengths.labels / max(fast_rate, 1e-9))
@@ -132,7 +137,7 @@ def _round_up(seconds: np.ndarray) -> np.ndarray:
     return (nearest + (nearest / _BOUNDS_PER_SECOND < seconds)) / _BOUNDS_PER_SECOND
 
 
-def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
+def _partition_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
     """Yields each bucket's last bin, for the least padded size with 1, 2, ... buckets."""
     num_bins = len(bins.sizes)
     rows_up_to = np.cumsum(bins.counts.sum(axis=0))
@@ -141,13 +146,15 @@ def _cut_bins(bins: _Bins, num_buckets: int) -> Iterator[list[int]]:
     costs[np.tril_indices(num_bins)] = np.inf  # a bucket needs at least one bin
 
     # For each bin, the best buckets that end with it, and their cost.
-    best, least = [[last] for last in range(num_bins)], rows_up_to * bins.sizes
+    best_partitions, least_costs = [[last] for last in range(num_bins)], rows_up_to * bins.sizes
     for _ in range(min(num_buckets, num_bins)):
-        yield best[-1]
+        yield best_partitions[-1]
         # Add one bucket: for each last bin, choose the best end of the buckets before it.
-        totals = least[:, None] + costs
-        best = [[*best[before], last] for last, before in enumerate(totals.argmin(axis=0))]
-        least = totals.min(axis=0)
+        totals = least_costs[:, None] + costs
+        best_partitions = [
+            [*best_partitions[before], last] for last, before in enumerate(totals.argmin(axis=0))
+        ]
+        least_costs = totals.min(axis=0)
 
 
 def _halve_rows(batch_size: int, most_rows: float) -> int:
@@ -164,8 +171,8 @@ def _measure_padding(bins: _Bins, last_bins: list[int], buckets: tuple[Bucket, .
     It is measured both in seconds of audio and in row sizes; the larger of the two counts.
     """
     first_bins = [0, *(last + 1 for last in last_bins[:-1])]
-    epochs = np.add.reduceat(bins.counts, first_bins, axis=1)  # rows in [epoch, bucket]
-    num_batches = [count_batches(counts, buckets, every_shape=True) for counts in epochs]
+    rows_by_epoch = np.add.reduceat(bins.counts, first_bins, axis=1)  # [epochs, buckets]
+    num_batches = [count_batches(counts, buckets, every_shape=True) for counts in rows_by_epoch]
     # The rows of each bucket over all epochs, filler included; each is padded to its bucket's size.
     rows = np.sum(num_batches, axis=0) * [bucket.rows for bucket in buckets]
     audio_ratio = rows @ bins.seconds[last_bins] / bins.speech

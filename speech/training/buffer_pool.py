@@ -11,14 +11,14 @@ from typing import Any
 
 import numpy as np
 
-_MOST_FREE = 8  # buffers; more become free at once only if a script has collected batches
+_MAX_FREE_BUFFERS = 8  # more become free at once only if a script has collected batches
 
 
 class BufferPool:
     """A source of float32 arrays. Threads may share one, and a process gets an empty one."""
 
     def __init__(self) -> None:
-        self._free: collections.deque[np.ndarray] = collections.deque(maxlen=_MOST_FREE)
+        self._free: collections.deque[np.ndarray] = collections.deque(maxlen=_MAX_FREE_BUFFERS)
 
     def __reduce__(self) -> Any:
         return BufferPool, ()

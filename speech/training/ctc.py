@@ -6,6 +6,10 @@ follows from the paths into a state and those out of it, which are the paths int
 problem. So one scan over the frames serves both directions, and nothing is differentiated through
 it, which is what makes `optax.ctc_loss` slow.
 
+`is_frame` ``[batch, frames]`` and `is_label` ``[batch, U]`` are true where there is no padding.
+`emitted` is each state's emission log probability, and `entering` is the forward log probability of
+a state before that emission. `on_automatic_axes` lets the compiler shard a function's arrays.
+
 References:
     A. Graves et al., "Connectionist Temporal Classification", 2006.
 """
@@ -23,7 +27,7 @@ from .lattice import add_logs
 
 _LOG_ZERO = -1e5  # optax's default; finite, since inf - inf is NaN
 _LOG_NEGLIGIBLE = -60.0  # of a posterior; float32 is slow where it underflows
-# Frames in one trip of the loop on an accelerator, where a trip's launches outlast its arithmetic.
+# Frames per loop iteration on an accelerator, where kernel launches outlast the arithmetic.
 _UNROLL = 8
 
 
@@ -85,10 +89,10 @@ def _loss(
     blank_id: int, logits: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array
 ) -> jax.Array:
     """The CTC loss by the forward recursion alone; `_differentiate_loss` is its JVP."""
-    emitted = _emit(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
+    emitted = _emission_log_probs(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
     # Every sequence starts in the blank before label 0.
-    ends, _ = _sum_paths(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
-    return _read_loss(ends, is_label)
+    ends, _ = _forward_recursion(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
+    return _loss_from_final_scores(ends, is_label)
 
 
 @_loss.defjvp
@@ -98,16 +102,16 @@ def _differentiate_loss(
     """The JVP of `_loss` by forward-backward: the gradient is softmax minus symbol posteriors."""
     logits, is_frame, labels, is_label = primals
     log_probs = jax.nn.log_softmax(logits)
-    emitted = _emit(log_probs, is_frame, labels, is_label, blank_id)
+    emitted = _emission_log_probs(log_probs, is_frame, labels, is_label, blank_id)
     # The directions get an axis of their own, since joining them along a sharded batch would move
     # data between devices. A reversed sequence begins after its padded labels.
     num_padded = jnp.sum(~is_label, axis=1)
-    ends, entering = _sum_paths(
+    ends, entering = _forward_recursion(
         jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 2))], axis=1), emitted),
         jnp.stack([labels, labels[:, ::-1]]),
         jnp.stack([jnp.zeros_like(num_padded), num_padded]),
     )
-    losses = _read_loss(ends[0], is_label)
+    losses = _loss_from_final_scores(ends[0], is_label)
 
     def find_posteriors(entering: jax.Array, emitted: jax.Array) -> jax.Array:
         # Forward score, times the emission, times the backward score; the loss is -log P.
@@ -130,7 +134,7 @@ def _differentiate_loss(
     return losses, jnp.sum(gradient * tangents[0], axis=(1, 2))
 
 
-def _emit(
+def _emission_log_probs(
     log_probs: jax.Array, is_frame: jax.Array, labels: jax.Array, is_label: jax.Array, blank_id: int
 ) -> _States:
     """Returns each state's emission log probability; a padded frame emits blank with certainty.
@@ -146,13 +150,13 @@ def _emit(
     return _States(*(jnp.maximum(x, _LOG_ZERO).swapaxes(0, 1) for x in (blank, label)))
 
 
-def _sum_paths(
+def _forward_recursion(
     emitted: _States, labels: jax.Array, first_blank: jax.Array
 ) -> tuple[jax.Array, _States]:
     """Runs the forward recursion.
 
     Args:
-        emitted: the result of `_emit`, with any axes in place of the batch.
+        emitted: the result of `_emission_log_probs`, with any axes in place of the batch.
         labels: ``[..., U]``.
         first_blank: ``[...]``, the blank before the first label that is no padding.
 
@@ -183,8 +187,8 @@ def _sum_paths(
     return end.blank, entering
 
 
-def _read_loss(ends: jax.Array, is_label: jax.Array) -> jax.Array:
-    """Returns each sequence's loss from the final scores ``[batch, U + 1]`` of `_sum_paths`."""
+def _loss_from_final_scores(ends: jax.Array, is_label: jax.Array) -> jax.Array:
+    """Returns the losses from the final scores ``[batch, U + 1]`` of `_forward_recursion`."""
     return -jnp.take_along_axis(ends, is_label.sum(axis=1)[:, None], axis=1)[:, 0]
 
 

@@ -4,7 +4,10 @@ Such a joiner is not pure: linen creates parameters in the first call, and NNX c
 keys that it has used. So the joiner is called once outside the loop, where these side effects
 belong. Under `jax.jit` the compiler removes the rest of that call.
 
-Flax is looked up among the imported modules: a program that has not imported it has no such joiner.
+Flax is looked up among the imported modules: a script that has not imported it has no such joiner.
+
+A transducer's joiner maps encoder `frames` and predictor outputs (`prefixes`) to the logits of each
+lattice *node*, a pair of a frame and a label prefix.
 """
 
 import functools
@@ -68,7 +71,7 @@ def _freeze_nnx_state(joiner: Joiner) -> Joiner:
     if nnx is None:
         return joiner
 
-    def copier(value: Any) -> Callable[[], Any]:
+    def make_copier(value: Any) -> Callable[[], Any]:
         """Returns a function that rebuilds `value` with a random state of its own."""
         if isinstance(value, nnx.Module | nnx.Rngs):
             # Unflattening builds new variables around the same keys and counters for each call.
@@ -77,14 +80,14 @@ def _freeze_nnx_state(joiner: Joiner) -> Joiner:
             # Other variables are shared, so that NNX reports a change to them, which would be lost.
             return lambda: nnx.merge(graph, jax.tree.unflatten(structure, arrays), other_state)
         if inspect.ismethod(value):  # its module is `__self__`, which must be copied too
-            return copier(functools.partial(value.__func__, value.__self__))
+            return make_copier(functools.partial(value.__func__, value.__self__))
         if isinstance(value, functools.partial):
-            parts = [copier(part) for part in (value.func, *value.args)]
-            options = {name: copier(option) for name, option in value.keywords.items()}
+            parts = [make_copier(part) for part in (value.func, *value.args)]
+            options = {name: make_copier(option) for name, option in value.keywords.items()}
             return lambda: functools.partial(
                 *(copy() for copy in parts), **{name: copy() for name, copy in options.items()}
             )
         return lambda: value
 
-    copy_joiner = copier(joiner)
+    copy_joiner = make_copier(joiner)
     return lambda frames, prefixes: copy_joiner()(frames, prefixes)

@@ -4,6 +4,11 @@ A plain scan over the tiles would differ from that call in two ways. It would su
 half-precision weights in half precision, and it would repeat one dropout mask in every tile. Both
 the weights and the random keys are hidden in the joiner's closure, so the joiner is traced, and the
 scan evaluates its jaxpr. That also lets a joiner quantize its weights once for all tiles.
+
+A *tile* is a few consecutive frames, ``[batch, frames, 1, size]``. A *node* is a pair of a frame
+and one of the U + 1 label prefixes. `read` reduces a tile's logits to the few log probabilities
+that the loss needs, and the *normalizer* is the logits' logsumexp. `jaxprs.interpret` evaluates a
+jaxpr by calling a *rule* on each equation and its operands; `jaxprs.bind` evaluates one unchanged.
 """
 
 import functools
@@ -36,17 +41,17 @@ def read_tiles(
     frames_per_tile: int | None,
 ) -> Any:
     """Applies `read` to each tile of logits, and joins the results, ``[batch, T, U + 1, ...]``."""
-    tiled = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
+    scan = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
     if frames_per_tile is not None:
         if frames_per_tile < 1:
             raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
-        return tiled(frames_per_tile)
+        return scan(frames_per_tile)
     batch, num_frames, _ = encoded.shape
     # As many frames as keep a tile within both limits; a frame has batch * (U + 1) nodes.
-    frames = min(_TILE_NODES, _TILE_LOGITS // num_logits) / (batch * predicted.shape[1])
+    cpu_frames = min(_TILE_NODES, _TILE_LOGITS // num_logits) / (batch * predicted.shape[1])
     return jax.lax.platform_dependent(
-        cpu=lambda: tiled(max(1, int(frames))),
-        default=lambda: tiled(max(1, min(int(_ACCELERATOR_FACTOR * frames), num_frames))),
+        cpu=lambda: scan(max(1, int(cpu_frames))),
+        default=lambda: scan(max(1, min(int(_ACCELERATOR_FACTOR * cpu_frames), num_frames))),
     )
 
 
@@ -60,8 +65,8 @@ def _scan_tiles(
     """Implements `read_tiles` for a fixed tile size, as a checkpointed loop over the tiles."""
     batch, num_frames, size = encoded.shape
     num_tiles = -(-num_frames // frames_per_tile)
-    extra = num_tiles * frames_per_tile - num_frames
-    tiles = jnp.pad(encoded, ((0, 0), (0, extra), (0, 0)))
+    num_padding_frames = num_tiles * frames_per_tile - num_frames
+    tiles = jnp.pad(encoded, ((0, 0), (0, num_padding_frames), (0, 0)))
     tiles = tiles.reshape(batch, num_tiles, frames_per_tile, 1, size).swapaxes(0, 1)
     join_tile = _trace_for_tiles(lambda tile: joiner(tile, predicted[:, None]), tiles[0])
 
@@ -99,12 +104,12 @@ def _trace_for_tiles(
     # A scan sums a constant's gradient in the constant's dtype. So half-precision arrays enter the
     # scan as float32, and are cast back inside it.
     _, constants = jaxprs.open_jaxpr(jaxpr)
-    widened = {id(x): x.astype(jnp.float32) for x in constants if _is_traced_half_precision(x)}
+    in_float32 = {id(x): x.astype(jnp.float32) for x in constants if _is_traced_half_precision(x)}
 
-    def narrow(variable: Any, value: Any) -> Any:
-        return widened[id(value)].astype(value.dtype) if id(value) in widened else value
+    def restore_dtype(variable: Any, value: Any) -> Any:
+        return in_float32[id(value)].astype(value.dtype) if id(value) in in_float32 else value
 
-    hoisted = _run_constant_calls(jaxpr)
+    hoisted = _hoist_tile_independent_calls(jaxpr)
 
     def join_tile(index: jax.Array, tile: jax.Array) -> jax.Array:
         run = _fold_in_rule(index, longer_jaxpr)
@@ -112,14 +117,14 @@ def _trace_for_tiles(
         def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
             return hoisted[id(equation)] if id(equation) in hoisted else run(equation, operands)
 
-        # `rule` evaluates each equation, and `narrow` supplies each constant.
-        (logits,) = jaxprs.interpret(jaxpr, [tile], rule, narrow)
+        # `rule` evaluates each equation, and `restore_dtype` supplies each constant.
+        (logits,) = jaxprs.interpret(jaxpr, [tile], rule, restore_dtype)
         return logits
 
     return join_tile
 
 
-def _run_constant_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
+def _hoist_tile_independent_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
     """Returns the results of the jitted calls that all tiles share, by the `id` of their equation.
 
     JAX would move them out of the forward pass, but not out of a checkpoint's backward pass. Other

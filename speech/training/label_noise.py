@@ -84,14 +84,14 @@ def bernoulli_switchout(
     valid = label_paddings == 0
     # n of each sequence. `exact=False` does not weigh n by the number of sequences at that
     # distance.
-    numbers = draw_num_replacements(
+    num_replacements = draw_num_replacements(
         number_key, valid, vocabulary_size - 1, temperature, exact=False
     )
-    rates = numbers / jnp.maximum(jnp.sum(valid, axis=1), 1)
+    rates = num_replacements / jnp.maximum(jnp.sum(valid, axis=1), 1)
     batch, length = labels.shape
-    chosen = valid & (draw_uniform(position_key, (batch, length)) < rates[:, None])
+    is_replaced = valid & (draw_uniform(position_key, (batch, length)) < rates[:, None])
     return jnp.where(
-        chosen, draw_other_labels(label_key, labels, vocabulary_size, blank_id), labels
+        is_replaced, draw_other_labels(label_key, labels, vocabulary_size, blank_id), labels
     )
 
 
@@ -215,26 +215,26 @@ def nbest_smooth(
             f"{list(labels.shape)}."
         )
     choice_key, number_key = jax.random.split(key)
-    present = alternative_paddings[:, :, 0] == 0  # [batch, number]: the nonempty hypotheses
-    chosen = jax.random.bernoulli(choice_key, probability, (len(labels),)) & present.any(axis=1)
-    # The index of one present hypothesis for each recording, drawn uniformly.
-    numbers = draw_categories(number_key, jnp.where(present, 0.0, -jnp.inf))
+    exists = alternative_paddings[:, :, 0] == 0  # [batch, number]: the nonempty hypotheses
+    is_replaced = jax.random.bernoulli(choice_key, probability, (len(labels),)) & exists.any(axis=1)
+    # The index of one existing hypothesis for each recording, drawn uniformly.
+    hypothesis_indices = draw_categories(number_key, jnp.where(exists, 0.0, -jnp.inf))
     drawn, drawn_paddings = (
-        jnp.take_along_axis(x, numbers[:, None, None], axis=1)[:, 0]
+        jnp.take_along_axis(x, hypothesis_indices[:, None, None], axis=1)[:, 0]
         for x in (alternatives, alternative_paddings)
     )
     length = max(labels.shape[1], alternatives.shape[2])
 
-    def select(drawn, true, padding):
+    def pad_and_select(drawn, true, padding):
         drawn, true = (
             jnp.pad(x, ((0, 0), (0, length - x.shape[1])), constant_values=padding)
             for x in (drawn, true)
         )
-        return jnp.where(chosen[:, None], drawn, true).astype(true.dtype)
+        return jnp.where(is_replaced[:, None], drawn, true).astype(true.dtype)
 
     return (
-        select(drawn, labels, blank_id),
-        select(drawn_paddings, label_paddings, 1),
+        pad_and_select(drawn, labels, blank_id),
+        pad_and_select(drawn_paddings, label_paddings, 1),
     )
 
 
@@ -253,11 +253,17 @@ def check_switchout(vocabulary_size: int, temperature: float) -> None:
 def draw_num_replacements(
     key: jax.Array, valid: jax.Array, num_labels: int, temperature: float, exact: bool
 ) -> jax.Array:
-    """Draws SwitchOut's n ``[batch]`` for sequences whose labels `valid` ``[batch, U]`` marks."""
-    log_odds = _log_odds(jnp.sum(valid, axis=1), valid.shape[1], num_labels, temperature, exact)
+    """Draws SwitchOut's n ``[batch]`` for sequences whose labels `valid` ``[batch, U]`` marks.
+
+    P(n) ~ exp(-n / temperature). With `exact`, n is also weighted by the number of sequences that
+    differ in n positions, given `num_labels` labels besides the blank.
+    """
+    logits = _num_replacements_logits(
+        jnp.sum(valid, axis=1), valid.shape[1], num_labels, temperature, exact
+    )
     # Inverse-CDF sampling, so that padding does not change the draw.
-    levels = jnp.cumsum(jax.nn.softmax(log_odds, axis=1), axis=1)
-    return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= levels, axis=1)
+    cdf = jnp.cumsum(jax.nn.softmax(logits, axis=1), axis=1)
+    return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= cdf, axis=1)
 
 
 def draw_other_labels(
@@ -268,10 +274,10 @@ def draw_other_labels(
     num_labels = vocabulary_size - 1
     # Indices into the vocabulary without its blank.
     ranks = labels - (labels > blank_id).astype(labels.dtype)
-    # A step of 1 to V - 1 around the circle of V labels never comes back to its start.
+    # An offset of 1 to V - 1 around the circle of V labels never comes back to its start.
     # Drawn transposed, so that more padding changes no draw.
-    steps = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
-    return _skip_blank((ranks + steps) % num_labels, blank_id)
+    offsets = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
+    return _skip_blank((ranks + offsets) % num_labels, blank_id)
 
 
 def _skip_blank(ranks: jax.Array, blank_id: int) -> jax.Array:
@@ -279,7 +285,7 @@ def _skip_blank(ranks: jax.Array, blank_id: int) -> jax.Array:
     return jnp.where(ranks < blank_id, ranks, ranks + 1)
 
 
-def _log_odds(
+def _num_replacements_logits(
     lengths: jax.Array, longest: int, num_labels: int, temperature: float, exact: bool
 ) -> jax.Array:
     """Log probability of each number of replacements up to a constant, ``[batch, longest + 1]``.
@@ -287,18 +293,21 @@ def _log_odds(
     SwitchOut replaces n of a sequence's U labels (`lengths`), with P(n) proportional to
     exp(-n / temperature). Numbers above U get -inf.
     """
-    number = jnp.arange(longest + 1.0)[None]
-    length = lengths[:, None].astype(number.dtype)
-    log_odds = jnp.broadcast_to(-number / temperature, (len(lengths), longest + 1))
+    num_replaced = jnp.arange(longest + 1.0)[None]
+    length = lengths[:, None].astype(num_replaced.dtype)
+    logits = jnp.broadcast_to(-num_replaced / temperature, (len(lengths), longest + 1))
     # Weigh n by the number of sequences at that distance, C(U, n) (num_labels - 1)^n.
     if exact:
         gammaln = jax.scipy.special.gammaln
-        num_unchanged = jnp.maximum(length - number, 0)
-        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(num_unchanged + 1)
-        log_odds = log_odds + log_binomial + number * math.log(num_labels - 1)
-    return jnp.where(number <= length, log_odds, -jnp.inf)
+        num_unchanged = jnp.maximum(length - num_replaced, 0)
+        log_binomial = gammaln(length + 1) - gammaln(num_replaced + 1) - gammaln(num_unchanged + 1)
+        logits = logits + log_binomial + num_replaced * math.log(num_labels - 1)
+    return jnp.where(num_replaced <= length, logits, -jnp.inf)
 
 
 def draw_categories(key: jax.Array, logits: jax.Array) -> jax.Array:
-    """`jax.random.categorical`, also for a key that the devices of `jax.shard_map` share."""
+    """`jax.random.categorical`, also for a key that the devices of `jax.shard_map` share.
+
+    `varying.alike` types the key and the logits as varying over the same mesh axes.
+    """
     return jax.random.categorical(*varying.alike(key, logits))

@@ -14,10 +14,10 @@ both side by side, with u as rows and the sequences of the batch as lanes.
 Two choices keep float32 accurate on long recordings.  Each anti-diagonal, or on an accelerator
 every sixteenth, is shifted to a maximum of zero and the shifts are summed at the end, so that no
 value grows with T.  And as every alignment crosses from one anti-diagonal to the next on exactly
-one arc, posteriors are normalized over the arcs of each crossing, not by log P.
+one arc, posteriors are normalized over the arcs of each such *crossing*, not by log P.
 
-Shorter sequences of a batch reach the common end (T, U) on free arcs: blanks after their last
-frame, then labels below the last frame of the lattice.
+Shorter sequences of a batch reach the common end (T, U) on *free* arcs, of probability 1: blanks
+after their last frame, then labels below the last frame of the lattice. `DEAD` stands for log 0.
 
 References:
     A. Graves, "Sequence Transduction with Recurrent Neural Networks", 2012, arXiv:1211.3711.
@@ -38,8 +38,8 @@ from .._sharding import on_automatic_axes
 FLOOR = -1e5  # least log-probability of an arc: an impossible label costs 1e5, not infinity
 DEAD = -1e30  # log-probability of an arc that does not exist; finite, because inf - inf is NaN
 
-# Anti-diagonals in one trip of the loop, on an accelerator. There a trip costs a few launches, far
-# more than its arithmetic. In so many steps, values drift too little from zero to lose accuracy.
+# Anti-diagonals per loop iteration on an accelerator, where kernel launches cost far more than the
+# arithmetic. In so many steps, values drift too little from zero to lose accuracy.
 _BLOCK = 16
 
 
@@ -99,7 +99,10 @@ def _widen(log_probs: Arcs) -> Arcs:
 def _lattice_loss(
     log_probs: Arcs, logit_paddings: jax.Array, label_paddings: jax.Array
 ) -> jax.Array:
-    _, log_likelihood = _scan_diagonals(_crossings(log_probs, logit_paddings, label_paddings))
+    """The loss ``[batch]`` by the forward recursion alone; `_forward_backward` serves its VJP."""
+    _, log_likelihood = _scan_diagonals(
+        _arcs_by_diagonal(log_probs, logit_paddings, label_paddings)
+    )
     return jnp.maximum(-log_likelihood, 0)
 
 
@@ -115,23 +118,23 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     times that of going on to the end (beta). Beta is the alpha of the reversed lattice.
     """
     num_frames = log_probs.blank.shape[1]
-    arcs = _crossings(log_probs, logit_paddings, label_paddings)
+    arcs = _arcs_by_diagonal(log_probs, logit_paddings, label_paddings)
     # One scan runs in both directions. They get an axis of their own, since joining them along a
     # sharded batch would move lattices between devices.
-    both = jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 1))], axis=2), arcs)
-    diagonals, log_likelihood = _scan_diagonals(both)
+    both_directions = jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 1))], axis=2), arcs)
+    diagonals, log_likelihood = _scan_diagonals(both_directions)
     alpha, beta = diagonals[:, :, 0], jnp.flip(diagonals[:, :, 1], (0, 1))
     through_arc = jnp.concatenate(
         [alpha + arcs.blank + beta, alpha[:, :-1] + arcs.label + beta[:, 1:]], 1
     )
     # Every alignment takes exactly one arc from an anti-diagonal to the next, so these arcs'
     # posteriors sum to 1. Normalizing them also cancels the shifts of alpha and beta.
-    shares = jax.nn.softmax(through_arc, axis=1)
-    blank, label = jnp.split(shares, [alpha.shape[1]], axis=1)
+    diagonal_posteriors = jax.nn.softmax(through_arc, axis=1)
+    blank, label = jnp.split(diagonal_posteriors, [alpha.shape[1]], axis=1)
     label = jnp.pad(label, ((0, 0), (0, 1), (0, 0)))  # no label arc leaves row U
-    inside = _inside(log_probs, logit_paddings, label_paddings)
+    is_unpadded = _unpadded_masks(log_probs, logit_paddings, label_paddings)
     posteriors = jax.tree.map(
-        lambda x, mask: jnp.where(mask, _unskew(x, num_frames), 0), Arcs(blank, label), inside
+        lambda x, mask: jnp.where(mask, _unskew(x, num_frames), 0), Arcs(blank, label), is_unpadded
     )
     # Index 0 is the forward direction; rounding may leave its loss slightly below zero.
     return jnp.maximum(-log_likelihood[0], 0), posteriors
@@ -143,7 +146,7 @@ _lattice_loss.defvjp(_forward_backward, _loss_backward)
 def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     """The forward recursion of transducer lattices, one anti-diagonal t + u at a time.
 
-    `arcs` are laid out by `_crossings`; their trailing axes (`lanes`) index independent lattices.
+    `arcs` come from `_arcs_by_diagonal`; their trailing axes (`lanes`) index independent lattices.
     Returns the forward log-probabilities alpha ``[T + U, U + 1, *lanes]``, each diagonal shifted to
     a maximum near 0, and the log-probability of all alignments, ``[*lanes]``.
     """
@@ -172,7 +175,10 @@ def add_logs(left: jax.Array, right: jax.Array) -> jax.Array:
 def _scan_with_shifts(
     advance: Callable[[jax.Array, Arcs], Any], start: jax.Array, arcs: Arcs
 ) -> tuple[jax.Array, jax.Array]:
-    """Scans `advance` with alpha renormalized at each step; returns its outputs, and log P."""
+    """Scans `advance` with alpha renormalized at each step; returns its outputs, and log P.
+
+    `advance(alpha, arcs)` returns the next anti-diagonal and an output. `start` is the first alpha.
+    """
 
     def step(alpha, arcs):
         # The shift keeps float32 accurate on long recordings; it is added back at the end.
@@ -201,7 +207,7 @@ def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     return alphas.reshape(num_blocks * _BLOCK, *start.shape)[:num_crossings], log_likelihood
 
 
-def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
+def _arcs_by_diagonal(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
     """Rearranges arc log-probabilities ``[batch, T, U + 1]`` by the anti-diagonal t + u.
 
     Returns blanks ``[T + U, U + 1, batch]`` and labels ``[T + U, U, batch]``. Arcs in the padding
@@ -217,20 +223,20 @@ def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
         blank=(frame[:, :-1] >= lengths) & (node == label_lengths),
         label=(frame == num_frames) & (node >= label_lengths),
     )
-    inside = _inside(log_probs, logit_paddings, label_paddings)
+    inside = _unpadded_masks(log_probs, logit_paddings, label_paddings)
 
-    def complete(x, inside, free):
+    def mask_and_add_free_arcs(x, inside, free):
         x = jnp.where(inside, jnp.maximum(x, FLOOR), DEAD)
         # The label arcs get the extra frame T; the blanks need none.
         below = ((0, 0), (0, free.shape[1] - num_frames), (0, 0))
         return jnp.where(free, 0, jnp.pad(x, below, constant_values=DEAD))
 
-    blank, label = jax.tree.map(complete, log_probs, inside, free)
+    blank, label = jax.tree.map(mask_and_add_free_arcs, log_probs, inside, free)
     num_crossings = num_frames + num_nodes - 1
     return Arcs(_skew(blank, num_crossings), _skew(label[:, :, :-1], num_crossings))
 
 
-def _inside(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
+def _unpadded_masks(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
     """Masks of the arcs that are not padding, ``[batch, T, U + 1]`` each."""
     _, num_frames, num_nodes = log_probs.blank.shape
     lengths, label_lengths = count_lengths(logit_paddings, label_paddings)

@@ -27,6 +27,11 @@ if asked for
     moments                [batch, 2, filters] float32, if the utterances have those of their sides
 
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
+
+A *bucket* is a padded batch shape, and a *row* is one example of a batch. A *learner* is a
+data-parallel replica, and a `Share` is the rows that one process reads. The *plan* lists each
+batch's rows (`items`) without loading them. `moments` are the feature mean and variance of a
+*side*, one channel of a conversation.
 """
 
 import dataclasses
@@ -109,7 +114,7 @@ def batches(
         shortest_first: each epoch goes from short rows to long ones.
         labels_per_second: bounds the number of labels of a bucket.
         on_error: whether utterances that no bucket holds, or that have unknown characters, are
-            refused or left out with a counted warning.
+            an error, or are left out with a warning that counts them.
         alternatives: other transcripts of utterances by their names; those that are longer than
             the bucket's labels are left out.
         with_step: whether to include ``step``.
@@ -268,10 +273,10 @@ def prepare(
         check(alternatives, vocabulary)
     # The plan numbers only the usable utterances; `load` maps its indices back by this list.
     if vocabulary is None:
-        usable = _aligned(utterances, targets or (), shapes[-1])
+        usable = _indices_with_targets(utterances, targets or (), shapes[-1])
         num_labels = [0] * len(usable)
     else:
-        usable = _usable(utterances, vocabulary, shapes[-1], on_error)
+        usable = _usable_indices(utterances, vocabulary, shapes[-1], on_error)
         num_labels = [len(utterances.texts[i]) for i in usable]
     seconds = [utterances.seconds[i] for i in usable]
     lengths = Lengths(np.array(seconds, np.float64), np.array(num_labels, np.int64))
@@ -356,7 +361,7 @@ def evaluation_batches(
         yield indices, load(0, planned, num_learners=None)  # the step, 0, is not used
 
 
-def _aligned(
+def _indices_with_targets(
     utterances: Utterances, targets: Sequence[np.ndarray | None], largest: Bucket
 ) -> list[int]:
     """The indices of the utterances that have frame targets, and fit the largest bucket."""
@@ -370,7 +375,7 @@ def _aligned(
     return usable
 
 
-def _usable(
+def _usable_indices(
     utterances: Utterances, vocabulary: Vocabulary, largest: Bucket, on_error: str
 ) -> list[int]:
     """The indices of the utterances that fit the vocabulary and the largest bucket.

@@ -16,6 +16,11 @@ few frames: it computes them tile by tile, once for b and l and once more for th
 With `durations` the last logits are those of how many frames an arc takes, see `duration_lattice`.
 Neither loss is reduced; mind that averages over utterances and over labels differ.
 
+A *node* (t, u) pairs frame t with the *prefix* of u labels; `Arcs` holds a value for its blank arc
+and one for its label arc. A *tile* is a few consecutive frames, and `read` maps its logits to
+log-probabilities of arcs. `trees.widen` casts to at least float32, and `on_automatic_axes` lets the
+compiler shard a function's arrays.
+
 References:
     A. Graves, "Sequence Transduction with Recurrent Neural Networks", 2012, arXiv:1211.3711.
     J. Li, R. Zhao, H. Hu, Y. Gong, "Improving RNN Transducer Modeling for End-to-End Speech
@@ -145,8 +150,8 @@ def joint_transducer_loss(
         >>> round(float(loss[0]), 2)  # 2 alignments of 3 symbols each: -log(2 / 27)
         2.6
     """
-    nodes = (*encoded.shape[:2], predicted.shape[1])
-    _check_shapes(nodes, encoded_paddings, labels, label_paddings)
+    lattice_shape = (*encoded.shape[:2], predicted.shape[1])
+    _check_shapes(lattice_shape, encoded_paddings, labels, label_paddings)
     encoded, predicted = zero_padding(encoded, predicted, encoded_paddings, label_paddings)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
     # One call on the first frame, outside the loop over tiles, lets Flax modules create their

@@ -1,7 +1,10 @@
-"""The families of recognizers: how each is told from a model's name, and what it can do.
+"""The families of recognizers: how each is identified by a model's name, and what it can do.
 
 To add a family, write a module with its `Family`, and list that in `FAMILIES`. Import its networks
 inside its functions: the bundled models must start without JAX.
+
+A *family* is a kind of model (hybrid, Parakeet, Whisper, transducer) with its loader and options.
+An `Engine` is a loaded recognizer with its search.
 """
 
 from pathlib import Path
@@ -52,6 +55,6 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engi
         raise ValueError(f"{model} is {family.name}, not an ONNX export; leave out `--runtime`.")
     for name in options:
         # In Python, an option's name is also how the user has written it.
-        if refusal := family.explain_refusal(name, name, model):
-            raise ValueError(refusal)
+        if error_message := family.explain_refusal(name, name, model):
+            raise ValueError(error_message)
     return family.open(model, runtime, options)

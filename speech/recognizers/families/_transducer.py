@@ -1,4 +1,11 @@
-"""Transducers: bundled, of a run, exported or a user's own; in NumPy, JAX or ONNX Runtime."""
+"""Transducers: bundled, of a run, exported or a user's own; in NumPy, JAX or ONNX Runtime.
+
+A `Transcriber` holds a transducer's networks and searches on the host; an `Engine` wraps it for the
+pipeline, which passes it chunks of audio (`Piece`). A `Bias` holds hotwords. A *packed* model is
+one safetensors file, a *bundled* or *shipped* one comes with the package, and an *export* is a
+folder of ONNX files. The *external* language model's score is added, and the *source* model's
+subtracted (density ratio).
+"""
 
 import dataclasses
 import functools
@@ -55,7 +62,7 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
         if module is not None:
             raise ValueError(f"{model} is an ONNX export, which needs no `module`; leave it out.")
-        return _host_engine(_open_export(path, search), Search(beam=search.beam), bias)
+        return _build_engine(_open_export(path, search), Search(beam=search.beam), bias)
     if path.is_dir():
         path = packed_recognizer.run_file(path)
     in_jax = runtime == "jax"
@@ -139,7 +146,7 @@ def _fuse(
 
     search, ngram_file = make_search(options), options.language_model
     if not (bias and ngram_file and spelling.is_arpa(ngram_file)):
-        return _host_engine(add_language_models(transcriber, options, in_jax=in_jax), search, bias)
+        return _build_engine(add_language_models(transcriber, options, in_jax=in_jax), search, bias)
 
     # N-grams all but forbid the words that they lack, which no bonus makes up for. So the hotwords
     # are mixed into the n-grams.
@@ -148,10 +155,10 @@ def _fuse(
 
     without_ngrams = dataclasses.replace(options, language_model=None)
     transcriber = add_language_models(transcriber, without_ngrams, in_jax=in_jax)
-    mixed = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
+    mixed_ngrams = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
     # `Spelling` turns word n-grams into a character model, and `speller` wraps it as a network.
-    external = packed_transducer.speller(spelling.Spelling(mixed, transcriber.vocabulary))
-    return _host_engine(transcriber.replace(external=external), search)
+    external = packed_transducer.speller(spelling.Spelling(mixed_ngrams, transcriber.vocabulary))
+    return _build_engine(transcriber.replace(external=external), search)
 
 
 def _read_language_model(path: Path, vocabulary: "Vocabulary", in_jax: bool) -> Runnable:
@@ -183,20 +190,20 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
     return Transcriber(path)
 
 
-def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
+def _build_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
     """Makes the engine of a transducer in any runtime, with hotwords and alignment."""
-    texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
+    label_texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
-    def engine_with(recording_bias: "Bias | None") -> Engine:
+    def engine_for_bias(recording_bias: "Bias | None") -> Engine:
         if bias is None and recording_bias is None:
             return transducer.make_engine(transcriber, search)
         from ...decoding import biasing
 
-        joined = biasing.join(bias, recording_bias)  # the model's hotwords and the recording's
-        assert joined is not None
+        all_hotwords = biasing.join(bias, recording_bias)  # the model's and the recording's
+        assert all_hotwords is not None
         beam = BiasOptions.BEAM if search.beam == 1 else search.beam  # greedy search prunes them
-        biased = transcriber.replace(bias=TextBias(joined.advance, texts))
+        biased = transcriber.replace(bias=TextBias(all_hotwords.advance, label_texts))
         return transducer.make_engine(biased, dataclasses.replace(search, beam=beam))
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
@@ -204,7 +211,7 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
         results = {}
         for piece_bias in dict.fromkeys(piece.context.bias for piece in pieces):
             group = [piece for piece in pieces if piece.context.bias == piece_bias]
-            results |= zip(group, engine_with(piece_bias).transcribe(group, nbest), strict=True)
+            results |= zip(group, engine_for_bias(piece_bias).transcribe(group, nbest), strict=True)
         return [results[piece] for piece in pieces]
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
@@ -213,7 +220,7 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
         return _aligning.by_transducer(transcriber, blocks, text, lexicon)
 
     return dataclasses.replace(
-        engine_with(None), transcribe=transcribe, align=align, takes_words=True
+        engine_for_bias(None), transcribe=transcribe, align=align, takes_words=True
     )
 
 

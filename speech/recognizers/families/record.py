@@ -1,4 +1,8 @@
-"""What the commands and jobs know of a family of recognizers."""
+"""What the commands and jobs know of a family of recognizers.
+
+A *family* is a kind of model, such as Whisper or the transducers. An `Engine` is a loaded
+recognizer with its search, and a `Bias` holds the hotwords that the search favors.
+"""
 
 import dataclasses
 from collections.abc import Callable

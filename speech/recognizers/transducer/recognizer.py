@@ -3,6 +3,10 @@
 A packed recognizer is one safetensors file: the parameters in half precision or as packed codes
 (see `packing`), and in the header the configuration and the vocabulary as JSON.  It is a tenth of
 a training checkpoint or less and holds no code.
+
+*Codes* are quantized integers, and *clips* are clipping thresholds. A *policy* chooses the
+quantizer of each weight and activation: it is *named*, like "int4_bac", or an *edited* copy of a
+named one. A *trunk* is a frozen pretrained encoder that computes the transducer's features.
 """
 
 import json
@@ -85,24 +89,25 @@ def load(path: str | os.PathLike, policy: Policy | None = None) -> Recognizer:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
         config, vocabulary = read_header(header)
-        found = policy_description.read_policy(
+        stored_policy = policy_description.read_policy(
             header, config.quantize, params, LSTM_POLICIES, policy
         )
-        # `found` is a name if the file matches a named policy, which `config` then holds already.
-        edited = found if isinstance(found, Policy) else None
-        return Recognizer(config, vocabulary, params, edited), header
+        # `stored_policy` is a name if the file matches a named policy; `config` holds that already.
+        edited_policy = stored_policy if isinstance(stored_policy, Policy) else None
+        return Recognizer(config, vocabulary, params, edited_policy), header
 
     recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
     # The file holds no local paths. Restore them from its run folder, if it lies in one, and locate
     # the frozen encoder (`trunk`), which must have the digest in the header.
     config = private_paths.restore_transducer(recognizer.config, path)
     recognizer = recognizer._replace(config=stored_paths.find_trunk(config, path))
-    name = recognizer.config.model.trunk
-    trunk.check(path, name, header.get("trunk"))
+    trunk_name = recognizer.config.model.trunk
+    trunk.check(path, trunk_name, header.get("trunk"))
+    # `refuse_damage` reports an error in the block as a damaged file.
     with packing.refuse_damage(path, "recognizer"):
-        size = None if name is None else trunk.find(name).size
+        trunk_size = None if trunk_name is None else trunk.find(trunk_name).size
         expected = shape_checks.of_transducer(
-            recognizer.config.model, len(recognizer.vocabulary), size
+            recognizer.config.model, len(recognizer.vocabulary), trunk_size
         )
         shape_checks.check(packing.leaves_by_name(recognizer.params), expected)
     return recognizer

@@ -8,6 +8,9 @@ Beam searches keep all hypotheses at one alignment length, frames plus labels, b
 is still one label sequence. Its probability is divided by how long its paths have yet to wait, and
 only the part that waits no longer is *due* for the joiner.
 
+A hypothesis *stays* if it emits no label in a step. Its `place` is its index in the beam, and its
+`row` is its index in the joiner's batch. Its *parent* is the hypothesis without its last label.
+
 References:
     H. Xu et al., "Efficient Sequence Transduction by Jointly Predicting Tokens and Durations",
         2023, arXiv:2304.06795.
@@ -84,6 +87,7 @@ class Waiting:
     """
 
     def __init__(self, longest: int):
+        """Starts with the empty hypothesis, all of whose probability is due at once."""
         self.parts: list[ByWait] = [[0.0] + [-math.inf] * longest]  # of each hypothesis
         # Of the current step.
         self.staying: list[ByWait] = []  # the parts of each hypothesis if it takes no label

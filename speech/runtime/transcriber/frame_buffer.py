@@ -15,14 +15,14 @@ class FrameBuffer:
 
     def extend(self, encoded: Sequence[np.ndarray], first_needed: Sequence[int]) -> None:
         """Appends ``[frames, E]`` to each recording, and drops its frames before `first_needed`."""
-        parts, num_rows = [], 0
-        for index, (frames, first) in enumerate(zip(encoded, first_needed, strict=True)):
+        kept_arrays, num_rows = [], 0
+        for index, (frames, first_kept) in enumerate(zip(encoded, first_needed, strict=True)):
             offset, length = self.offsets[index], self.lengths[index]
-            first = min(first, length)  # a search may have skipped past the frames so far
-            if first < length:
-                parts.append(self.vectors[offset + first : offset + length])
-            parts.append(frames)
-            # Frame `first` moves to row `num_rows` of the new array.
-            self.offsets[index], self.lengths[index] = num_rows - first, length + len(frames)
-            num_rows += self.lengths[index] - first
-        self.vectors = np.concatenate(parts)
+            first_kept = min(first_kept, length)  # a search may have skipped past the frames so far
+            if first_kept < length:
+                kept_arrays.append(self.vectors[offset + first_kept : offset + length])
+            kept_arrays.append(frames)
+            # Frame `first_kept` moves to row `num_rows` of the new array.
+            self.offsets[index], self.lengths[index] = num_rows - first_kept, length + len(frames)
+            num_rows += self.lengths[index] - first_kept
+        self.vectors = np.concatenate(kept_arrays)

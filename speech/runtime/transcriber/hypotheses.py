@@ -5,6 +5,12 @@ works on lists, and leaves the arrays over the vocabulary to `numpy_beam`.
 
 A hypothesis's *place* is its index in the beam. In a step it either emits a label or *stays*: it
 keeps its labels, by a blank or a wait. It is *due* if the joiner runs for it; see `durations`.
+Its *row* is then its index in the joiner's batch, and its *parent* is the hypothesis without its
+last label. `Beam.texts` are the hypotheses, each a `Text`, whose `prefix` is its label sequence.
+
+A *wait* is a step in which a token-and-duration transducer (TDT) skips a frame. A *cost* is a
+negated score. `bias` gives hotwords a bonus, or *gain*. `is_whole` means that all frames of the
+recording have arrived.
 """
 
 import math
@@ -85,6 +91,7 @@ class Beam:
     """
 
     def __init__(self, rules: Rules, limits: LabelLimits, waiting: Waiting | None):
+        """Starts with the empty hypothesis, before any frame has arrived."""
         self._rules, self.limits, self.waiting = rules, limits, waiting
         self._recombination = Recombination(rules.context) if rules.context else None
         self.texts, self._scores = [Text(Prefix())], [0.0]
@@ -98,8 +105,8 @@ class Beam:
         self.frames: list[int] = []  # of each hypothesis
         self.due: list[int] = []  # places of the hypotheses for which the joiner runs
         self.rows = range(0)  # their rows in the joiner's output
-        self._staying: list[float] = []  # score of each hypothesis if it takes no label
-        self._parents: dict[int, int] = {}  # by place, the joiner row of the hypothesis's parent
+        self._scores_without_label: list[float] = []  # of each hypothesis
+        self._parent_rows: dict[int, int] = {}  # by place, the joiner row of its parent
         self._arrivals: dict[int, float] = {}  # by place, the score of the path from that parent
         self.candidates: list[Candidate] = []
 
@@ -112,17 +119,23 @@ class Beam:
         return self.step - max((text.prefix.length for text in self.texts), default=0)
 
     def can_advance(self) -> bool:
-        """Whether the search can take another step with the frames that have arrived so far."""
+        """Whether the search can take another step with the frames that have arrived so far.
+
+        A stream must give the result of the whole recording. So the search waits for more frames
+        whenever the step's outcome could depend on the recording's final length.
+        """
         if not (self.texts and self.num_frames):
             return False
         if self.is_whole:  # all frames have arrived
             return True
-        for text in self.texts:
-            frame = self.step - text.prefix.length
+        for hypothesis in self.texts:
+            frame = self.step - hypothesis.prefix.length
             if frame + 1 >= self.num_frames:
                 return False  # that frame may be the last, or is not there yet
-            if self.limits.is_spent(text.prefix.length, frame, self.num_frames):
-                return False  # the limit of labels depends on the length
+            # The hypothesis has all the labels that the frames so far allow. That budget grows with
+            # the recording, so forcing a blank here could be wrong once more frames arrive.
+            if self.limits.is_spent(hypothesis.prefix.length, frame, self.num_frames):
+                return False
         return True
 
     def begin_step(self) -> bool:
@@ -147,25 +160,29 @@ class Beam:
         """
         # With durations, only the paths that have finished skipping frames count.
         scores = self._scores if self.waiting is None else self.waiting.due_parts()
-        lowest = max(self._scores[0] - self._rules.prune, _LOWEST)
-        self.due = [place for place, score in enumerate(scores) if score >= lowest]
+        prune_threshold = max(self._scores[0] - self._rules.prune, _LOWEST)
+        self.due = [place for place, score in enumerate(scores) if score >= prune_threshold]
         self.rows = range(first_row, first_row + len(self.due))
         return [scores[place] for place in self.due]
 
     def restrict(self, scores: np.ndarray, log_probs: np.ndarray) -> None:
         """Applies label limits and hotword bonuses to this beam's rows of `scores`, in place."""
         # If the longest hypothesis could have emitted all labels at its frame, none is at a limit.
-        earliest = min(self.frames)
-        longest = self.step - earliest
-        bias, is_reached = self._rules.bias, self.limits.is_reached
-        if bias is None and not is_reached(longest, longest, earliest, self.num_frames):
+        earliest_frame = min(self.frames)
+        most_labels = self.step - earliest_frame
+        bias, must_take_blank = self._rules.bias, self.limits.is_reached
+        if bias is None and not must_take_blank(
+            most_labels, most_labels, earliest_frame, self.num_frames
+        ):
             return
         for row, place in zip(self.rows, self.due, strict=True):
-            text, frame = self.texts[place], self.frames[place]
-            if is_reached(text.prefix.length, text.count_at(frame), frame, self.num_frames):
+            hypothesis, frame = self.texts[place], self.frames[place]
+            if must_take_blank(
+                hypothesis.prefix.length, hypothesis.count_at(frame), frame, self.num_frames
+            ):
                 scores[row] = -math.inf  # no further label; the blank is scored apart
             elif bias is not None:
-                scores[row] += bias.gains(text.bias_state, log_probs[row])
+                scores[row] += bias.gains(hypothesis.bias_state, log_probs[row])
 
     def stay(self, after_blank: list[float]) -> None:
         """Scores the hypotheses without a new label, and finishes those at the last frame.
@@ -188,12 +205,12 @@ class Beam:
                     staying[place] = -math.inf
                     if self.waiting is not None:
                         self.waiting.drop_staying(place)
-        self._staying = staying
+        self._scores_without_label = staying
 
         # A prefix and its parent can reach the same labels in this step, one by staying and one by
         # a label. `merge` adds up the two.
         row_of: dict[Prefix | None, int] = {texts[place].prefix: row for place, row in due_rows}
-        self._parents = {
+        self._parent_rows = {
             place: row_of[text.prefix.parent]
             for place, text in enumerate(texts)
             if text.prefix.parent in row_of
@@ -205,11 +222,11 @@ class Beam:
         If a label extends one hypothesis into another of the beam, its probability is added to the
         latter, and its entry in `scores` ``[rows, labels - 1]`` is set to -inf.
         """
-        staying, self._arrivals = self._staying.copy(), {}
-        for child, row in self._parents.items():
+        staying, self._arrivals = self._scores_without_label.copy(), {}
+        for child, row in self._parent_rows.items():
             column = self.texts[child].prefix.label - 1  # the blank has no column
-            arrival = self._arrivals[child] = scores.item(row, column)
-            staying[child] = add_log_probs(staying[child], arrival)
+            score_from_parent = self._arrivals[child] = scores.item(row, column)
+            staying[child] = add_log_probs(staying[child], score_from_parent)
             scores[row, column] = -math.inf
         self.candidates = [(-score, place, 0) for place, score in enumerate(staying)]
 
@@ -239,18 +256,18 @@ class Beam:
         for _, place, label in self.candidates:
             if label:
                 extended.append(self.rows[self.due.index(place)])
-            elif place in self._parents:
+            elif place in self._parent_rows:
                 # A hypothesis that stays includes the path by a label from its parent; see `merge`.
-                extended.append(self._parents[place])
+                extended.append(self._parent_rows[place])
         return extended
 
     def end_step(self, log_probs: np.ndarray, durations: list[int]) -> None:
         """Makes the `candidates` the new beam, given each joiner row's log probs and duration."""
-        old, parents, first_row = self.texts, self._parents, self.rows.start
+        previous_texts, parent_rows, first_row = self.texts, self._parent_rows, self.rows.start
 
         def emit(row: int, label: int, prefix: Prefix) -> Text:
             place = self.due[row - first_row]
-            text, frame = old[place], self.frames[place]
+            text, frame = previous_texts[place], self.frames[place]
             log_prob = log_probs.item(row, label)
             # See `_Trail`: this emission, the number of labels at its frame, and the earlier ones.
             trail = frame, durations[row], log_prob, text.count_at(frame) + 1, text.trail
@@ -261,17 +278,17 @@ class Beam:
 
         texts, scores = [], []
         for cost, place, label in self.candidates:
-            text = old[place]
+            text = previous_texts[place]
             if label:
                 text = emit(first_row + self.due.index(place), label, text.prefix.extend(label))
             # A merged hypothesis takes its parent's alignment if that has over half the mass.
-            elif place in parents and self._arrivals[place] > -cost - _LOG_2:
-                text = emit(parents[place], text.prefix.label, text.prefix)
+            elif place in parent_rows and self._arrivals[place] > -cost - _LOG_2:
+                text = emit(parent_rows[place], text.prefix.label, text.prefix)
             texts.append(text)
             scores.append(-cost)
         self.texts, self._scores = texts, scores
         if self.waiting is not None:
-            self._renew_waits(self.waiting)
+            self._split_scores_by_wait(self.waiting)
         if self._recombination is not None:
             self._recombine(self._recombination)
         self.step += 1
@@ -290,16 +307,16 @@ class Beam:
             ranked = sorted([*self._complete, Scored(score, text)], key=lambda each: -each.score)
             self._complete = ranked[: self._rules.nbest]
 
-    def _renew_waits(self, waiting: Waiting) -> None:
+    def _split_scores_by_wait(self, waiting: Waiting) -> None:
         """Splits the score of each of the `candidates` by how long its paths must still wait."""
         parts = []
         for cost, place, label in self.candidates:
             if label:
                 # A new label; the cost is its negated score.
                 parts.append(waiting.after_label(self.rows[self.due.index(place)], -cost))
-            elif place in self._parents:
+            elif place in self._parent_rows:
                 # It stays, and its parent reaches the same labels by emitting the last one.
-                parts.append(waiting.merged(place, self._parents[place], self._arrivals[place]))
+                parts.append(waiting.merged(place, self._parent_rows[place], self._arrivals[place]))
             else:
                 parts.append(waiting.staying[place])
         waiting.parts = parts
@@ -307,10 +324,10 @@ class Beam:
     def _recombine(self, recombination: Recombination) -> None:
         """Drops each hypothesis for which a better one has the same last labels and frame."""
         alive = [text.prefix for text in self.texts]
-        for text, (cost, source, label) in zip(self.texts, self.candidates, strict=True):
+        for text, (cost, old_place, label) in zip(self.texts, self.candidates, strict=True):
             if label and text.prefix in alive:
                 # Only hypotheses with a new label compete, at equal frames and hotword states.
-                place = self.frames[source], text.bias_state
+                place = self.frames[old_place], text.bias_state
                 alive = recombination.enter(text.prefix, place, -cost, alive)
         if len(alive) < len(self.texts):
             kept = [place for place, text in enumerate(self.texts) if text.prefix in alive]

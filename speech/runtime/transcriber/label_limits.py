@@ -44,7 +44,10 @@ class LabelLimits:
         return (self.max_symbols_per_frame or _LABELS_PER_FRAME) * num_frames
 
     def is_spent(self, num_labels: Any, frame: Any, num_frames: Any) -> Any:
-        """Whether `num_labels` exhaust the label budget at `frame`; later frames have a reserve."""
+        """Whether `num_labels` exhaust the label budget at `frame`; later frames have a reserve.
+
+        The arguments are integers or arrays; `num_frames` is the length of the utterance.
+        """
         available = self.total(num_frames)
         # Only the default budget has a reserve; an explicit limit applies as it is.
         if not (self.max_symbols_per_frame or self.max_labels or self.limit_to_frames):
@@ -60,8 +63,8 @@ class LabelLimits:
             frame: the index of that frame.
             num_frames: the length of the utterance.
         """
-        is_full = in_frame >= (self.max_symbols_per_frame or _REPETITION_LABELS)
-        return is_full | self.is_spent(num_labels, frame, num_frames)
+        is_frame_full = in_frame >= (self.max_symbols_per_frame or _REPETITION_LABELS)
+        return is_frame_full | self.is_spent(num_labels, frame, num_frames)
 
 
 # An untrained model emits labels until it is stopped, so its beam search is kept short. The

@@ -1,4 +1,8 @@
-"""The network interface of the searches, and its ONNX Runtime implementation."""
+"""The network interface of the searches, and its ONNX Runtime implementation.
+
+A `Runnable` is an encoder, predictor, joiner or language model in any runtime. The axis `rows` has
+one entry per hypothesis, and `E` is the size of an encoder vector.
+"""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -55,6 +59,7 @@ class Network:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
+        """Opens a CPU session, and reads the names and shapes of its inputs and outputs."""
         outside.switch_off_reports()  # telemetry, before the import reads its switches
         with extras.needed("export"):
             import onnxruntime  # only ONNX exports need it

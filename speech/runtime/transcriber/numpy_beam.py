@@ -11,6 +11,13 @@ do; infinity gives its results.
 
 The recordings of a batch make their steps together, so that one call of each network, and of each
 array operation, serves all of them. Each has its own `hypotheses.Beam`, which no other affects.
+
+A hypothesis is *due* if the joiner runs for it in this step; it *waits* while it skips frames by
+a predicted duration. `Beam.texts` are the hypotheses, and a *place* is an index into them. A
+hypothesis has two kinds of *row*: one in the joiner's batch, and a *table row* in each `Table`,
+which caches a network's output and state by prefix. A table row is *behind* until `catch_up` has
+run the network on its last label. `ratio` is a density ratio with the transducer's internal
+language model, and `bias` gives hotwords a bonus.
 """
 
 import functools
@@ -89,6 +96,7 @@ class BeamSearch:
         limit_untrained: bool = False,
         batch: int = 1,
     ):
+        """Creates a beam for each recording, and the tables of cached network outputs."""
         self._joiner, self._ratio, self._length_reward = joiner, ratio, length_reward
         self._limit_untrained, self._all_durations = limit_untrained, all_durations
         self._has_durations, self._durations = durations is not None, timing.check(durations)
@@ -112,16 +120,17 @@ class BeamSearch:
             Table(model.network, num_rows, functools.partial(weigh, weight=model.weight))
             for model in models
         ]
-        # `_needed` networks run for every due hypothesis. `_bounded` language models run lazily,
-        # since their scores are at most 0; a model of negative weight has no such upper bound.
-        self._needed, self._bounded = [self._predictor], []
+        # Eager networks run for every due hypothesis. Language models can be lazy, since their
+        # scores are at most 0; a model of negative weight has no such upper bound.
+        self._eager_tables, self._lazy_tables = [self._predictor], []
         for table, model in zip(self._models, models, strict=True):
-            (self._needed if model.weight < 0 else self._bounded).append(table)
+            (self._eager_tables if model.weight < 0 else self._lazy_tables).append(table)
         if ratio is not None:
-            self._needed.append(Table(ratio.external, num_rows))  # last, where `_join` expects it
+            # Last, where `_join` expects it.
+            self._eager_tables.append(Table(ratio.external, num_rows))
         # Each beam starts from its empty prefix.
         roots = self._rows.assign([each.texts[0].prefix for each in self._beams], [])
-        for table in self._needed + self._bounded:
+        for table in self._eager_tables + self._lazy_tables:
             table.start(*_rows(roots))
 
     def feed(self, *encoded: np.ndarray, is_last: bool = False) -> None:
@@ -137,10 +146,9 @@ class BeamSearch:
 
         beams = self._beams
         while beams := [beam for beam in beams if beam.can_advance()]:
-            # `begin_step` is false for a beam whose paths all skip this frame; it has then
-            # advanced.
-            if moving := [beam for beam in beams if beam.begin_step()]:
-                self._advance(moving)
+            # If all paths of a beam skip this frame, `begin_step` advances it and returns False.
+            if needing_joiner := [beam for beam in beams if beam.begin_step()]:
+                self._advance(needing_joiner)
 
     def best(self, nbest: int = 1, recording: int = 0) -> list[Hypothesis]:
         """Returns the best sequences of a recording; before the end, those that its beam holds."""
@@ -170,27 +178,27 @@ class BeamSearch:
 
     def _join(self, beams: list[Beam]) -> _Joined:
         """Runs the joiner, in one batch, for the hypotheses of all beams that are due."""
-        scores_before, due, frames = [], [], []
+        scores_before, due_prefixes, encoder_rows = [], [], []
         for beam in beams:
-            scores_before += beam.find_due(first_row=len(due))
+            scores_before += beam.find_due(first_row=len(due_prefixes))
             for place in beam.due:
-                due.append(beam.texts[place].prefix)
-                frames.append(beam.offset + beam.frames[place])
-        if not due:  # all paths are skipping frames, or were pruned
+                due_prefixes.append(beam.texts[place].prefix)
+                encoder_rows.append(beam.offset + beam.frames[place])
+        if not due_prefixes:  # all paths are skipping frames, or were pruned
             nothing = np.zeros((0, 1))
             return _Joined([], nothing, [], nothing, [])
-        rows = _rows(due)
-        for table in self._needed:
-            table.catch_up(rows)  # runs the network for prefixes that it has not seen
+        table_rows = _rows(due_prefixes)
+        for table in self._eager_tables:
+            table.catch_up(table_rows)  # runs the network for prefixes that it has not seen
 
-        encoded = self._encoded.vectors.take(frames, axis=0)
-        predicted = self._predictor.vectors.take(rows, axis=0)
+        encoded = self._encoded.vectors.take(encoder_rows, axis=0)
+        predicted = self._predictor.vectors.take(table_rows, axis=0)
         if self._ratio is not None:  # in the same call, which reads the weights once
-            encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(rows), 1))])
+            encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(table_rows), 1))])
             predicted = np.tile(predicted, (2, 1))
         # With a ratio, the second half of the rows is the joiner's output without audio.
         all_log_probs, *extra_outputs = self._joiner(encoded=encoded, predicted=predicted)
-        log_probs = all_log_probs[: len(rows)]
+        log_probs = all_log_probs[: len(table_rows)]
         for beam in beams if self._limit_untrained else ():
             # An untrained model, whose first output is almost uniform, would emit labels without
             # end.
@@ -201,14 +209,14 @@ class BeamSearch:
         after_blank = (prefix_scores + log_probs[:, 0]).tolist()
         scores = (prefix_scores + self._length_reward)[:, None] + log_probs[:, 1:]
         if self._ratio is not None:
-            external = self._needed[-1].vectors[rows]  # the ratio's language model
-            scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
-        durations = [0] * len(rows)
+            external = self._eager_tables[-1].vectors[table_rows]  # the ratio's language model
+            scores += self._ratio.gains(log_probs, external, all_log_probs[len(table_rows) :])
+        durations = [0] * len(table_rows)
         if self._has_durations:
-            durations = self._pass_on_durations(beams, extra_outputs[0][: len(rows)])
-        return _Joined(rows, log_probs, after_blank, scores, durations)
+            durations = self._distribute_waits(beams, extra_outputs[0][: len(table_rows)])
+        return _Joined(table_rows, log_probs, after_blank, scores, durations)
 
-    def _pass_on_durations(self, beams: list[Beam], log_probs: np.ndarray) -> list[int]:
+    def _distribute_waits(self, beams: list[Beam], log_probs: np.ndarray) -> list[int]:
         """Passes each row's distribution of waits to the beams; returns its likeliest duration."""
         if not self._all_durations:
             log_probs = timing.keep_likeliest(log_probs)
@@ -248,9 +256,12 @@ class BeamSearch:
             beam.select(threshold)
 
     def _run_language_models(self, beams: list[Beam], table_rows: list[int]) -> list[Beam]:
-        """Computes the missing LM scores that the candidates depend on; returns those beams."""
+        """Computes the missing LM scores that candidates depend on; returns the affected beams.
+
+        `table_rows` maps each joiner row to its table row.
+        """
         undecided: dict[Beam, None] = {}  # an ordered set of the beams that must select again
-        for table in self._bounded:
+        for table in self._lazy_tables:
             affected = [beam for beam in beams if _has_unscored_label(beam, table, table_rows)]
             # Memory-bound: one row costs as much as all of a beam, and the others will be needed.
             table.catch_up([table_rows[row] for beam in affected for row in beam.rows])
@@ -264,11 +275,11 @@ class BeamSearch:
             return
         # A new row starts from its parent's state, so parents must keep theirs.
         keep = [prefix.parent for prefix in prefixes if prefix.parent is not None]
-        new = self._rows.assign(prefixes, keep)
-        rows, labels = _rows(new), [prefix.label for prefix in new]
-        parents = _rows([prefix.parent for prefix in new if prefix.parent is not None])
-        for table in self._needed + self._bounded:
-            table.append(rows, parents, labels)
+        new_prefixes = self._rows.assign(prefixes, keep)
+        rows, labels = _rows(new_prefixes), [prefix.label for prefix in new_prefixes]
+        parent_rows = _rows([prefix.parent for prefix in new_prefixes if prefix.parent is not None])
+        for table in self._eager_tables + self._lazy_tables:
+            table.append(rows, parent_rows, labels)
 
 
 def _has_unscored_label(beam: Beam, table: Table, table_rows: list[int]) -> bool:

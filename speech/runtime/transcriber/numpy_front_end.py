@@ -3,6 +3,9 @@
 Log-mel energies, normalized by the moments of the recording, of its conversation side or of the
 frames so far, with deltas and double deltas, two frames stacked.  See `speech.features` and
 `running_moments` for the formulas and their sources.
+
+*Moments* are the mean and variance of each mel filter, and a *side* is one channel of a
+conversation. *Running* normalization uses only the frames so far, and so allows streaming.
 """
 
 import os
@@ -111,7 +114,7 @@ class FeatureStream:
         # Deltas need `context` frames on each side; the first and last frame are repeated.
         if len(frames) and not len(self._known):  # the start of the recording
             frames = np.concatenate([np.repeat(frames[:1], context, axis=0), frames])
-        self._known = np.concatenate([self._known, frames])
+        self._known = np.concatenate([self._known, frames])  # deltas need these frames
         buffered = self._known
         if is_last and len(buffered):
             buffered = np.concatenate([buffered, np.repeat(buffered[-1:], context, axis=0)])
@@ -120,16 +123,18 @@ class FeatureStream:
         # [frames, filters, taps], filtered over time into [frames, 3, filters]: the features, their
         # deltas and their second deltas.
         windows = np.stack([buffered[k : k + num_ready] for k in range(2 * context + 1)], axis=2)
-        differences = np.moveaxis(windows @ front_end.differences.T, 2, 1)
+        with_deltas = np.moveaxis(windows @ front_end.differences.T, 2, 1)
         size = self._waiting.shape[1]
         # Frames are stacked in groups; an incomplete group waits, or is padded at the end.
-        waiting = np.concatenate([self._waiting, differences.reshape(num_ready, size)])
+        unstacked = np.concatenate([self._waiting, with_deltas.reshape(num_ready, size)])
         if is_last:
-            missing = -len(waiting) % front_end.stack
-            waiting = np.pad(waiting, ((0, missing), (0, 0)))
-        num_stacked = len(waiting) // front_end.stack * front_end.stack
-        self._waiting = waiting[num_stacked:]
-        return waiting[:num_stacked].reshape(num_stacked // front_end.stack, front_end.stack * size)
+            num_padding_frames = -len(unstacked) % front_end.stack
+            unstacked = np.pad(unstacked, ((0, num_padding_frames), (0, 0)))
+        num_stacked = len(unstacked) // front_end.stack * front_end.stack
+        self._waiting = unstacked[num_stacked:]
+        return unstacked[:num_stacked].reshape(
+            num_stacked // front_end.stack, front_end.stack * size
+        )
 
     def log_mel(self, samples: np.ndarray) -> np.ndarray:
         """Consumes samples; returns the log-mel energies ``[frames, filters]`` of complete windows.
@@ -147,7 +152,7 @@ class FeatureStream:
             np.float32(front_end.scale) * windows[: num_frames * front_end.hop : front_end.hop]
         )
         self._samples = self._samples[num_frames * front_end.hop :]
-        # The Fourier transform is a matrix product, with real and imaginary parts side by side.
+        # The Fourier transform is a matmul, with real and imaginary parts side by side.
         real, imaginary = np.split(windows @ front_end.analysis, 2, axis=1)
         energies = (real**2 + imaginary**2) @ front_end.filters
         return np.log(np.maximum(energies, np.float32(front_end.energy_floor)))

@@ -19,6 +19,7 @@ class Prefix:
     __slots__ = ("__weakref__", "_children", "label", "length", "parent", "row")
 
     def __init__(self, parent: "Prefix | None" = None, label: int = 0):
+        """Creates the sequence `parent` + `label`, or without arguments the empty sequence."""
         self.parent = parent
         self.label = label
         self.length: int = 0 if parent is None else parent.length + 1
@@ -28,9 +29,9 @@ class Prefix:
 
     def extend(self, label: int) -> "Prefix":
         """Returns the sequence with one more label."""
-        known = self._children.get(label)
+        child_reference = self._children.get(label)
         # Children are weak references, which return None once no hypothesis holds them.
-        child = None if known is None else known()
+        child = None if child_reference is None else child_reference()
         if child is None:
             child = Prefix(self, label)
             self._children[label] = weakref.ref(child)
@@ -108,6 +109,7 @@ class Table:
         num_rows: int,
         convert: Callable[[np.ndarray], np.ndarray] = np.asarray,
     ):
+        """Allocates zeros for the outputs and for each recurrent state of the network."""
         self._network, self._convert = network, convert
         self.vectors = np.zeros((num_rows, network.width), np.float32)
         self._states = [np.zeros((num_rows, size), np.float32) for size in network.sizes]
@@ -135,11 +137,11 @@ class Table:
 
     def catch_up(self, rows: list[int]) -> None:
         """Runs the network on the last label of each of `rows` that `append` left pending."""
-        work = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
-        if not work:
+        pending = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
+        if not pending:
             return
         # The copy makes each of the three columns contiguous.
-        children, parents, labels = np.array(work, np.int64).T.copy()
+        children, parents, labels = np.array(pending, np.int64).T.copy()
         states = [state.take(parents, axis=0) for state in self._states]
         vectors, states = self._network(labels, states)
         self.vectors[children] = self._convert(vectors)

@@ -1,4 +1,8 @@
-"""What a beam search on the host adds to the scores of labels: language models and hotwords."""
+"""What a beam search on the host adds to the scores of labels: language models and hotwords.
+
+A *gain* is a term that is added to a label's log score. A *source* model is a language model of the
+training transcripts, whose score a density ratio subtracts. `rows` has one entry per hypothesis.
+"""
 
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple
@@ -52,8 +56,8 @@ class InternalRatio(NamedTuple):
         gains = self.external_weight * external - self.source_weight * internal + self.length_reward
         # If the labels together lose probability, the blank wins, and speech that the external
         # model does not expect is left out. So they get the loss back.
-        lost = _log_sum(joint) - _log_sum(joint + gains)
-        return gains + np.maximum(lost, 0)
+        lost_log_mass = _log_sum(joint) - _log_sum(joint + gains)
+        return gains + np.maximum(lost_log_mass, 0)
 
 
 class TextBias(NamedTuple):

@@ -1,4 +1,11 @@
-"""A transducer that searches on the host, for whole recordings or streams."""
+"""A transducer that searches on the host, for whole recordings or streams.
+
+The *manifest* is the dictionary of a model's settings, and the *front end* its feature extractor. A
+*side* is one channel of a conversation; its *moments* are the mean and variance of its features, by
+which some models normalize. The score of the *external* language model is added, and that of the
+*source* model, trained on the recognizer's transcripts, is subtracted (density ratio). `E` is the
+size of an encoder vector.
+"""
 
 import itertools
 import os
@@ -50,7 +57,7 @@ class Search:
                 f"`nbest` must be between 1 and `beam`, got {self.nbest} with a beam of "
                 f"{self.beam}; widen the beam."
             )
-        # The negated comparisons also refuse NaN.
+        # The negated comparisons also reject NaN.
         if not self.prune > 0:
             raise ValueError(f"`prune` must be positive, got {self.prune}.")
         for name in ("external_weight", "source_weight"):
@@ -177,16 +184,18 @@ class Transcriber:
             The transcripts, the best first.
         """
         max_seconds = self.longest_seconds if max_seconds is None else max_seconds
-        cuts = pauses.cut(waveform, self.sample_rate, max_seconds=max_seconds)
+        boundaries = pauses.cut(waveform, self.sample_rate, max_seconds=max_seconds)
         # The feature mean and variance of the whole recording, if the model normalizes by them.
-        moments = self.measure_side(waveform[start:end] for start, end in itertools.pairwise(cuts))
-        parts = []
-        for start, end in itertools.pairwise(cuts):
+        moments = self.measure_side(
+            waveform[start:end] for start, end in itertools.pairwise(boundaries)
+        )
+        nbest_lists = []
+        for start, end in itertools.pairwise(boundaries):
             encoded = self.encode(waveform[start:end], moments)
             hypotheses = self.search(encoded, search)
             offset = start / self.sample_rate
-            parts.append([self.transcript(hypothesis, offset) for hypothesis in hypotheses])
-        return join_pieces(parts, search.nbest)
+            nbest_lists.append([self.transcript(hypothesis, offset) for hypothesis in hypotheses])
+        return join_pieces(nbest_lists, search.nbest)
 
     def encode(self, waveform: np.ndarray, moments: np.ndarray | None = None) -> np.ndarray:
         """Encoder vectors ``[frames, E]`` of a whole utterance; `moments` are of `measure_side`."""
@@ -212,10 +221,10 @@ class Transcriber:
 
     def _extract(self, waveform: np.ndarray, moments: np.ndarray | None) -> np.ndarray:
         """Returns the features of a whole utterance."""
-        features = self.front_end.stream()
+        extractor = self.front_end.stream()
         if moments is not None:
-            features = FeatureStream(cast(FrontEnd, self.front_end), moments)
-        return features.feed(waveform, is_last=True)
+            extractor = FeatureStream(cast(FrontEnd, self.front_end), moments)
+        return extractor.feed(waveform, is_last=True)
 
     @blas.single_threaded()
     def search(self, encoded: np.ndarray, search: Search) -> list[Hypothesis]:
@@ -233,7 +242,7 @@ class Transcriber:
             self._joiner,
             beam=search.beam,
             nbest=search.nbest,
-            models=self._fused(search),
+            models=self._weighted_language_models(search),
             length_reward=_or_default(search.length_reward, self.manifest["length_reward"]),
             prune=search.prune,
             bias=self._bias,
@@ -270,24 +279,28 @@ class Transcriber:
             None if the text does not fit the recording.
         """
         labels, seconds = self.vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
-        pieces = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
+        chunks = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
         # Normalizing per side takes a first pass over all chunks, for their moments.
-        pieces, measured = itertools.tee(pieces) if self.normalizes_by_side else (pieces, ())
-        moments = self.measure_side(piece for _, piece in measured)
-        parts, times = [], []
-        for first, piece in pieces:
-            parts.append(self.encode(piece, moments))
-            # The time of each encoder frame; `first` is the chunk's first sample.
-            times += [first / self.sample_rate + seconds * n for n in range(len(parts[-1]))]
+        chunks, chunks_for_moments = (
+            itertools.tee(chunks) if self.normalizes_by_side else (chunks, ())
+        )
+        moments = self.measure_side(chunk for _, chunk in chunks_for_moments)
+        encoded_chunks, frame_times = [], []
+        for first_sample, chunk in chunks:
+            encoded_chunks.append(self.encode(chunk, moments))
+            frame_times += [
+                first_sample / self.sample_rate + seconds * n
+                for n in range(len(encoded_chunks[-1]))
+            ]
         # `predicted` has the predictor's vector before each label, and one after the last.
-        encoded, predicted = np.concatenate(parts), forced.predict(self._predictor, labels)
+        encoded, predicted = np.concatenate(encoded_chunks), forced.predict(self._predictor, labels)
         fits = len(labels) <= _MAX_CHARACTERS_PER_SECOND * seconds * len(encoded)
         # The frame at which the likeliest alignment emits each label.
         frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
         if frames is None:
             return None
         log_probs = self._score_labels(encoded[frames], predicted[:-1], labels)
-        label_times = np.take(times, frames).tolist()
+        label_times = np.take(frame_times, frames).tolist()
         return join_words([*zip(text, label_times, strict=True)], seconds, log_probs)
 
     def _score_labels(
@@ -299,15 +312,17 @@ class Transcriber:
         (log_probs,) = self._joiner(encoded=encoded, predicted=predicted)
         return log_probs[np.arange(len(labels)), labels].tolist()
 
-    def _fused(self, search: Search) -> tuple[Fused, ...]:
+    def _weighted_language_models(self, search: Search) -> tuple[Fused, ...]:
         """The language models of a beam search, with their signed weights."""
         weights = self.manifest["weights"]
-        chosen = {
+        signed_weights = {
             "external": _or_default(search.external_weight, weights.get("external", 0.0)),
             # A density ratio subtracts the score of the source language model.
             "source": -_or_default(search.source_weight, weights.get("source", 0.0)),
         }
-        fused = [Fused(network, chosen[name]) for name, network in self._language_models.items()]
+        fused = [
+            Fused(network, signed_weights[name]) for name, network in self._language_models.items()
+        ]
         return tuple(model for model in fused if model.weight)
 
     def transcript(self, hypothesis: Hypothesis, offset: float = 0.0) -> Transcript:
@@ -349,8 +364,9 @@ class Stream:
     """Streaming recognition of one recording; see `Transcriber.stream`."""
 
     def __init__(self, transcriber: Transcriber, search: Search, part_seconds: float):
+        """Starts the features, encoder and search, which advance `part_seconds` at a time."""
         manifest = transcriber.manifest
-        group = manifest["reduction"]  # frames that the encoder joins
+        group = manifest["reduction"]  # feature frames per encoder frame
         frames_per_part = round(part_seconds / manifest["frame_seconds"])
         if frames_per_part < 1:
             raise ValueError(
@@ -370,7 +386,8 @@ class Stream:
     def feed(self, samples: np.ndarray) -> Transcript:
         """Consumes ``[samples]`` in [-1, 1] at the model's rate; returns the transcript so far."""
         self._frames = np.concatenate([self._frames, self._features.feed(samples)])
-        # Hold one group back, so that `finish` has frames to flag as the last.
+        # A step reads `_part` feature frames; the first reads `_waiting` more, for the look-ahead.
+        # Hold back one encoder frame's worth (`_group`), which `finish` can flag as the last.
         while len(self._frames) >= (needed := self._part + self._waiting) + self._group:
             part, self._frames = np.split(self._frames, [needed])
             self._waiting = 0  # the look-ahead buffers are full from here on
