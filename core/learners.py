@@ -417,7 +417,8 @@ def copy_to_learners(
     """
     inside = annotations.restrict(spec, _list_other_axes(mesh, axis_name))
     if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_multi_device(array):
-        # Outside `jax.set_mesh` only an argument can bring the copying onto the mesh.
+        # Outside `jax.set_mesh`, the jitted `_broadcast` runs on its input's devices, so the input
+        # must be on the mesh already.
         array = processes.put(array, jax.NamedSharding(mesh, inside))
     return _broadcast(array, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
 

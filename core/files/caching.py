@@ -25,8 +25,9 @@ _SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
 def cache_dir() -> Path:
     """Returns the folder of all that can be fetched or made again.
 
-    It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``. If it
-    is open to other users, this call closes it.
+    It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``. This
+    call closes the default folder to other users. In a folder that the user has named, and may
+    share, it closes gossamer's entries; see `cache_entries.make_private` for the folder itself.
     """
     if named := os.environ.get("GOSSAMER_CACHE"):
         folder = Path(named).expanduser()

@@ -145,7 +145,8 @@ def score(
         # A numeral has several correct readings; use the one nearest to the hypothesis.
         references[index] = numerals.spell_as_heard(text, hypotheses[index])
     errors = word_error.word_error_rate(references, hypotheses)
-    return Evaluation(errors, transcripts, math.nan, references if written else ())
+    changed = references if written else ()  # otherwise they equal `texts`
+    return Evaluation(errors, transcripts, real_time_factor=math.nan, references=changed)
 
 
 def _evaluate(

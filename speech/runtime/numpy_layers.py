@@ -314,6 +314,8 @@ def _recur(
 ) -> tuple[np.ndarray, State]:
     """Runs one direction of an LSTM on the projected inputs ``[frames, 4 size]``, step by step.
 
+    `z` interleaves all sequences by time: their first frames, then their second ones, and so on.
+
     Returns:
         Hidden states ``[frames, size]`` in the same order, and the longest sequence's last state.
     """

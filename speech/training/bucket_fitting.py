@@ -65,10 +65,12 @@ def fit_buckets(
         seconds = float(bins.seconds[last_bin])
         if batch_seconds is not None:
             max_rows = batch_seconds / seconds
-        elif is_first:
+        elif is_first:  # The shortest recordings always come in batches of the size asked for.
             max_rows = batch_size
         else:  # A transducer's lattice grows with the product of frames and labels.
-            max_rows = batch_size * usual_seconds**2 / (seconds * bins.sizes[last_bin])
+            # A row's size is in seconds, and stands for its number of labels.
+            usual_area, area = usual_seconds**2, seconds * bins.sizes[last_bin]
+            max_rows = batch_size * usual_area / area
         return Bucket(seconds, int(bins.labels[last_bin]), _halve_rows(batch_size, max_rows))
 
     tried = []

@@ -100,8 +100,8 @@ class View(NamedTuple):
     def reshape(self, shape: Sequence[int]) -> "View | None":
         """The view in another shape; None if offsets for each axis cannot express that."""
         picked = sorted(self.picked_axes)
-        # Picked axes must not be split or merged; each is identified by the size of the axes before
-        # it.
+        # Picked axes must not be split or merged. An axis survives if the new shape has one of its
+        # size, with the same product of sizes before it.
         new_axis_by_position = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
         old_axis_by_new = {
             new_axis_by_position.get((math.prod(self.shape[:axis]), self.shape[axis])): axis
@@ -110,7 +110,8 @@ class View(NamedTuple):
         if None in old_axis_by_new or 0 in shape:
             return None
         # Old axes are merged until a new one can be split off. That works if the merged offsets
-        # are a sum of one term for the new axis and one for the rest.
+        # are a sum of one term for the new axis and one for the rest. Each axis's first offset is
+        # 0, so the table's first column and first row would be those terms.
         old_axes, merged, new_axes = list(self.offsets), np.zeros(1, int), []
         for size in shape:
             while len(merged) % size:

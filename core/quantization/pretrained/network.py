@@ -90,8 +90,9 @@ class PretrainedNetwork:
     def __call__(self, *inputs: Any, **keywords: Any) -> Any:
         """The function's outputs with these weights, by a compiled program; it needs no `jit`.
 
-        Each shape is compiled at its first use. On a CPU the kernels are fused, so floats may be
-        rounded otherwise than by `apply`. A call that is traced or sharded equals `apply`.
+        Each shape is compiled at its first use. On a CPU the kernels are fused, so the outputs
+        may differ in rounding from ``self.apply(self.params, ...)``. Under a JAX transformation, or
+        with sharded arrays, they are the same.
         """
         return self._inference(self.params, *inputs, **keywords)
 
