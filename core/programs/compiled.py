@@ -26,6 +26,7 @@ import numpy as np
 
 from ... import __version__
 from ..files import caching, locks, whole_file
+from .fingerprint import fingerprint
 
 Function = Callable[..., Any]
 
@@ -183,15 +184,16 @@ def load_lowered(
         lowered: the lowered computation.
         devices: all devices that it runs on, in the order of its mesh.
     """
-    # The lowered text is the cache key, so no source files need to be hashed.
-    text = lowered.as_text()
+    # The computation itself is the cache key, so no source files need to be hashed.
+    computation = fingerprint(lowered)
     folder = caching.open_program_folder(root, _digest_code(()))
-    if folder is None or "callback" in text:  # a function of Python is known to one process only
+    if folder is None or computation is None:
         return lowered.compile()
-    types = jax.tree.leaves(lowered.in_avals)
+    # With the arguments that the computation does not use, which its text lacks.
+    types = [(x.shape, x.dtype) for x in jax.tree.leaves(lowered.args_info)]
     # All processes lower the same text, but each compiles it for its own devices.
     placement = (jax.process_index(), [(device.id, device.process_index) for device in devices])
-    key = hashlib.sha256(f"{text} {types} {placement} {_describe_machine()}".encode())
+    key = hashlib.sha256(f"{computation} {types} {placement} {_describe_machine()}".encode())
     path = folder / f"{key.hexdigest()[:32]}.program"
     if program := _read(path, key.digest(), lowered.in_tree, lowered.out_tree, devices):
         return program

@@ -7,7 +7,6 @@ attention and each feed-forward network.
 
 import dataclasses
 import functools
-import hashlib
 import itertools
 import mmap
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,6 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...jax_tools.trees import named_leaves
+from ...programs.fingerprint import fingerprint
 from ...training.host_memory import release_freed_memory
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
@@ -165,9 +165,7 @@ class CutFunction:
             of_block = functools.partial(function, block)
             jitted = jax.jit(of_block, donate_argnums=(0,) if donate else (), keep_unused=True)
             lowered = jitted.lower(*arguments)
-            text = lowered.as_text()
-            if "callback" not in text:  # the text does not tell which Python function it calls
-                digest = hashlib.sha256(text.encode()).digest()
+            if (digest := fingerprint(lowered)) is not None:
                 program = digest, key[-1], lowered.out_tree
                 jitted = self._by_program.setdefault(program, jitted)
             self._by_block[key] = jitted

@@ -81,6 +81,20 @@ def test_layers_are_cut_at_the_residual_stream_and_compiled_once(function, param
 
 
 @pytest.mark.slow
+def test_layers_that_differ_only_in_a_table_do_not_share_a_program():
+    tables = [draw(40, SIZE, seed=layer) for layer in range(LAYERS)]
+
+    def with_positions(params, x):
+        for weights, table in zip(params, tables, strict=True):
+            x += jnp.tanh(x @ weights["q"] + table) @ weights["o"]
+        return [x]
+
+    cut = cut_up(with_positions, LISTED, BATCHES[:1])
+    expected = with_positions(LISTED, *BATCHES[0])
+    np.testing.assert_allclose(run_blocks(cut, BATCHES[0]), expected, atol=1e-5)
+
+
+@pytest.mark.slow
 def test_what_is_computed_early_and_used_late_does_not_pile_up():
     def decode(params, x):
         memories = [x @ weights["k"] for weights in params]
