@@ -232,7 +232,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "such as localhost:12345,2,0": ["--cluster", "pbs", "train", "vision"],
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
-        "with `--data`": ["evaluate", "prompts", "--data", "absent.tsv"],
+        "`--data`": ["evaluate", "prompts", "--data", "absent.tsv"],
         "bundled models (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
         "(english, english-transducer, hybrid": ["transcribe", "--model", "x", "0.wav"],
         "nor a bundled model of that name": ["transcribe", "--model", "norun", "0.wav"],

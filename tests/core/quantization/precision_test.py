@@ -110,4 +110,4 @@ def test_an_accelerator_computes_what_a_cpu_does(case, monkeypatch):
         error = np.linalg.norm(np.float32(found) - np.float32(expected))
         # bfloat16 rounds operands and results by 2^-9 each; four bits would show as 0.1.
         assert error < 0.01 * np.linalg.norm(np.float32(expected))
-    assert taken >= {"narrow", "on_tensor_cores"}
+    assert taken >= {"multiply_in_dtype", "on_tensor_cores"}
