@@ -16,6 +16,7 @@ from .notebooks_test import FOLDER, NOTEBOOKS, assert_runs, provide_for, read_fi
 pytestmark = [
     pytest.mark.checkout,
     pytest.mark.release,
+    pytest.mark.on_demand,
     pytest.mark.skipif(sys.platform != "linux", reason="Colab's packages are those of Linux"),
 ]
 
@@ -73,7 +74,8 @@ def install_colabs_versions(environment):
     pins = [line for line in VERSIONS.read_text().splitlines() if not line.startswith("#")]
     compilers = ("nvidia-cuda-nvcc=", "nvidia-nvvm=")
     libraries = [x for x in pins if x.startswith("nvidia-") and not x.startswith(compilers)]
-    packages = [pin for pin in pins if pin not in libraries]
+    # A mirror may lack a release, and then the one before it serves.
+    packages = [pin.replace("==", "<=") for pin in pins if pin not in libraries]
     succeed(environment / "bin/python", ROOT / "tools/install.py", *packages)
     for pin in libraries:
         name, version = pin.replace("-", "_").split("==")

@@ -20,6 +20,7 @@ def test_repeated_steps_are_those_after_the_checkpoint():
 
 
 @pytest.mark.release
+@pytest.mark.on_demand
 def test_training_goes_on_by_itself_and_no_process_is_left(tmp_path, monkeypatch):
     pytest.importorskip("pandas")
     if sys.platform != "linux" or os.geteuid() or not shutil.which("tc"):

@@ -6,7 +6,7 @@ import pytest
 import gossamer
 from gossamer.speech.corpora.corpus import PROMPTS
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("optimized_code")]
+pytestmark = [pytest.mark.release, pytest.mark.on_demand, pytest.mark.usefixtures("optimized_code")]
 
 
 def test_word_errors_of_four_bits(needs_hub, count_word_errors):
