@@ -84,7 +84,7 @@ def _expect(
         modes: ``[num, bands, spins, 3]``, the tilts u.
     """
     if dipoles is not None:
-        dipoles = jnp.einsum("i,j,qijab->qijab", sites.moments, sites.moments, dipoles)
+        dipoles = jnp.einsum("ij,qijab->qijab", jnp.outer(sites.moments, sites.moments), dipoles)
 
     def on_pairs(function: Any, spins: jax.Array) -> Any:
         ends = spins[pairs.sources], spins[pairs.targets]
@@ -98,7 +98,8 @@ def _expect(
 
     spins = spins - jnp.tensordot(compliance, jax.grad(energy)(spins), 2)
     # The tilts stay perpendicular to the spins, and their square goes as 1 / S.
-    modes = modes - jnp.einsum("na,nc,qbnc->qbna", spins, spins, modes)
+    along_spins = jnp.einsum("nc,qbnc->qbn", spins, modes)
+    modes = modes - jnp.einsum("na,qbn->qbna", spins, along_spins)
     modes *= jnp.sqrt(jax.lax.stop_gradient(sites.moments) / sites.moments)[None, None, :, None]
 
     local_fields = -jnp.sum(spins * jax.grad(energy)(spins), 1)
