@@ -84,7 +84,7 @@ def _expect(
         modes: ``[num, bands, spins, 3]``, the tilts u.
     """
     if dipoles is not None:
-        dipoles = jnp.einsum("ij,qijab->qijab", jnp.outer(sites.moments, sites.moments), dipoles)
+        dipoles = dipoles * jnp.outer(sites.moments, sites.moments)[None, :, :, None, None]
 
     def on_pairs(function: Any, spins: jax.Array) -> Any:
         ends = spins[pairs.sources], spins[pairs.targets]
@@ -98,8 +98,8 @@ def _expect(
 
     spins = spins - jnp.tensordot(compliance, jax.grad(energy)(spins), 2)
     # The tilts stay perpendicular to the spins, and their square goes as 1 / S.
-    along_spins = jnp.einsum("nc,qbnc->qbn", spins, modes)
-    modes = modes - jnp.einsum("na,qbn->qbna", spins, along_spins)
+    along_spins = jnp.sum(spins[None, None] * modes, axis=-1, keepdims=True)
+    modes = modes - spins[None, None] * along_spins
     modes *= jnp.sqrt(jax.lax.stop_gradient(sites.moments) / sites.moments)[None, None, :, None]
 
     local_fields = -jnp.sum(spins * jax.grad(energy)(spins), 1)
