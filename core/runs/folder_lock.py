@@ -93,6 +93,20 @@ def check(folder: str | os.PathLike[str], *, needs_proof: bool = False) -> None:
             raise OSError(f"{name}: its lock file cannot be renewed")
 
 
+def check_together(folder: str | os.PathLike[str]) -> None:
+    """Calls `check` in all processes of a training, and raises in all if it raises in one.
+
+    Only the first process has the lease. If it raised alone, the others would wait for it.
+    """
+    try:
+        check(folder)
+    except locks.InUseError:
+        processes.largest(True)
+        raise
+    if processes.largest(False):
+        raise locks.InUseError(locks.describe_use(folder))
+
+
 def _name(folder: str | os.PathLike[str]) -> str:
     """Returns the canonical path of a folder, which is its key in `_leases`."""
     return os.fspath(folder).rstrip("/") if is_in_bucket(folder) else os.path.realpath(folder)

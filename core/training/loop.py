@@ -235,7 +235,7 @@ def fit[State](
             save_finished_steps()
             raise RuntimeError(f"`validate` has failed in another process; step {number} is saved.")
         memory.is_validation_due = False
-        folder_lock.check(folder)
+        folder_lock.check_together(folder)
         log.write(number, {f"validation/{name}": x for name, x in measured.items()})
         display.report_validation(number, measured)
         if best_metric is None or not _improves(memory, measured, best_metric, best_mode):
@@ -317,7 +317,7 @@ def fit[State](
                 if schedule is not None:
                     line["learning_rate"] = float(schedule(number - 1))
                 line |= totals()
-                folder_lock.check(folder)
+                folder_lock.check_together(folder)
                 log.write(number, line)
                 display.report(number, line)
                 window.clear()
