@@ -25,9 +25,16 @@ def train_in_processes(address, index):
     print(json.dumps({"losses": losses, "saving": traffic.dense_bytes / traffic.num_bytes}))
 
 
+def cross_entropy_of_integers(logits, tokens):
+    labels = tokens[:, 1:]
+    return optax.softmax_cross_entropy_with_integer_labels(logits.astype("float32"), labels)
+
+
 def compile_for_accelerators():
     from gossamer.benchmarks.devices.compile_ahead import find_gpus
 
+    # As docs/nodes.md advises for GPUs, whose compiler sends one-hot labels to all nodes.
+    programs.cross_entropy = cross_entropy_of_integers
     optimizers = {
         "low_rank_adamw": gossamer.low_rank_adamw(1e-2),
         "sparse_adamw": gossamer.sparse_adamw(1e-2, rate=200),
