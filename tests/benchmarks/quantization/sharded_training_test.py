@@ -25,7 +25,7 @@ pytestmark = [
 
 @pytest.mark.parametrize("axes", ["auto", "explicit"])
 @pytest.mark.parametrize("job", ["fsdp", "tensor", "experts", "lora"])
-@pytest.mark.parametrize("size", FLOAT32_SHARD_GB)
+@pytest.mark.parametrize("size", ["1B", pytest.param("8B", marks=pytest.mark.on_demand)])
 def test_memory_and_traffic_are_near_those_of_float(size, job, axes):
     # With the compiler's settings of a user, not those of the tests.
     variables = {name: x for name, x in os.environ.items() if not name.startswith(("JAX_", "XLA_"))}

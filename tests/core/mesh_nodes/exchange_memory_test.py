@@ -106,7 +106,9 @@ def check_on_h100s(devices_of_node, layers, width, *names):
 @pytest.mark.checkout
 @pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
 @pytest.mark.parametrize(
-    "case", [(4, 20, 2048, *LEAN), (32, 88, 8192, "muloco")], ids=["1B", "71B"]
+    "case",
+    [(4, 20, 2048, *LEAN), pytest.param((32, 88, 8192, "muloco"), marks=pytest.mark.on_demand)],
+    ids=["1B", "71B"],
 )
 def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
     # With the compiler's settings of a user, not those of the tests.

@@ -113,6 +113,7 @@ def test_nodes_of_several_devices_round_shared_weights_without_messages(rounding
 @pytest.mark.release
 @pytest.mark.checkout
 @pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
+@pytest.mark.on_demand
 def test_the_bytes_are_those_of_the_float_model_on_an_h100():
     # With the compiler's settings of a user, not those of the tests.
     variables = {name: x for name, x in os.environ.items() if not name.startswith(("JAX_", "XLA_"))}
