@@ -4,6 +4,7 @@ import hashlib
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 import numpy as np
 
 
@@ -21,7 +22,7 @@ def fingerprint(lowered: jax.stages.Lowered) -> bytes | None:
     for constant in lowering.const_args:
         if isinstance(constant, jax.Array) and not constant.is_fully_addressable:
             return None  # Other processes hold parts of it.
-        is_key = jax.dtypes.issubdtype(constant.dtype, jax.dtypes.prng_key)
+        is_key = jnp.issubdtype(constant.dtype, jax.dtypes.prng_key)
         values = jax.random.key_data(constant) if is_key else constant
         digest.update(np.asarray(values).tobytes())  # The text has its shape and dtype.
     return digest.digest()
