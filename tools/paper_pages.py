@@ -67,9 +67,10 @@ def long_form(paper: catalog.Paper, results: dict[str, Any]) -> str:
     return json.dumps(stored, indent=1) + "\n"
 
 
-def store(paper: catalog.Paper, run: Path) -> None:
+def store(paper: catalog.Paper, run: Path, seed: int) -> None:
     """Copies the results of a folder's full run and pilot, or of one of them, into the manual."""
-    sources = {x: folder_of(paper, run, form=x) / "result.json" for x in ("full", "pilot")}
+    forms = "full", "pilot"
+    sources = {form: folder_of(paper, run, form=form, seed=seed) / "result.json" for form in forms}
     records = {form: _read(path) for form, path in sources.items() if path.exists()}
     if not records:
         raise SystemExit(f"{run} has no full run or pilot of {paper.number}; run one first.")
@@ -78,10 +79,10 @@ def store(paper: catalog.Paper, run: Path) -> None:
         if not all(commit and not commit.endswith("-dirty") for commit in commits):
             raise SystemExit(f"no commit has the code behind {run}; run from a clean checkout.")
     for form, record in records.items():
-        data = f" --data {record['data']}" if record["data"] else ""
+        options = "".join(f" --{name} {record[name]}" for name in ("data", "seed") if record[name])
         stored = {
             "paper": paper.number,
-            "command": f"gossamer paper {paper.number} --{form}{data}",
+            "command": f"gossamer paper {paper.number} --{form}{options}",
             "origins": record["origins"],
             "results": record["results"],
         }
@@ -122,10 +123,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Writes the papers' verdicts into the manual.")
     parser.add_argument("papers", nargs="+", type=catalog.find, help="numbers on arXiv")
     parser.add_argument("--run", type=Path, help="the folder of `gossamer paper --full`")
+    parser.add_argument("--seed", type=int, default=0, help="the seed of that run")
     arguments = parser.parse_args()
     for paper in arguments.papers:
         if arguments.run is not None:
-            store(paper, arguments.run)
+            store(paper, arguments.run, arguments.seed)
         update(paper)
 
 

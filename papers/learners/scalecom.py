@@ -33,15 +33,23 @@ class Plan:
     """The sizes of the test."""
 
     steps: int
-    seeds: int  # on images
-    other_seeds: int  # on text and on speech
+    image_seeds: tuple[int, ...]  # for each number of `learners`
+    text_seeds: int
+    speech_seeds: int
     learning_rates: tuple[float, ...] = (0.05, 0.2, 0.8)
-    learners: tuple[int, int, int] = (8, 32, 64)  # the first has the usual batch
+    learners: tuple[int, ...] = (8, 32, 64)  # the first has the usual batch
+
+    @property
+    def other_seeds(self) -> dict[str, int]:
+        """The number of seeds of each task besides the images."""
+        return {"language": self.text_seeds, "speech": self.speech_seeds}
 
 
 # An element is sent a hundred times: at the ratio of 65 in the quick plan, at 400 in the full one.
-SHORT = Plan(steps=6_500, seeds=3, other_seeds=3)
-FULL = Plan(steps=40_000, seeds=5, other_seeds=5)
+SHORT = Plan(steps=6_500, image_seeds=(3, 3, 3), text_seeds=3, speech_seeds=3)
+# By the means and the scatter of five other seeds, these decide each claim on accuracy with a power
+# of at least 88%.
+FULL = Plan(steps=40_000, image_seeds=(20, 15, 5), text_seeds=15, speech_seeds=5)
 CAPTION = (
     "Traffic: bytes sent per replica and step, for a million weights at a compression ratio of 65. "
     "Similarity: top-k overlap during training; the line marks independent noise. "
@@ -174,7 +182,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     has_all = _has_all_tasks(data)
     images, name = tasks.images(str(Path(data) / IMAGES) if data and has_all else data)
     others, other_names = _load_text_and_speech(data)
-    usual, seeds = plan.learners[0], trials.seeds(plan.seeds)
+    usual, seeds = plan.learners[0], trials.seeds(plan.image_seeds[0])
     results: dict[str, Any] = {
         "data": f"{name}; {other_names}",
         "steps": plan.steps,
@@ -183,11 +191,12 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
         "overhead": _count_overhead(),
         "noise": agreement_of_noise(images.network, usual, seeds),
     }
-    for number in plan.learners:
+    for number, num_seeds in zip(plan.learners, plan.image_seeds, strict=True):
         setting = f"images, {number}"
-        results[setting] = _compare_rates(plan, setting, images, number, plan.seeds, trials)
+        results[setting] = _compare_rates(plan, setting, images, number, num_seeds, trials)
     for setting, task in others.items():
-        results[setting] = _compare_rates(plan, setting, task, usual, plan.other_seeds, trials)
+        num_seeds = plan.other_seeds[setting]
+        results[setting] = _compare_rates(plan, setting, task, usual, num_seeds, trials)
     learning_rate = results[f"images, {usual}"][str(RATES[0])]["learning_rate"]
     results["course"] = follow_agreement(images, usual, learning_rate, seeds)
     return results
@@ -412,11 +421,11 @@ def describe_design(pilot_results: dict[str, Any]) -> list[str]:
         losses = np.array([_losses(pilot_results, setting, rate) for rate in RATES])
         deviation = np.sqrt(losses.var(axis=1, ddof=1).mean())  # pooled, since seeds are few
         for rate, loss in zip(RATES, losses.mean(axis=1), strict=True):
-            power = claims.power(BAR - loss, deviation, FULL.other_seeds)
+            power = claims.power(BAR - loss, deviation, FULL.other_seeds[setting])
             powers.append(f"{power:.0%} for {setting} at {rate}")
     return [
-        f"If the pilot's estimates are true, {FULL.other_seeds} seeds decide (f) with a power of "
-        f"{', '.join(powers)}. The experiments on images had no pilot."
+        f"If the pilot's estimates are true, {FULL.text_seeds} seeds on text and "
+        f"{FULL.speech_seeds} on speech decide (f) with a power of {', '.join(powers)}."
     ]
 
 

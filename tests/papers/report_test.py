@@ -35,7 +35,7 @@ MINIATURES = {
     "2108.10803": REGULARIZERS,
     "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
     "2110.11199": dataclasses.replace(asynchronous.SHORT, recipe=Recipe(1, 4, epoch=256)),
-    "2104.11125": scalecom.Plan(40, 2, other_seeds=2, learning_rates=(0.2,), learners=(2, 4)),
+    "2104.11125": scalecom.Plan(40, (2, 2), 2, 2, learning_rates=(0.2,), learners=(2, 4)),
     "2106.04753": verdicts.Plan(experiment.Setup(32, layers=1, variants=1, subsets=3), seeds=2),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
