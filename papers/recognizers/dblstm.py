@@ -7,6 +7,7 @@ are also computed once, and all batches have one shape, so that a training run t
 
 import dataclasses
 import functools
+import importlib.resources
 from typing import Any
 
 import jax
@@ -20,6 +21,9 @@ from . import speakers
 FRAME_SECONDS = 0.02
 SEGMENT = 21  # frames
 NO_TARGET = -1  # of padding, and of a recording that does not fit its text
+# The bundled part of the CMU dictionary. The whole one comes with pocketsphinx, which needs a C
+# compiler and is therefore not in the extra `all`.
+_LEXICON = str(importlib.resources.files(speech) / "pretrained/english/lexicon.txt")
 
 _NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each
 _GENERATED_SPEAKERS = 20  # of the quick experiments
@@ -53,7 +57,7 @@ class AlignedSpeech:
     @functools.cached_property
     def alignment(self) -> speech.FrameAlignment:
         """The tied state of each frame of all recordings."""
-        return speech.align_frames(self.speakers.corpus, num_pdfs=_NUM_PDFS)
+        return speech.align_frames(self.speakers.corpus, num_pdfs=_NUM_PDFS, lexicon=_LEXICON)
 
     def frames_of(self, indices: np.ndarray) -> Frames:
         """Returns the frames of some recordings, such as a split's `train_indices`."""

@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import re
+import sys
 
 import pytest
 
@@ -74,6 +75,8 @@ def test_the_magnets_write_their_page_and_resume(root, monkeypatch):
 
 
 def assert_writes_its_page_and_resumes(paper, root, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pocketsphinx", None)  # The extra `all` must suffice.
+
     def run():
         plan, folder = MINIATURES[paper.number], root / paper.number
         return paper.load().judge(report.run(paper, plan, None, folder, "a <command>"))

@@ -1,10 +1,13 @@
 """The frames of the DBLSTM's experiments, and how they are trained on and scored."""
 
+import sys
+
 import numpy as np
 import pytest
 
 from gossamer.papers.learners import workers
 from gossamer.papers.recognizers import dblstm, four_bit_hybrid_trials
+from gossamer.speech.graphs import lexicon
 
 
 def make_frames(*lengths):
@@ -26,6 +29,16 @@ def test_each_scored_recording_has_a_row_of_its_own():
     assert targets[:3, :4].tolist() == [[0, 1, 2, -1], [3, 4, -1, -1], [-1] * 4]
     np.testing.assert_array_equal(paddings, targets == dblstm.NO_TARGET)
     np.testing.assert_array_equal(features[..., 0], np.maximum(targets, 0))
+
+
+@pytest.mark.slow
+def test_the_frames_get_the_phones_of_the_cmu_dictionary_without_its_package(monkeypatch):
+    cmu = lexicon.cmu()
+    monkeypatch.setitem(sys.modules, "pocketsphinx", None)
+    monkeypatch.setattr(dblstm, "_GENERATED_SPEAKERS", 2)
+    found = dblstm.AlignedSpeech(None).alignment.lexicon.pronunciations
+    assert len(found) > 20
+    assert dict(found) == {word: cmu[word] for word in found}
 
 
 @pytest.mark.release
