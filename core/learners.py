@@ -98,7 +98,7 @@ def parallelize(
     is_auto = engine == "auto"
     mesh = _find_mesh_of_axes(axis_name, mesh, engine)
     engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
-    placement = None
+    placement = None  # the sharding of the replica axis; only "shard_map" has one
     vmap = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
     if engine == "vmap":
         map_replicas = vmap
@@ -110,7 +110,7 @@ def parallelize(
             in_specs=placement.spec,
             out_specs=placement.spec,
             axis_names=set(annotations.as_axes(axis_name)),
-            check_vma=False,  # The checks sum the gradients of shared values, see above.
+            check_vma=False,  # With the checks, JAX would sum the gradients of shared values.
         )
     else:
         map_replicas = functools.partial(
@@ -124,12 +124,16 @@ def parallelize(
     @functools.wraps(function)
     def run(*arguments):
         """Maps `function` over the leading axis of the non-static arguments, with the engine."""
-        arrays = [x for i, x in enumerate(arguments) if i not in static]
+        arrays = [argument for position, argument in enumerate(arguments) if position not in static]
         _check_leading_axis(arrays, num_learners)
 
         def per_learner(*arrays):
-            rest = iter(arrays)
-            local_arguments = [x if i in static else next(rest) for i, x in enumerate(arguments)]
+            """Calls `function` on one replica's arrays, with the static arguments put back."""
+            remaining_arrays = iter(arrays)
+            local_arguments = [
+                argument if position in static else next(remaining_arrays)
+                for position, argument in enumerate(arguments)
+            ]
             return _call_and_check_mutations(function, local_arguments)
 
         def simulate() -> Any:
@@ -144,9 +148,8 @@ def parallelize(
             return _share_or_simulate(lambda: map_replicas(per_device)(*arrays), simulate)
         # `shard_map` leaves each device a leading axis of size 1, whereas `pmap` removes it.
         if placement is not None:
-            return map_replicas(_without_leading_axis(per_learner))(
-                *_shard_leading_axis(arrays, placement)
-            )
+            sharded_function = map_replicas(_without_leading_axis(per_learner))
+            return sharded_function(*_shard_leading_axis(arrays, placement))
         return map_replicas(per_learner)(*arrays)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
@@ -306,11 +309,13 @@ def replicate(
     def copy(x):
         """Returns one leaf with a leading replica axis; a PRNG key is split instead of copied."""
         if _is_key(x):
+            # `x` may be an array of keys; splitting each gives [x.size, num_learners].
             keys = jax.vmap(lambda key: jax.random.split(key, num_learners))(x.reshape(-1))
             return keys.T.reshape(num_learners, *x.shape)
         _check_is_array(x)
         # Only a sharded array whose mesh has the replica axis is copied to the replicas' devices.
-        mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
+        is_sharded = any(_spec_of(x))
+        mesh = getattr(x.sharding, "mesh", None) if is_sharded else None
         if mesh is None or _axes_size(mesh, axis_name) != num_learners:
             return jnp.stack([x] * num_learners)
         return copy_to_learners(x, mesh, axis_name, _spec_of(x))
@@ -448,11 +453,15 @@ def _check_has_learners(arrays: list[Any]) -> None:
             "`average` needs a leading replica axis of the same size on all arrays in `params`, "
             f"got the first dimensions {sorted(map(list, leading))}. {remedy}."
         )
-    # Square matrices pass that check. Simulated replicas may be on any mesh, so this only warns.
-    placed = next((x for x in arrays if _is_multi_device(x) and hasattr(x.sharding, "mesh")), None)
+    # A single model of square matrices passes that check. A first dimension above the number of
+    # devices hints at that, but `vmap` may simulate more replicas than devices, so this only warns.
+    on_mesh = (array for array in arrays if _is_multi_device(array))
+    placed = next((array for array in on_mesh if hasattr(array.sharding, "mesh")), None)
+    if placed is None:
+        return
     # An axis that is sharded over "learner" is the replica axis, even with several per device.
-    are_learners = _spec_of(placed)[:1] == ("learner",)
-    if placed is not None and len(placed) > placed.sharding.mesh.size and not are_learners:
+    has_replica_axis = _spec_of(placed)[:1] == ("learner",)
+    if len(placed) > placed.sharding.mesh.size and not has_replica_axis:
         user_warnings.warn(
             f"`average` treats the first dimension of each array as {len(placed)} learners "
             f"(replicas), but the mesh {dict(placed.sharding.mesh.shape)} has fewer devices, so "
@@ -584,14 +593,18 @@ def _shard_leading_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any
 
 
 def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
-    """Calls a vmapped function, under ``auto_axes`` if its arguments are explicitly sharded."""
-    leaves = jax.tree.leaves(arguments)
-    shardings = [x for x in (jax.typeof(leaf).sharding for leaf in leaves) if any(x.spec)]
-    if not shardings or not shardings[0].mesh.explicit_axes:
+    """Calls a vmapped function, under ``auto_axes`` if its arguments are explicitly sharded.
+
+    On explicit mesh axes, a sharding is part of an array's type, and `vmap` rejects arguments whose
+    mapped axes are sharded differently. ``auto_axes`` leaves the shardings to the compiler instead.
+    """
+    shardings = [jax.typeof(leaf).sharding for leaf in jax.tree.leaves(arguments)]
+    first_sharded = next((sharding for sharding in shardings if any(sharding.spec)), None)
+    if first_sharded is None or not first_sharded.mesh.explicit_axes:
         return mapped(*arguments)
     # The results' replica axis is sharded like that of the first sharded argument.
-    replica_spec = jax.sharding.PartitionSpec(shardings[0].spec[0])
-    placement = jax.sharding.NamedSharding(shardings[0].mesh, replica_spec)
+    replica_spec = jax.sharding.PartitionSpec(first_sharded.spec[0])
+    placement = jax.sharding.NamedSharding(first_sharded.mesh, replica_spec)
     return jax.sharding.auto_axes(mapped, out_sharding=placement)(*arguments)
 
 
@@ -633,14 +646,17 @@ def choose_engine(
         if devices is not None:
             raise ValueError("`mesh` already specifies the devices; leave out `devices`.")
         return "shard_map", num_learners
+    if engine == "vmap":
+        return engine, 1
     if engine != "auto":
-        return engine, 1 if engine == "vmap" else num_learners
-    count = len(jax.devices() if devices is None else devices)
-    if count >= num_learners > 1:
+        return engine, num_learners
+    num_devices = len(jax.devices() if devices is None else devices)
+    if num_devices >= num_learners > 1:  # one device per replica
         return "shard_map", num_learners
-    # Under a mesh of the caller's, the devices have other work.
-    if count > 1 and num_learners % count == 0 and jax.sharding.get_abstract_mesh().empty:
-        return "shard_map", count
+    # Several replicas per device, unless the caller has set a mesh that uses the devices otherwise.
+    divides_evenly = num_devices > 1 and num_learners % num_devices == 0
+    if divides_evenly and jax.sharding.get_abstract_mesh().empty:
+        return "shard_map", num_devices
     return "vmap", 1
 
 

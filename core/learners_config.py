@@ -127,8 +127,13 @@ class LearnersConfig:
         if not self.asynchronous:
             return
         # These engines average weights while learners compute, and have no other kind of step.
-        allowed = {"algorithm": ("dpsgd", "delay_by_one"), "order": ("awc",)}
-        for name, values in (allowed | {"diagnose_every": (0,), "local_steps": (1,)}).items():
+        allowed = {
+            "algorithm": ("dpsgd", "delay_by_one"),
+            "order": ("awc",),
+            "diagnose_every": (0,),
+            "local_steps": (1,),
+        }
+        for name, values in allowed.items():
             if getattr(self, name) not in (*values, None):
                 raise ValueError(
                     f"`learners.{name}` must be {' or '.join(map(repr, values))} with the engine "

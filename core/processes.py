@@ -272,18 +272,20 @@ def exchange(topic: str, value: Any, seconds: float) -> list[Any] | None:
     client = coordinator()
     prefix, deadline = f"gossamer/exchange/{topic}/", time.monotonic() + seconds
     client.key_value_set(f"{prefix}{jax.process_index()}", json.dumps(value))
-    pause = 0.002
+    pause = 0.002  # seconds
     # Poll the coordinator's store, with growing pauses, until it has a value of every process.
-    while _GIVEN_UP not in (texts := dict(client.key_value_dir_get(prefix))).values():
+    while True:
+        texts = dict(client.key_value_dir_get(prefix))  # by key, which ends in the process index
+        if _GIVEN_UP in texts.values():
+            return None
         if len(texts) == jax.process_count():
             by_index = {int(key.rpartition("/")[2]): text for key, text in texts.items()}
             return [json.loads(by_index[index]) for index in range(len(texts))]
         if time.monotonic() > deadline:
             give_up(topic)
-            break
+            return None
         time.sleep(pause)
         pause = min(2 * pause, _POLL_SECONDS)
-    return None
 
 
 def give_up(topic: str) -> None:
@@ -342,10 +344,11 @@ def global_means(leaves: list[Any]) -> list[float]:
     if not are_several() or not leaves:
         return [float(np.mean(x, dtype=np.float64)) for x in jax.device_get(leaves)]
     shards = [
-        [s.data for s in x.addressable_shards] if isinstance(x, jax.Array) else x for x in leaves
+        [shard.data for shard in leaf.addressable_shards] if isinstance(leaf, jax.Array) else leaf
+        for leaf in leaves
     ]
     local_means = np.array([np.mean(x, dtype=np.float64) for x in jax.device_get(shards)])
-    # They travel as raw bits, since JAX would round them to float32.
+    # Each float64 travels as two uint32, since JAX would round it to float32.
     all_means = multihost_utils.process_allgather(local_means.view(np.uint32))
     return np.asarray(all_means).view(np.float64).mean(axis=0).tolist()
 
@@ -370,7 +373,10 @@ def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
 def check_learners(number: int, engine: str) -> None:
     """Raises unless `number` replicas can be spread evenly over the devices of all processes."""
     devices = jax.device_count()
-    fits = number % devices == 0 if engine == "auto" else (engine, number) == ("shard_map", devices)
+    if engine == "auto":  # It can run several replicas on each device.
+        fits = number % devices == 0
+    else:
+        fits = engine == "shard_map" and number == devices
     if are_several() and not fits:
         raise ValueError(
             f"the {jax.process_count()} processes have {devices} devices in total, so the number "

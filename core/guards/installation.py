@@ -51,13 +51,15 @@ def _find_cuda_fault() -> str | None:
     extras = [extra for extra in _CUDA_EXTRAS if find_spec(f"jax_{extra}_plugin")]
     if not extras or not (jaxlib := _version("jaxlib")):
         return None
-    stale = {}
+    stale = {}  # by CUDA version, such as "cuda12": a package of another release than jaxlib
     for extra in extras:
         for package in (f"jax-{extra}-pjrt", f"jax-{extra}-plugin"):
             version = _version(package)
             if version and _release(version) != _release(jaxlib):
                 stale[extra] = f"{package} {version}"
-    kept = next((extra for extra in extras if extra not in stale), extras[0])
+    # Advise keeping a plugin that matches jaxlib; if none does, reinstalling the first.
+    matching = [extra for extra in extras if extra not in stale]
+    kept = matching[0] if matching else extras[0]
     install = f'pip install "jax[{kept}]=={_version("jax")}"'
     if len(extras) > 1:
         (other,) = set(extras) - {kept}

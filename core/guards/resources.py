@@ -104,25 +104,45 @@ def _read_cpu_quotas() -> tuple[int, ...]:
 
 
 def _find_cgroups(controller: str) -> Iterator[Path]:
-    """Yields the directories of this process's cgroup and its visible ancestors; see cgroups(7)."""
-    memberships = {}  # the cgroup's path, by file system type
-    for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _read(_PROC_SELF / "cgroup")):
-        # Each line is "ID:controllers:path", and version 2 lists no controllers.
-        if not controllers:
-            memberships["cgroup2"] = Path(path)
-        elif controller in controllers.split(","):
-            memberships["cgroup"] = Path(path)
+    """Yields the directories of this process's cgroup and its visible ancestors; see cgroups(7).
+
+    Their files hold the limits of a `controller`, "cpu" or "memory". The cgroup /jobs/7 of a
+    hierarchy mounted at /sys/fs/cgroup gives /sys/fs/cgroup/jobs/7, /sys/fs/cgroup/jobs and
+    /sys/fs/cgroup.
+    """
+    cgroup_paths = _read_cgroup_paths(controller)
     for line in _read(_PROC_SELF / "mountinfo").splitlines():
         # Each line is "ID parent device root mount-point ... - type source options".
         mount, _, file_system = line.partition(" - ")
-        kind, options = file_system.partition(" ")[0], file_system.rpartition(" ")[2].split(",")
-        if kind not in memberships or (kind == "cgroup" and controller not in options):
+        fields = file_system.split(" ")
+        file_system_type, options = fields[0], fields[-1].split(",")
+        if file_system_type not in cgroup_paths:
             continue
-        # A container often mounts only a subtree, which begins at `root`.
+        if file_system_type == "cgroup" and controller not in options:
+            continue  # Version 1 mounts a separate hierarchy for each controller.
+        # A container often mounts only the subtree at `root`, which may not contain our cgroup.
         root, mount_point = map(_unescape, mount.split(" ")[3:5])
-        path = memberships[kind]
-        if path.is_relative_to(root) and ".." not in (relative := path.relative_to(root)).parts:
+        path = cgroup_paths[file_system_type]
+        if not path.is_relative_to(root):
+            continue
+        relative = path.relative_to(root)
+        if ".." not in relative.parts:
             yield from (mount_point / level for level in (relative, *relative.parents))
+
+
+def _read_cgroup_paths(controller: str) -> dict[str, Path]:
+    """Returns this process's cgroup for a controller, such as "cpu", by file system type.
+
+    The type is "cgroup" for version 1 of cgroups, and "cgroup2" for version 2.
+    """
+    paths = {}
+    for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _read(_PROC_SELF / "cgroup")):
+        # Each line is "ID:controllers:path", and version 2 lists no controllers.
+        if not controllers:
+            paths["cgroup2"] = Path(path)
+        elif controller in controllers.split(","):
+            paths["cgroup"] = Path(path)
+    return paths
 
 
 def _unescape(field: str) -> Path:

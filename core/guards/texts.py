@@ -69,6 +69,7 @@ def read_cell(cell: str) -> str:
 
 
 def _write_cell(cell: Any) -> Any:
+    """Prefixes an apostrophe to text that a spreadsheet would run as a formula, such as "=1+1"."""
     if isinstance(cell, str) and _FORMULA.match(cell) and not _NEGATIVE.fullmatch(cell):
         return f"'{cell}"
     return cell
@@ -77,4 +78,7 @@ def _write_cell(cell: Any) -> Any:
 def _spell(match: re.Match[str]) -> str:
     """A matched character as an escape sequence; a byte that is not UTF-8 as its hex code."""
     code = ord(match[0])
-    return f"\\x{code & 0xFF:02x}" if 0xDC80 <= code <= 0xDCFF else ascii(match[0])[1:-1]
+    # Python decodes such a byte of a file name as the surrogate U+DC00 plus its value.
+    if 0xDC80 <= code <= 0xDCFF:
+        return f"\\x{code - 0xDC00:02x}"
+    return ascii(match[0])[1:-1]  # without the quotes

@@ -85,12 +85,17 @@ def with_metadata(variable: Any, changes: dict[str, Any]) -> Any:
 
 
 def unshard_single_elements(tree: Any) -> Any:
-    """Replaces the sharding annotation of each dimension of size 1 with None."""
+    """Replaces the sharding annotation of each dimension of size 1 with None.
+
+    State such as a per-column scale [1, out] inherits the annotation of its weight [in, out], but
+    a dimension of size 1 cannot be split among devices.
+    """
 
     def correct(node: Any) -> Any:
         """Returns a node whose annotation shards no dimension of size 1."""
         arrays = jax.tree.leaves(node)
-        if not arrays or not _is_annotated(node) or is_named_array(node):  # Its names must stay.
+        # haliax needs a name for every dimension, so a `NamedArray` keeps its names.
+        if not arrays or not _is_annotated(node) or is_named_array(node):
             return node
 
         def unshard(names: Names) -> Names:
@@ -118,30 +123,38 @@ def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
 
 
 def apply_rules(names: Names) -> Names:
-    """Maps logical axis names to mesh axes by Flax's active rules; other names are unchanged."""
+    """Maps logical axis names to mesh axes by Flax's active rules; other names are unchanged.
+
+    As in Flax, earlier rules go first, and a mesh axis shards at most one dimension. With the rules
+    embed -> fsdp and mlp -> fsdp, ``("mlp", "embed")`` becomes ``(None, ("fsdp",))``.
+    """
     spmd = sys.modules.get("flax.core.spmd")
     rules = spmd.get_logical_axis_rules() if spmd else ()
-    logical = {name for name, _ in rules or ()}
+    logical_names = {name for name, _ in rules or ()}
     # A logical name stays unsharded (None) unless a rule below gives it mesh axes.
-    entries = [None if name in logical else name for name in names]
-    is_unresolved = [name in logical for name in names]
-    # As in flax, an earlier rule goes first, and a mesh axis shards only one dimension.
-    for name, axes in rules or ():
-        for dimension in range(len(names)):
-            used = {axis for entry in entries for axis in as_axes(entry)}
-            if (
-                is_unresolved[dimension]
-                and names[dimension] == name
-                and used.isdisjoint(as_axes(axes))
-            ):
-                entries[dimension], is_unresolved[dimension] = as_axes(axes) or None, False
+    entries = [None if name in logical_names else name for name in names]
+    is_unresolved = [name in logical_names for name in names]
+    for rule_name, rule_axes in rules or ():
+        for dimension, name in enumerate(names):
+            if name != rule_name or not is_unresolved[dimension]:
+                continue
+            used_axes = {axis for entry in entries for axis in as_axes(entry)}
+            if used_axes.isdisjoint(as_axes(rule_axes)):
+                entries[dimension] = as_axes(rule_axes) or None
+                is_unresolved[dimension] = False
     return tuple(entries)
 
 
 def restrict(names: Names | jax.P, axis_names: tuple[str, ...]) -> jax.P:
-    """Returns a partition spec that keeps only the mesh axes in `axis_names`."""
-    kept = (tuple(axis for axis in as_axes(name) if axis in axis_names) for name in names)
-    return jax.P(*(axes or None for axes in kept))
+    """Returns a partition spec that keeps only the mesh axes in `axis_names`.
+
+    ``(("data", "fsdp"), "tensor")`` restricted to ``("fsdp",)`` is ``P("fsdp", None)``.
+    """
+    entries = []
+    for name in names:
+        kept_axes = tuple(axis for axis in as_axes(name) if axis in axis_names)
+        entries.append(kept_axes or None)
+    return jax.P(*entries)
 
 
 def without(names: Names, axis_name: str) -> Names:

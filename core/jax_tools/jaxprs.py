@@ -69,7 +69,10 @@ def interpret(
         of_constant: a function ``(variable, value) -> operand`` for constants and literals.
     """
     jaxpr, constants = open_jaxpr(jaxpr)
-    values = {x: of_constant(x, value) for x, value in zip(jaxpr.constvars, constants, strict=True)}
+    values = {
+        variable: of_constant(variable, value)
+        for variable, value in zip(jaxpr.constvars, constants, strict=True)
+    }
     values |= zip(jaxpr.invars, arguments, strict=True)
 
     def read(variable: Any) -> Any:
@@ -120,7 +123,8 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
         if not list(jaxprs_in_params({"value": value})):
             return value
         if isinstance(value, tuple):  # the branches of `cond`; a named tuple for linear solvers
-            return getattr(value, "_make", tuple)(map(rewrite_parameter, value))
+            make_same_type = getattr(value, "_make", tuple)
+            return make_same_type(map(rewrite_parameter, value))
         return rewrite_jaxpr(value)
 
     @functools.cache  # A function that is called twice is still compiled once.
@@ -139,22 +143,28 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
 
 def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
     """Splits the operands of a scan into its constants, its carry and its scanned inputs."""
-    # `ft_in` is JAX's record of how the flat operands fall into these three groups.
-    return [*map(list, options["ft_in"].update(operands).unpack())]
+    # Among the equation's parameters `options`, JAX's `ft_in` records the three groups as a tree.
+    # Its `update` puts our operands at the leaves, and `unpack` separates the groups.
+    groups = options["ft_in"].update(operands).unpack()
+    return [list(group) for group in groups]
 
 
 def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
     """Splits a while loop's operands into condition constants, body constants and the carry."""
-    first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
-    return [operands[:first], operands[first:last], operands[last:]]
+    body_start = options["cond_nconsts"]
+    carry_start = body_start + options["body_nconsts"]
+    return [operands[:body_start], operands[body_start:carry_start], operands[carry_start:]]
 
 
 def called_jaxpr(equation: JaxprEqn) -> Any:
-    """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
-    # A choice between a native kernel and XLA counts as a call of its XLA branch, "plain", unless
-    # it declares its batch axes itself.
+    """Returns the body of an equation that is a mere call, such as one of ``jit``; else None.
+
+    An analysis of a jaxpr can follow values through the body instead of knowing the primitive.
+    """
+    # A C++ kernel is opaque, so the equivalent XLA branch serves as the body. A choice that
+    # declares its batch axes ("batch") needs no analysis, and counts as a single operation.
     if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
-        return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
+        return equation.params["plain"]
     # This primitive only attaches a derivative, and returns its first operands.
     if equation.primitive.name == DERIVATIVE_OF:
         return identity_jaxpr(equation)

@@ -121,12 +121,19 @@ def _differentiate(
 def _map(
     arrays: Sequence[Any], axes: Sequence[int | None], *, call: _Call, num_values: int
 ) -> tuple[Any, Any]:
-    """The batching rule of `derivative_of`: records the axes to `vmap` the derivative over."""
-    # A value lacks the axis if only operands that serve its derivative have it.
-    out_axes = tuple(0 if axis is None else axis for axis in axes[:num_values])
+    """The `vmap` rule of `derivative_of`: returns its results, and their mapped axes.
+
+    The first `num_values` of `arrays` are the body's results, which `vmap` has mapped already; the
+    others are the function's operands. `axes` has the mapped axis of each, or None. The JVP rule
+    will rerun `call` on these batched operands, so this `vmap` is added to `call`.
+    """
+    operands = arrays[num_values:]
+    value_axes, operand_axes = axes[:num_values], tuple(axes[num_values:])
+    # Even an unbatched value may have a batched derivative, so it is broadcast along a new axis 0.
+    out_axes = tuple(0 if axis is None else axis for axis in value_axes)
     values = jax.vmap(lambda *arrays: arrays[:num_values], tuple(axes), out_axes)(*arrays)
-    mapped = dataclasses.replace(call, maps=(*call.maps, (tuple(axes[num_values:]), out_axes)))
-    results = _derivative_of.bind(*values, *arrays[num_values:], call=mapped, num_values=num_values)
+    mapped_call = dataclasses.replace(call, maps=(*call.maps, (operand_axes, out_axes)))
+    results = _derivative_of.bind(*values, *operands, call=mapped_call, num_values=num_values)
     return results, out_axes
 
 

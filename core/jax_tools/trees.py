@@ -49,10 +49,11 @@ def normal_like(key: jax.Array, tree: Any) -> Any:
     if not leaves:
         return tree
     sizes = [math.prod(jnp.shape(leaf)) for leaf in leaves]
-    # The draw has `PARTS` equal parts, whose size is rounded up to cover all leaves.
-    part_size, dtype = -(-sum(sizes) // PARTS), jnp.result_type(*leaves)
+    dtype = jnp.result_type(*leaves)
+    part_size = (sum(sizes) + PARTS - 1) // PARTS  # rounded up, so that the parts cover all leaves
     keys = jax.random.split(key, PARTS)
-    drawn = jax.lax.map(lambda key: jax.random.normal(key, (part_size,), dtype), keys).reshape(-1)
+    parts = jax.lax.map(lambda key: jax.random.normal(key, (part_size,), dtype), keys)
+    drawn = parts.reshape(-1)
     pieces, start = [], 0
     for leaf, size in zip(leaves, sizes, strict=True):
         piece = drawn[start : start + size].reshape(jnp.shape(leaf))

@@ -77,19 +77,31 @@ def scan[Tree](
     length: int | None = None,
     **options: Any,
 ) -> tuple[Tree, Any]:
-    """`jax.lax.scan` for a carry that may start out equal on all devices, and then differ."""
+    """`jax.lax.scan` for a carry that may start out equal on all devices, and then differ.
+
+    For example, a running sum starts as a shared zero, and varies once a device adds its own data.
+    JAX would reject that change of type, so the carry is marked as varying from the start.
+    """
     if not _is_check_vma_enabled():
         return jax.lax.scan(body, carry, inputs, length, **options)
 
     def next_carries(carry: Tree) -> Tree:
-        # One carry for each input, since `inputs` may have no first element to try.
-        return jax.lax.scan(lambda _, x: (None, body(carry, x)[0]), None, inputs, length)[1]
+        """Applies `body` to `carry` and each input. It is only traced, for the results' types."""
+
+        def apply_body(_: None, x: Any) -> tuple[None, Tree]:
+            next_carry, _outputs = body(carry, x)
+            return None, next_carry
+
+        # Unlike taking the first input, a scan also works if `inputs` is None or empty.
+        _, carries = jax.lax.scan(apply_body, None, inputs, length)
+        return carries
 
     def typed_body(carry: Tree, x: Any) -> tuple[Tree, Any]:
         next_carry, outputs = body(carry, x)
         return _vary_like(next_carry, carry), outputs
 
-    return jax.lax.scan(typed_body, _settle(next_carries, carry), inputs, length, **options)
+    typed_carry = _settle(next_carries, carry)
+    return jax.lax.scan(typed_body, typed_carry, inputs, length, **options)
 
 
 def while_loop[Tree](
@@ -110,7 +122,11 @@ def while_loop[Tree](
 
 
 def _settle[Tree](advance: Callable[[Tree], Tree], carry: Tree) -> Tree:
-    """Marks a loop's initial carry as varying over every axis that a later carry varies over."""
+    """Marks a loop's initial carry as varying over every axis that a later carry varies over.
+
+    `advance` is one iteration of the loop, and is traced until the types stop changing. Once is not
+    enough: in ``(a, b) -> (a + local_data, a)``, `a` varies after one iteration, and `b` after two.
+    """
     while _can_vary_further(carry):  # It ends, since each round adds an axis to a leaf.
         leaves, structure = jax.tree.flatten(carry)
         later_axes = _trace_axes(lambda carry=carry: advance(carry))

@@ -58,19 +58,24 @@ def native_on_cpu(
         **branches: functions without arguments that serve other platforms, by their names.
     """
     # A `Partial` is a pytree, so the arrays that it binds become operands too, after `arrays`.
-    functions = [x if isinstance(x, Partial) else Partial(x) for x in (native, plain)]
+    functions = [
+        function if isinstance(function, Partial) else Partial(function)
+        for function in (native, plain)
+    ]
     operands, structure = jax.tree.flatten((arrays, functions))
     num_batched = len(jax.tree.leaves(arrays))
-    shared = (None,) * (len(operands) - num_batched)
-    # For each batch axis, its position in every operand; None in the bound arrays.
-    axes = tuple((axis,) * num_batched + shared for axis in range(batch_rank))
+    num_bound = len(operands) - num_batched
+    # For each batch axis, its position in every operand. With one batch axis, two `arrays` and a
+    # bound weight, this is ((0, 0, None),).
+    axes = tuple((axis,) * num_batched + (None,) * num_bound for axis in range(batch_rank))
 
     def call(index: int, *operands: Any) -> Any:
+        """Calls `native` (index 0) or `plain` (index 1) as a function of the flat operands."""
         arrays, functions = structure.unflatten(operands)
         return functions[index](*arrays)
 
     in_kernel = functools.partial(call, 0)
-    in_xla = jax.jit(functools.partial(call, 1))  # so that it is traced once
+    in_xla = jax.jit(functools.partial(call, 1))  # jitted, so that both uses below share one trace
     return jax.lax.platform_dependent(
         cpu=lambda: _bind(in_kernel, in_xla, operands, axes),
         **branches,
@@ -132,15 +137,19 @@ def _lower(context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> A
 def _map(
     operands: Any, mapped: Any, *, native: Any, plain: Any, batch: Batch | None
 ) -> tuple[list[Any], list[int]]:
-    """The batching rule: maps both branches, and records the mapped axis as a batch axis."""
+    """The `vmap` rule of the choice: maps both branches; the results have the new axis first.
+
+    `mapped` has the mapped axis of each operand, or None. It becomes the first batch axis of the
+    `Batch`: an operand [batch, size] mapped to [n, batch, size] has the batch axes 0 and 1.
+    """
     mapped = tuple(mapped)
-    # Without a `Batch`, only the traced jaxprs exist. With one, the mapped axis becomes the first
-    # batch axis, and the earlier ones move aside for it.
-    if batch is None:
-        functions, axes = (jaxpr_as_fun(native), jaxpr_as_fun(plain)), ()
+    if batch is None:  # Only the traced jaxprs exist, whose shapes are fixed.
+        functions = jaxpr_as_fun(native), jaxpr_as_fun(plain)
+        axes = ()
     else:
         functions = batch.native, batch.plain
-        axes = mapped, *(tuple(map(_shift_axis, each, mapped)) for each in batch.axes)
+        shifted_axes = [tuple(map(_shift_axis, positions, mapped)) for positions in batch.axes]
+        axes = mapped, *shifted_axes
     in_kernel, in_xla = (jax.vmap(function, mapped) for function in functions)
     results = jax.tree.leaves(_bind(in_kernel, in_xla, operands, axes))
     return results, [0] * len(results)

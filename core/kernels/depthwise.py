@@ -111,39 +111,58 @@ def _output_spatial_shape(x: jax.Array, kernel: jax.Array, options: Any) -> np.n
 
 
 def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """Computes the convolution as a sum of shifted inputs, one per kernel position (tap)."""
-    sizes = _output_spatial_shape(x, kernel, options)
+    """Computes the convolution as a sum of shifted inputs, one per kernel position (tap).
+
+    `x` is ``[batch, *spatial, in]`` and `kernel` ``[*taps, out]``. For a sequence and three taps,
+    without stride or padding, ``y[t] = x[t] kernel[0] + x[t + 1] kernel[1] + x[t + 2] kernel[2]``.
+    """
+    output_sizes = _output_spatial_shape(x, kernel, options)
     strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
-    edges = zip(options["padding"], options["lhs_dilation"], strict=True)
-    # (before, after, between) for each axis; zeros between the elements dilate the input.
-    padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
-    padded = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
+    # `pad` takes the zeros (before, after, between) the elements; those between dilate the input.
+    spatial_padding = [
+        (*edges, dilation - 1)
+        for edges, dilation in zip(options["padding"], options["lhs_dilation"], strict=True)
+    ]
+    no_padding = 0, 0, 0
+    padded = jax.lax.pad(x, jnp.zeros((), x.dtype), [no_padding, *spatial_padding, no_padding])
 
     def multiply(tap: tuple[int, ...]) -> jax.Array:
-        """Returns one tap's term of the sum: the shifted input times the tap's weights."""
+        """Returns one tap's term of the sum, ``[batch, *spatial, in, out / in]``."""
         starts = np.array(tap) * dilations
-        window = map(slice, starts.tolist(), (starts + sizes * strides).tolist(), strides.tolist())
-        shifted = padded[:, *window, :, None]  # [batch, ..., in, 1]
-        # Times [1, ..., in, out / in]: each channel has its own outputs.
-        return shifted * kernel[tap].reshape(*[1] * (x.ndim - 1), x.shape[-1], -1)
+        stops = starts + output_sizes * strides
+        window = map(slice, starts.tolist(), stops.tolist(), strides.tolist())
+        shifted = padded[:, *window, :, None]  # [batch, *spatial, in, 1]
+        # Each input channel has its own outputs: [out] -> [1, ..., 1, in, out / in].
+        unit_axes = [1] * (x.ndim - 1)
+        tap_weights = kernel[tap].reshape(*unit_axes, x.shape[-1], -1)
+        return shifted * tap_weights
 
-    y = functools.reduce(operator.add, map(multiply, np.ndindex(kernel.shape[:-1])))
+    taps = np.ndindex(kernel.shape[:-1])
+    y = functools.reduce(operator.add, map(multiply, taps))
     return y.reshape(*y.shape[:-2], kernel.shape[-1])
 
 
 def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """Returns the convolution by the native kernel, for one or two spatial axes."""
-    sizes, channels = _output_spatial_shape(x, kernel, options).tolist(), kernel.shape[-1]
-    x = jnp.repeat(x, channels // x.shape[-1], axis=-1)  # one input for each output
-    fronts = [front for front, _ in options["padding"]]
-    # The kernel takes (stride, front padding, dilation, input's dilation) for each spatial axis.
-    columns = options["window_strides"], fronts, options["rhs_dilation"], options["lhs_dilation"]
-    axes = [*zip(*columns, strict=True)]
-    is_sequence = len(sizes) == 1
+    """Convolves `x` ``[batch, *spatial, in]`` with `kernel` ``[*taps, out]`` in C++.
+
+    The C++ code knows only images with one output per channel. So each input channel is repeated
+    ``out / in`` times, and a sequence becomes an image of height 1.
+    """
+    output_sizes = _output_spatial_shape(x, kernel, options).tolist()
+    channels = kernel.shape[-1]
+    x = jnp.repeat(x, channels // x.shape[-1], axis=-1)
+    strides = options["window_strides"]
+    front_padding = [front for front, _ in options["padding"]]
+    kernel_dilations, input_dilations = options["rhs_dilation"], options["lhs_dilation"]
+    axis_options = list(zip(strides, front_padding, kernel_dilations, input_dilations, strict=True))
+    is_sequence = len(output_sizes) == 1
     if is_sequence:
-        x, kernel, sizes, axes = x[:, None], kernel[None], [1, *sizes], [(1, 0, 1, 1), *axes]
-    result = jax.ShapeDtypeStruct((len(x), *sizes, channels), x.dtype)
-    y = jax.ffi.ffi_call(calls.DEPTHWISE, result)(x, kernel, axes=np.array(axes, np.int32).ravel())
+        x, kernel = x[:, None], kernel[None]
+        output_sizes = [1, *output_sizes]
+        axis_options = [(1, 0, 1, 1), *axis_options]  # no stride, padding or dilation in height
+    result = jax.ShapeDtypeStruct((len(x), *output_sizes, channels), x.dtype)
+    flat_options = np.array(axis_options, np.int32).ravel()
+    y = jax.ffi.ffi_call(calls.DEPTHWISE, result)(x, kernel, axes=flat_options)
     return y[:, 0] if is_sequence else y
 
 
@@ -176,43 +195,58 @@ def _run_compiled(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 
 def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
-    """The batching rule: like XLA's convolution, but a CPU loops over batched kernels."""
-    in_xla = jax.vmap(functools.partial(_in_xla, **options), tuple(axes))
+    """The `vmap` rule: returns the convolutions of (input, kernel), and their mapped axis, 0.
+
+    `axes` has the mapped axis of each operand, or None if all convolutions share it.
+    """
+    x_axis, kernel_axis = axes
+    in_xla = jax.vmap(functools.partial(_in_xla, **options), (x_axis, kernel_axis))
     # With one kernel for all, only the batch grows, and the convolution stays depthwise.
-    if axes[1] is None:
+    if kernel_axis is None:
         return _run_specialized(in_xla, *operands), 0
 
-    # More channels would have to be transposed, which takes longer than the convolution.
+    # JAX would merge the mapped axis into the channels. On a CPU, the transposes for that take
+    # longer than the convolution, so it loops instead.
     def one_by_one(x: jax.Array, kernel: jax.Array) -> jax.Array:
         """Loops over the batched kernels, with one depthwise convolution each."""
         convolve_one = functools.partial(_depthwise.bind, **options)
-        kernels = jnp.moveaxis(kernel, axes[1], 0)
-        if axes[0] is None:
+        kernels = jnp.moveaxis(kernel, kernel_axis, 0)
+        if x_axis is None:
             return jax.lax.map(functools.partial(convolve_one, x), kernels)
-        return jax.lax.map(lambda pair: convolve_one(*pair), (jnp.moveaxis(x, axes[0], 0), kernels))
+        inputs = jnp.moveaxis(x, x_axis, 0)
+        return jax.lax.map(lambda pair: convolve_one(*pair), (inputs, kernels))
 
     return jax.lax.platform_dependent(*operands, cpu=one_by_one, default=in_xla), 0
 
 
 def _transpose(cotangent: Any, x: Any, kernel: Any, **options: Any) -> tuple[Any, Any]:
-    """Returns the cotangent of whichever operand the convolution is linear in."""
+    """The transpose rule for reverse mode: returns the gradients of (`x`, `kernel`).
+
+    JAX asks for one of them at a time, by passing that operand as an undefined primal, which has
+    only a type. The other gradient is None.
+    """
     cotangent = ad.instantiate_zeros(cotangent)
+    is_for_input = ad.is_undefined_primal(x)
     in_xla = functools.partial(_in_xla, **options)
     as_sum = functools.partial(_with_channels_last, _add_shifted, **options)
 
     def transpose(form: Callable[..., jax.Array], cotangent: jax.Array) -> jax.Array:
-        if ad.is_undefined_primal(x):
+        """Returns the requested gradient, which JAX derives from the implementation `form`."""
+        if is_for_input:
             return jax.linear_transpose(lambda x: form(x, kernel), x.aval)(cotangent)[0]
         return jax.linear_transpose(lambda kernel: form(x, kernel), kernel.aval)(cotangent)[0]
 
-    outputs_axis, groups = options["dimension_numbers"].rhs_spec[0], options["feature_group_count"]
-    if ad.is_undefined_primal(x) and kernel.shape[outputs_axis] == groups:
-        # With one output for each channel, this is a depthwise convolution again.
+    outputs_axis = options["dimension_numbers"].rhs_spec[0]
+    input_channels = options["feature_group_count"]
+    if is_for_input and kernel.shape[outputs_axis] == input_channels:
+        # With one output for each channel, the input's gradient is a depthwise convolution too.
         return _run_specialized(functools.partial(transpose, in_xla), cotangent), None
-    # Any other gradient transposes the sum of shifted inputs on a CPU, and else XLA's convolution.
-    on_cpu, elsewhere = (functools.partial(transpose, form) for form in (as_sum, in_xla))
-    gradient = jax.lax.platform_dependent(cotangent, cpu=on_cpu, default=elsewhere)
-    return (gradient, None) if ad.is_undefined_primal(x) else (None, gradient)
+    gradient = jax.lax.platform_dependent(
+        cotangent,
+        cpu=functools.partial(transpose, as_sum),
+        default=functools.partial(transpose, in_xla),
+    )
+    return (gradient, None) if is_for_input else (None, gradient)
 
 
 _depthwise = Primitive(CONVOLUTIONS[1])

@@ -201,24 +201,26 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
 def _matmul_in_exact_slices(
     x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
 ) -> jax.Array:
-    """The product x @ w, from slices of the contraction axis, each short enough for exact sums.
+    """The integer matmul x @ w as float32, split along the contraction axis to keep sums exact.
 
     `bounds` are the largest magnitudes in `x` and `w`, and `dtype` is that of the multiplication.
+    With bounds of 128 in float32, a slice has 2^24 / 128^2 = 1,024 terms, so its sum is exact.
+    A cast to integers loses NaN, which is restored by adding zero times a float that has it.
     """
-    longest, length = max_contraction(*bounds, dtype), x.shape[-1]
-    parts = [
-        _matmul(
-            x[..., start : start + longest], w[..., start : start + longest, :], np.dtype(dtype)
-        )
-        for start in range(0, max(length, 1), longest)
-    ]
+    slice_length = max_contraction(*bounds, dtype)
+    length = x.shape[-1]
+    parts = []
+    for start in range(0, max(length, 1), slice_length):  # An empty axis gives one part of zeros.
+        terms = slice(start, start + slice_length)
+        parts.append(_matmul(x[..., terms], w[..., terms, :], np.dtype(dtype)))
     total = functools.reduce(jnp.add, parts)
-    # Integers have no NaN; adding zero times the float input propagates it.
     if dtype == jnp.int8:
-        nans = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
-        return total + nans.reshape((1,) * (total.ndim - nans.ndim) + nans.shape)
-    if len(parts) > 2 and length * math.prod(bounds) < 2**31:  # floats would round several times
-        # Add the exact parts in int32, and round once. `0 * total` below keeps a NaN of the floats.
+        nan_or_zero = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)  # per row of `x`
+        missing_axes = (1,) * (total.ndim - nan_or_zero.ndim)
+        return total + nan_or_zero.reshape(missing_axes + nan_or_zero.shape)
+    # Adding more than two parts in float32 rounds several times; adding them in int32 rounds once.
+    fits_int32 = length * math.prod(bounds) < 2**31
+    if len(parts) > 2 and fits_int32:
         integer_total = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
         return integer_total.astype(jnp.float32) + 0 * total
     return total
@@ -256,9 +258,9 @@ def _check_codes(codes: np.ndarray, bits: int) -> None:
 
 def _packed_length(length: int, bits: int) -> int:
     """Bytes of the smallest number of groups, each lcm(8, bits) bits long, that hold the codes."""
-    group = math.lcm(8, bits)
-    # `-(-a // b)` divides and rounds up.
-    return -(-length * bits // group) * group // 8
+    group_bits = math.lcm(8, bits)
+    num_groups = (length * bits + group_bits - 1) // group_bits  # rounded up
+    return num_groups * group_bits // 8
 
 
 @functools.partial(jax.jit, static_argnames=("bits", "axis"))
@@ -281,15 +283,21 @@ def _unpack(packed: jax.Array, bits: int, shape: tuple[int, ...], axis: int) -> 
 
 
 def _regroup(words: jax.Array, width: int, new_width: int, axis: int) -> jax.Array:
-    """Regroups the stream of the `width` low bits of uint8 words into `new_width`-bit words."""
-    head, length, tail = words.shape[:axis], words.shape[axis], words.shape[axis + 1 :]
-    by_bit = (*head, length, width, *tail)
-    places = jax.lax.broadcasted_iota(jnp.uint8, by_bit, axis + 1)
-    # Each bit gets an element of its own, the lowest first; then they are summed in new groups.
-    stream = jnp.broadcast_to(jnp.expand_dims(words, axis + 1), by_bit) >> places & 1
-    stream = stream.reshape(*head, length * width // new_width, new_width, *tail)
-    places = jax.lax.broadcasted_iota(jnp.uint8, stream.shape, axis + 1)
-    return jnp.sum(stream << places, axis + 1, dtype=jnp.uint8)
+    """Cuts uint8 words of `width` bits along `axis` into words of `new_width` bits, low bits first.
+
+    The words [0x1, 0xF] of 4 bits become the word [0xF1] of 8 bits, and the other way round.
+    """
+    leading, length, trailing = words.shape[:axis], words.shape[axis], words.shape[axis + 1 :]
+    bit_axis = axis + 1
+    # Give each bit an element of its own, along a new axis.
+    bits_shape = (*leading, length, width, *trailing)
+    shifts = jax.lax.broadcasted_iota(jnp.uint8, bits_shape, bit_axis)
+    repeated = jnp.broadcast_to(jnp.expand_dims(words, bit_axis), bits_shape)
+    bits = (repeated >> shifts) & 1
+    # Each run of `new_width` bits adds up to a new word.
+    bits = bits.reshape(*leading, length * width // new_width, new_width, *trailing)
+    new_shifts = jax.lax.broadcasted_iota(jnp.uint8, bits.shape, bit_axis)
+    return jnp.sum(bits << new_shifts, bit_axis, dtype=jnp.uint8)
 
 
 @functools.partial(jax.jit, static_argnames="dtype")

@@ -74,16 +74,19 @@ def load(instructions: str | None = None) -> ctypes.CDLL | None:
     plain = _open("plain")
     if plain is None:
         return None
-    # The generic library, the last of `SETS`, tells which SIMD sets this processor can run.
-    supported = [name for name in SETS[:-1] if plain.runs(name.encode())]
-    best = next(filter(None, map(_open, supported)), plain)
+    # The generic library runs anywhere, and reports which SIMD sets this processor supports.
+    simd_sets = SETS[:-1]
+    supported = [name for name in simd_sets if plain.runs(name.encode())]
+    for name in supported:  # the fastest first
+        if (library := _open(name)) is not None:
+            return library
     # SIMD libraries were built, but none of those that this processor could use has loaded.
-    if best is plain and supported and any(map(is_built, SETS[:-1])):
+    if supported and any(map(is_built, simd_sets)):
         _warn_once(
             "gossamer's native kernels were compiled for another processor, so slower code does "
             "their work; install it again on this one, or with the setting `kernels=all`."
         )
-    return best
+    return plain
 
 
 def is_built(instructions: str = "plain") -> bool:
@@ -184,13 +187,14 @@ class Recurrence:
         """Returns the hidden states of all frames, and the last hidden and cell state."""
         library = load()
         assert library is not None
-        (frames, rows, _), size = projected.shape, self._size
+        frames, rows, _ = projected.shape
+        size = self._size
         projected = np.ascontiguousarray(projected, np.float32)
         _check_shape("projected", projected.shape, (frames, rows, 4 * size))
         _check_shape("hidden", hidden.shape, (rows, size))
         _check_shape("cell", cell.shape, (rows, size))
-        # One array holds the two states, which the kernel updates in place, and the outputs,
-        # since asking for an address takes as long as a small matmul.
+        # One array holds [hidden, cell, *outputs], since asking NumPy for an address takes as long
+        # as a small matmul. The kernel updates the two states in place.
         results = np.empty((2 + frames, rows, size), np.float32)
         results[0], results[1] = hidden, cell
         first, stride = results.ctypes.data, results.strides[0]
@@ -249,24 +253,31 @@ def _project(x: np.ndarray, weight: Projection, kind: int) -> np.ndarray:
 def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
     """Packs 4- or 8-bit values ``[..., inputs, outputs]`` into ``[..., blocks, lines, 64]``.
 
-    A line has one byte for each of 4 inputs and 16 outputs; at 4 bits, the high nibbles hold 16
-    more outputs. `arrays` is the module np or jnp.
+    This is the layout that the C++ matmul reads. A line has the 4 inputs of one output, then those
+    of the next, for 16 outputs; at 4 bits, the high nibbles hold 16 more outputs. So a weight
+    [8, 96] becomes [6, 2, 64] at 8 bits, and [3, 2, 64] at 4 bits. `arrays` is np or jnp.
     """
     *leading, inputs, outputs = codes.shape
     blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
     values_per_byte = 8 // bits
-    padding = (0, 4 * lines - inputs), (0, blocks * values_per_byte * WIDE - outputs)
-    codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*padding])
+    outputs_per_block = values_per_byte * WIDE
+    padding = [(0, 0)] * len(leading)
+    padding += [(0, 4 * lines - inputs), (0, blocks * outputs_per_block - outputs)]
+    codes = arrays.pad(codes.astype(np.int8), padding)
     # The kernels expect unsigned values, offset by 8 or 128; the sum wraps around.
     unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
     if arrays is np:  # NumPy can view only contiguous rows as uint32.
         unsigned = np.ascontiguousarray(unsigned)
-    # As words of four outputs. XLA would fuse bytes, and all that computes them, into the
-    # transposition below, which a CPU runs element by element: five times as long.
+
+    # Merge the nibbles in uint32 words, each of four outputs. With bytes, XLA would fuse all steps
+    # into the transposition below, which a CPU runs element by element: five times as long.
     words = unsigned.view(np.uint32).reshape(*leading, lines, 4, blocks, values_per_byte, WIDE // 4)
-    joined = words[..., 0, :] | words[..., 1, :] << 4 if bits == 4 else words[..., 0, :]
-    joined = joined.view(np.uint8)
-    by_block = arrays.moveaxis(joined, (-2, -3), (-4, -1))  # [..., blocks, lines, WIDE, 4]
+    merged = words[..., 0, :]  # the first 16 outputs of each block
+    if bits == 4:
+        merged = merged | (words[..., 1, :] << 4)
+
+    # [..., lines, 4 inputs, blocks, 16 outputs] -> [..., blocks, lines, 16 outputs, 4 inputs]
+    by_block = arrays.moveaxis(merged.view(np.uint8), (-2, -3), (-4, -1))
     return by_block.reshape(*leading, blocks, lines, LINE)
 
 
@@ -286,7 +297,10 @@ def _align(lines: np.ndarray) -> np.ndarray:
 
 def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:
     """Returns the packed shape (blocks of outputs, lines of 4 inputs, 64 bytes) of a weight."""
-    return -(-outputs * bits // (8 * WIDE)), -(-inputs // 4), LINE
+    outputs_per_block = WIDE * 8 // bits
+    blocks = (outputs + outputs_per_block - 1) // outputs_per_block  # rounded up, as are the lines
+    lines = (inputs + 3) // 4
+    return blocks, lines, LINE
 
 
 def _check_lines(weight: Packed) -> None:

@@ -73,59 +73,76 @@ def run(
 
 
 def _forward(projected, recurrent, lengths, state, clips, quantizer):
-    """Calls the kernel, and keeps the states and gates that `_backward` needs."""
-    weights = recurrence_calls.Weights(*_operands(recurrent, state, clips, quantizer))
-    (hidden, *saved), last = recurrence_calls.forward(weights, lengths, projected, state)
-    return (hidden, last), (recurrent, lengths, state[1], clips, *saved)
+    """The forward rule of `run`'s custom VJP: returns its results, and `_backward`'s residuals."""
+    weights = recurrence_calls.Weights(*_kernel_weights(recurrent, state, clips, quantizer))
+    frames, last_state = recurrence_calls.forward(weights, lengths, projected, state)
+    hidden, previous_hidden, cells, gates = frames
+    _, first_cell = state
+    residuals = recurrent, lengths, first_cell, clips, previous_hidden, cells, gates
+    return (hidden, last_state), residuals
 
 
 def _backward(quantizer, residuals, gradients):
-    """Calls the backward kernel; XLA then sums the weight and clip gradients over frames."""
-    recurrent, lengths, cell, clips, previous_hidden, cells, gates = residuals
+    """The backward rule of `run`'s custom VJP: returns a gradient for each array argument.
+
+    The kernel backpropagates through time. The gradients of W_h and of the clipping thresholds are
+    sums over all frames, which XLA computes afterwards. A prefix d marks a gradient.
+    """
+    recurrent, lengths, first_cell, clips, previous_hidden, cells, gates = residuals
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
-    # `differentiate` expects [time, ..., batch, size], so each frame of each example becomes one
-    # time step with a batch of 1.
-    frame_shape = (
-        previous_hidden.shape[0] * previous_hidden.shape[1],
-        previous_hidden.shape[2],
-        1,
-        previous_hidden.shape[3],
+
+    # Quantize the hidden states again, as the forward pass did. `differentiate` expects
+    # [time, directions, batch, size], so each frame of each example is a step with a batch of 1.
+    batch, time, directions, size = previous_hidden.shape
+    steps_shape = batch * time, directions, 1, size
+    steps = previous_hidden.reshape(steps_shape)
+    quantized, slope, clips_vjp = differentiate(quantizer, clips, steps)
+    if slope is not None:
+        slope = slope.reshape(previous_hidden.shape)
+
+    # The gates' inputs are z = projected + quantized @ W_h, so dz is the gradient of `projected`.
+    dz, dquantized, dstate = recurrence_calls.backward(
+        weights, lengths, first_cell, (cells, gates, slope), gradients
     )
-    quantized, slope, clips_vjp = differentiate(
-        quantizer, clips, previous_hidden.reshape(frame_shape)
-    )
-    saved = cells, gates, None if slope is None else slope.reshape(previous_hidden.shape)
-    # The gradients of the gates' inputs z, of the quantized hidden states, and of the first state.
-    dz, dquantized, dstate = recurrence_calls.backward(weights, lengths, cell, saved, gradients)
     quantized = quantized.reshape(previous_hidden.shape)
-    dweights = jnp.stack(
-        [_sum_products(quantized[:, :, i], dz[:, :, i]) for i in range(len(weights))]
-    )
-    # One gradient for each argument of `run`: z is `projected` plus a matmul; `lengths` has none.
-    return dz, *weights_vjp(dweights), None, dstate, clips_vjp(dquantized.reshape(frame_shape))
+    dweights = [
+        _sum_products(quantized[:, :, direction], dz[:, :, direction])
+        for direction in range(len(weights))
+    ]
+    (drecurrent,) = weights_vjp(jnp.stack(dweights))
+    dclips = clips_vjp(dquantized.reshape(steps_shape))
+    return dz, drecurrent, None, dstate, dclips  # None for `lengths`
 
 
 run.defvjp(_forward, _backward)
 
 
-def _operands(recurrent, state, clips, quantizer):
-    """Returns the fields of `recurrence_calls.Weights`: matrices, scales and quantizer range."""
+def _kernel_weights(recurrent, state, clips, quantizer):
+    """Describes the recurrent matmul by the three arrays that the C++ kernel accepts.
+
+    The kernel computes ``clip(round(h * inverse_scale), low, high) @ matrices * scales``. Without a
+    quantizer it computes ``h @ matrices``, and the other two arrays are empty.
+
+    Returns:
+        `matrices` ``[directions, size, 4 size]``, `scales` ``[directions, 1, 4 size]``, and
+        (inverse_scale, low, high) as ``[directions, 1, 3]``.
+    """
     if quantizer is None:
         return dequantize(recurrent), jnp.zeros([0]), jnp.zeros([0])
     # Quantizing -inf and +inf reveals the quantizer's lowest and highest integer, and its scale.
-    low, high = (
-        quantizer.codes(clips, jnp.full_like(state[0], end)) for end in (-jnp.inf, jnp.inf)
-    )
-    weights, scale = recurrent, low.scale
+    hidden, _ = state
+    low = quantizer.codes(clips, jnp.full_like(hidden, -jnp.inf))
+    high = quantizer.codes(clips, jnp.full_like(hidden, jnp.inf))
+    matrices, scales = recurrent, low.scale
     if isinstance(recurrent, Quantized):
-        weights, scale = recurrent.codes.astype(jnp.float32), scale * recurrent.scale
+        matrices = recurrent.codes.astype(jnp.float32)
+        scales = scales * recurrent.scale
     directions, _, gates_size = recurrent.shape
-    # `hidden_quantizer` [directions, 1, 3] is (1 / scale, lowest code, highest code).
     quantizer_params = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
     hidden_quantizer = jnp.concatenate(
-        [jnp.broadcast_to(end, (directions, 1, 1)) for end in quantizer_params], axis=-1
+        [jnp.broadcast_to(param, (directions, 1, 1)) for param in quantizer_params], axis=-1
     )
-    return weights, jnp.broadcast_to(scale, (directions, 1, gates_size)), hidden_quantizer
+    return matrices, jnp.broadcast_to(scales, (directions, 1, gates_size)), hidden_quantizer
 
 
 def _sum_products(x: jax.Array, dz: jax.Array) -> jax.Array:

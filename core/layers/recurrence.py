@@ -193,44 +193,53 @@ def _cast_codes(recurrent: Tensor, dtype: Any) -> Tensor:
 
 
 def _scan_forward(projected, recurrent, state, clips, quantizer, name):
-    """Runs all frames, and keeps what `_scan_backward` needs."""
-    quantized_start = None if quantizer is None else quantizer.codes(clips, state[0])
+    """The forward rule of the custom VJP: returns (hidden states, last state), and the residuals.
+
+    The residuals include each frame's local derivatives, so the backward scan needs no gates.
+    """
+    first_hidden, first_cell = state
+    # Its scale is the same in all frames, so later frames only replace its integer values.
+    quantized_start = None if quantizer is None else quantizer.codes(clips, first_hidden)
 
     # The quantized hidden state is carried too, so that quantizing fuses into the cell's kernel.
-    def step(weights, carry, z):
+    def step(weights, carry, projected_frame):
         """Advances one frame; also returns its hidden state and `linearize_cell`'s derivatives."""
         hidden, previous_cell, codes = carry
-        product = matmul(
-            hidden if quantized_start is None else quantized_start.replace(codes),
-            weights,
-            name=name,
-        )
-        hidden, cell, tanh_cell, gates = advance_cell(z + product, previous_cell)
+        matmul_input = hidden if quantized_start is None else quantized_start.replace(codes)
+        z = projected_frame + matmul(matmul_input, weights, name=name)
+        hidden, cell, tanh_cell, gates = advance_cell(z, previous_cell)
         if quantizer is not None:
             codes = quantizer.codes(clips, hidden).codes.astype(codes.dtype)
         return (hidden, cell, codes), (hidden, linearize_cell(gates, tanh_cell, previous_cell))
 
     def run(scan, dtype):
-        """Scans all frames with `scan`, carrying the hidden state's codes in `dtype`."""
-        start = *state, None if quantized_start is None else quantized_start.codes.astype(dtype)
-        last, frames = scan(
-            functools.partial(step, _cast_codes(recurrent, dtype)), start, projected
-        )
-        return last[:2], frames
+        """Scans all frames with `scan`, holding the quantized values of h and W_h in `dtype`."""
+        first_codes = None if quantized_start is None else quantized_start.codes.astype(dtype)
+        step_with_weights = functools.partial(step, _cast_codes(recurrent, dtype))
+        first_carry = first_hidden, first_cell, first_codes
+        (last_hidden, last_cell, _), frames = scan(step_with_weights, first_carry, projected)
+        return (last_hidden, last_cell), frames
 
-    fits_bfloat16 = all(  # as `exact_sums` multiplies them on an accelerator
-        isinstance(x, Quantized) and x.max_abs_code <= MAX_IN_BFLOAT16
-        for x in (quantized_start, recurrent)
+    # Accelerators multiply small integers in bfloat16; holding them in it saves a cast per frame.
+    fits_bfloat16 = all(
+        isinstance(operand, Quantized) and operand.max_abs_code <= MAX_IN_BFLOAT16
+        for operand in (quantized_start, recurrent)
     )
     last, (hidden, derivatives) = jax.lax.platform_dependent(
         cpu=lambda: run(jax.lax.scan, jnp.float32),
         default=lambda: run(_forward_unrolled, jnp.bfloat16 if fits_bfloat16 else jnp.float32),
     )
-    return (hidden, last), (recurrent, state[0], clips, hidden, derivatives)
+    residuals = recurrent, first_hidden, clips, hidden, derivatives
+    return (hidden, last), residuals
 
 
 def _forward_unrolled(step, state, projected):
-    """Scans `step` on an accelerator, where each array that a loop stores costs a kernel."""
+    """Like ``jax.lax.scan(step, state, projected)``, but with fewer kernels on an accelerator.
+
+    `step` returns the next state, which starts with the hidden state, and the outputs (hidden
+    state, six derivatives). Storing an array costs a kernel per frame, so the six are concatenated
+    inside the loop, and split after it.
+    """
 
     def joining_step(state, z):
         # Without the barrier, XLA computes a frame's cell again in the kernels of later frames.
@@ -289,35 +298,50 @@ def _backward_on_cpu(transposed, dlast, frames):
 
 
 def _backward_unrolled(transposed, dlast, frames):
-    """`_backward_on_cpu` for an accelerator, with one kernel between two frames' matmuls.
+    """The backward scan for an accelerator, with one kernel between two frames' matmuls.
 
     A GPU's kernel writes arrays of one shape only, but dz is four times as large as dc. So here
-    everything is ``[..., 4, batch, size]``: dc is repeated for each gate, and dh is carried as the
-    four gates' terms of its sum.
+    everything is ``[..., 4, batch, size]``: dc is repeated for each gate, and dh, which is the sum
+    over the gates k of ``dz_k W_k^T``, is carried as these four terms.
+
+    Args:
+        transposed: W_h^T, ``[..., 4 size, size]``.
+        dlast: the gradients (dh, dc) of the final state.
+        frames: for each frame, the gradient of its output, the six derivatives of
+            `linearize_cell`, and the quantizer's slope or None.
+
+    Returns:
+        The gradients (dh, dc) of the initial state, and each frame's dz and dQ(h).
     """
     hidden_gradients, derivatives, slopes = frames
     size = transposed.shape[-1]
     weights_by_gate = transposed.reshape(*transposed.shape[:-2], 4, size, size)
 
     def step(carry, frame):
-        """Backpropagates through one frame, in the layout with one copy per gate."""
-        terms, dc = carry
+        """Backpropagates through one frame, with a gate axis: ``[..., 4, batch, size]``."""
+        dh_terms, dc = carry
+        # The frame's arrays get a gate axis of size 1, to broadcast.
         dh_out, derivatives, slope = jax.tree.map(lambda x: x[..., None, :, :], frame)
         derivatives = jnp.split(derivatives, _NUM_DERIVATIVES, axis=-1)
-        by_gate, dc = backpropagate_cell(_add_up_for_each_gate(terms) + dh_out, dc, derivatives)
+        dh = _add_up_for_each_gate(dh_terms) + dh_out
+        # Each gate's dz comes out in four equal copies, of which `_take_own_gate` keeps one.
+        dz_by_gate, dc = backpropagate_cell(dh, dc, derivatives)
         # The barrier keeps XLA from recomputing this frame in the kernels of later frames.
-        dz, dc = jax.lax.optimization_barrier((_take_own_gate(by_gate), dc))
-        terms = product_of_numbers(dz, weights_by_gate)
-        dquantized = terms.sum(axis=-3)
+        dz, dc = jax.lax.optimization_barrier((_take_own_gate(dz_by_gate), dc))
+        dquantized_terms = product_of_numbers(dz, weights_by_gate)
+        dquantized = dquantized_terms.sum(axis=-3)
+        # [..., 4, batch, size] -> [batch, ..., 4 size], for the weight's gradient.
         dz = jnp.moveaxis(dz, -2, 0)
         dz = dz.reshape(*dz.shape[:-2], 4 * size)
-        return (terms if slope is None else terms * slope, dc), (dz, dquantized)
+        dh_terms = dquantized_terms if slope is None else dquantized_terms * slope
+        return (dh_terms, dc), (dz, dquantized)
 
-    dh, dc = (jnp.stack([x] * 4, axis=-3) for x in dlast)
+    dh, dc = (jnp.stack([gradient] * 4, axis=-3) for gradient in dlast)
     frames = hidden_gradients, jnp.concatenate(derivatives, axis=-1), slopes
     # The four terms must add up to dh, so each starts as a quarter of it.
-    (terms, dc), gradients = unrolled_scan(step, (dh / 4, dc), frames, reverse=True)
-    return (terms.sum(axis=-3), dc[..., 0, :, :]), gradients
+    (dh_terms, dc), gradients = unrolled_scan(step, (dh / 4, dc), frames, reverse=True)
+    dfirst = dh_terms.sum(axis=-3), dc[..., 0, :, :]
+    return dfirst, gradients
 
 
 def _add_up_for_each_gate(terms: jax.Array) -> jax.Array:
@@ -350,7 +374,7 @@ def differentiate(
         The values, their elementwise derivative (None without a quantizer), and the clips' VJP.
     """
     if quantizer is None:
-        return hidden, None, lambda _: clips
+        return hidden, None, lambda _: clips  # `clips` is empty, and so is its gradient.
 
     def apply(clips, hidden):
         return dequantize(quantize_frames(quantizer, clips, hidden))
@@ -361,7 +385,9 @@ def differentiate(
     def clips_vjp(gradient):
         if not clips:
             return clips
-        return jax.vjp(lambda clips: apply(clips, hidden), clips)[1](gradient)[0]
+        _, vjp = jax.vjp(lambda clips: apply(clips, hidden), clips)
+        (dclips,) = vjp(gradient)
+        return dclips
 
     return quantized, slope, clips_vjp
 

@@ -114,7 +114,12 @@ def _forward_in_kernel(weights, lengths, projected, state):
 
 
 def _backward_in_kernel(matrices, lengths, first_cell, cells, gates, slope, dhidden, dlast):
-    """Calls the native backward kernel, to which an empty `slope` means no quantizer."""
+    """Backpropagates through time in C++; returns dz, dQ(h) and the initial state's gradient.
+
+    `dhidden` and `dlast` are the gradients of all frames' outputs and of the final state. States
+    come and go as ``[batch, directions, size]``, and `_swap` converts them for the kernel, which
+    has the directions first. To the kernel, an empty `slope` means no quantizer.
+    """
     cell = _swap(first_cell)
     slope = jnp.zeros([0]) if slope is None else slope
     # The results: the gradients of the gates' inputs, of the quantized hidden states, and of the
@@ -154,22 +159,29 @@ def _forward_in_xla(weights, lengths, projected, state):
 
 
 def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, dhidden, dlast):
-    """Computes the same as `_backward_in_kernel`, with a reverse scan."""
+    """Backpropagates through time by a scan; returns dz, dQ(h) and the initial state's gradient.
+
+    `dhidden` and `dlast` are the gradients of all frames' outputs and of the final state.
+    """
 
     def step(carry, frame):
         """Backpropagates (dh, dc) through one frame; also returns its dz and dQ(h)."""
-        (dh, dc), (cell, previous_cell, gates, slope, dh_out) = carry, frame
+        dh, dc = carry
+        cell, previous_cell, gates, slope, dh_out = frame
         derivatives = linearize_cell(jnp.split(gates, 4, axis=-1), jnp.tanh(cell), previous_cell)
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
         dz = jnp.concatenate(by_gate, axis=-1)
-        # dz is the gradient of the gates' inputs; `slope` is the derivative of the quantizer.
-        dquantized = jnp.einsum("bdz,dhz->bdh", dz, matrices)
-        return (dquantized if slope is None else dquantized * slope, dc), (dz, dquantized)
+        dquantized = jnp.einsum("bdz,dhz->bdh", dz, matrices)  # dz W_h^T, for each direction d
+        dh = dquantized if slope is None else dquantized * slope
+        return (dh, dc), (dz, dquantized)
 
-    cells, *others = _to_steps((cells, gates, slope, dhidden), lengths)
+    # Put time first, in the order in which each direction has visited the frames.
+    cells, gates, slope, dhidden = _to_steps((cells, gates, slope, dhidden), lengths)
     previous_cells = jnp.concatenate([first_cell[None], cells])[:-1]
-    dfirst, steps = jax.lax.scan(step, dlast, (cells, previous_cells, *others), reverse=True)
-    return *_to_frames(steps, lengths), dfirst
+    inputs = cells, previous_cells, gates, slope, dhidden
+    dfirst, steps = jax.lax.scan(step, dlast, inputs, reverse=True)
+    dz, dquantized = _to_frames(steps, lengths)
+    return dz, dquantized, dfirst
 
 
 def _to_steps(frames: Any, lengths: jax.Array) -> Any:

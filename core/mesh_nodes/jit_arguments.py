@@ -53,9 +53,12 @@ def find_given(arrays: Mapping[Path, Any]) -> Given:
     found = {path: value_of.get(id(array), array) for path, array in arrays.items()}
     values = {path: value for path, value in found.items() if not isinstance(value, Tracer)}
     # JAX enters through `cache_miss` when a jitted function is called, but not when it is only
-    # traced or lowered. `callers` lists the innermost frame first.
-    entries = [x.f_code.co_name for x in chain_order.callers() if _module_of(x) == _JIT]
-    return Given(values, is_call=entries[-1:] == ["cache_miss"])  # the outermost
+    # traced or lowered.
+    jit_functions = [
+        frame.f_code.co_name for frame in chain_order.callers() if _module_of(frame) == _JIT
+    ]
+    outermost = jit_functions[-1] if jit_functions else None
+    return Given(values, is_call=outermost == "cache_miss")
 
 
 @diagnostics.optional({})
@@ -101,11 +104,15 @@ def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
-    """Lists the arguments of each ``jax.jit`` that is being traced, the outermost first."""
+    """Pairs each tracer argument with the value passed for it, for all ``jax.jit`` on the stack.
+
+    While ``jax.jit(f)(x)`` traces `f`, one frame of JAX holds `x`, and a deeper frame holds the
+    tracer that `f` receives instead. Outer calls come first in the result. `with_shard_maps`
+    includes the arguments of ``jax.shard_map``.
+    """
     arguments: list[_Argument] = []
-    passed: list[tuple[Any, Any]] = []  # to the latest `jax.jit`, until their tracers are found
-    # From the outermost frame inward: a frame of `jit` or `shard_map` holds the passed values, and
-    # the next tracing frame their tracers. The names below are JAX's own local variables.
+    passed: list[tuple[Any, Any]] = []  # (value, in_sharding), until their tracers are found
+    # The strings below name JAX's own local variables; "args_ft" holds the flattened arguments.
     for frame in reversed(list(chain_order.callers())):
         module = _module_of(frame)
         variables = frame.f_locals if module in (_JIT, _TRACING) else {}
@@ -117,8 +124,9 @@ def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
             passed = [(value, None) for value in frame.f_locals["args"]]
         elif module == _TRACING and "in_tracers" in variables:
             tracers = list(variables["in_tracers"])
-            if len(tracers) == len(passed):
-                arguments += [_Argument(x, *pair) for x, pair in zip(tracers, passed, strict=True)]
+            if len(tracers) == len(passed):  # Otherwise JAX traces something else, such as a loop.
+                for tracer, (value, in_sharding) in zip(tracers, passed, strict=True):
+                    arguments.append(_Argument(tracer, value, in_sharding))
             passed = []
     return arguments
 

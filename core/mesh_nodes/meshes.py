@@ -62,11 +62,15 @@ def make_mesh(
         _warn_of_idle_hosts(mesh, devices)
         return mesh
 
-    by_machine = [list(np.array(devices)[machines == x]) for x in range(machines.max() + 1)]
-    counts, node_size = list(map(len, by_machine)), size // shape[0]
+    num_machines = machines.max() + 1
+    by_machine = [list(np.array(devices)[machines == number]) for number in range(num_machines)]
+    counts = [len(machine_devices) for machine_devices in by_machine]
+    num_nodes = shape[0]
+    node_size = size // num_nodes  # in devices
     # Either each machine holds a whole number of nodes, or each node several equal machines.
     machines_hold_nodes = all(count % node_size == 0 for count in counts)
-    nodes_hold_machines = shape[0] > 1 and len(set(counts)) == 1 and len(counts) % shape[0] == 0
+    are_machines_equal = len(set(counts)) == 1
+    nodes_hold_machines = num_nodes > 1 and are_machines_equal and len(counts) % num_nodes == 0
     if size != len(devices) or not (machines_hold_nodes or nodes_hold_machines):
         raise ValueError(
             f"`axis_shapes` must match the cluster, got {shape} for {len(counts)} machines with "
@@ -75,7 +79,10 @@ def make_mesh(
             "of machines (at least two)."
         )
     if machines_hold_nodes:
-        blocks = [_lay_out((len(x) // node_size, *shape[1:]), x) for x in by_machine]
+        blocks = []
+        for machine_devices in by_machine:
+            nodes_on_machine = len(machine_devices) // node_size
+            blocks.append(_lay_out((nodes_on_machine, *shape[1:]), machine_devices))
         return jax.sharding.Mesh(np.concatenate(blocks), names, axis_types=types)
 
     mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=types)
@@ -101,7 +108,10 @@ def find_slow_axis(mesh: jax.sharding.Mesh) -> str:
     spanning = [name for i, name in enumerate(mesh.axis_names) if np.diff(machines, axis=i).any()]
     candidates = spanning or mesh.axis_names
     data_axes = [name for name in candidates if name in _DATA_AXES]
-    return next((name for name in data_axes if mesh.shape[name] > 1), (data_axes or candidates)[0])
+    for name in data_axes:
+        if mesh.shape[name] > 1:
+            return name
+    return data_axes[0] if data_axes else candidates[0]
 
 
 def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
@@ -111,7 +121,8 @@ def warn_of_split_machines(mesh: jax.sharding.Mesh, axis_name: str) -> None:
     if not 1 < num_machines < num_nodes:
         return
     # The suggested mesh: a new first axis of machines, and the old axes within one machine.
-    inside = {**mesh.shape, axis_name: -(-num_nodes // num_machines)}
+    nodes_per_machine = math.ceil(num_nodes / num_machines)
+    inside = {**mesh.shape, axis_name: nodes_per_machine}
     new_axis = "machine" if DEFAULT_AXIS in inside else DEFAULT_AXIS
     user_warnings.log(
         f"the mesh axis {axis_name!r} creates {num_nodes} nodes (data-parallel replicas) on only "
@@ -147,12 +158,16 @@ def _lay_out(shape: Sequence[int], devices: Sequence[Any]) -> np.ndarray:
 def _tile(shape: Sequence[int], by_machine: Sequence[Sequence[Any]]) -> np.ndarray:
     """Arranges equal machines as blocks of a device array of `shape`.
 
-    Machines are spread over the earliest axes, because the last axes carry the most traffic.
+    `by_machine` lists the devices of each machine. Machines are spread over the earliest axes,
+    because the last axes carry the most traffic. For the shape (2, 4, 2), four machines of four
+    devices form a grid (2, 2, 1) of blocks (1, 2, 2).
     """
-    grid: list[int] = []  # the machines along each axis
+    grid: list[int] = []  # the number of machines along each axis
+    remaining_machines = len(by_machine)
     for size in shape:
-        # This axis takes as many of the machines still to be placed as divide its size.
-        grid.append(math.gcd(size, len(by_machine) // math.prod(grid)))
+        machines_along_axis = math.gcd(size, remaining_machines)
+        grid.append(machines_along_axis)
+        remaining_machines //= machines_along_axis
     block_shape = [size // number for size, number in zip(shape, grid, strict=True)]
     blocks = np.empty(grid, dtype=object)
     for place, devices in zip(np.ndindex(*grid), by_machine, strict=True):

@@ -58,9 +58,15 @@ def ends_with(path: Path, end: Path) -> bool:
 
 
 def find_counterpart(path: Path, array: Any, candidates: Mapping[Path, Any]) -> Path | None:
-    """Returns the longest suffix of `path` that names a candidate of the same shape, or None."""
-    ends = (path[start:] for start in range(len(path) + 1))  # the longest first
-    return next((x for x in ends if x in candidates and candidates[x].shape == array.shape), None)
+    """Returns the longest suffix of `path` that names a candidate of the same shape, or None.
+
+    This matches optimizer state to weights: ("mu", "dense", "kernel") to ("dense", "kernel").
+    """
+    for start in range(len(path) + 1):
+        suffix = path[start:]
+        if suffix in candidates and candidates[suffix].shape == array.shape:
+            return suffix
+    return None
 
 
 def show(path: Path) -> str:
@@ -69,11 +75,16 @@ def show(path: Path) -> str:
 
 
 def show_all(paths: Iterable[Path]) -> str:
-    """Joins paths for a message, with ``*`` for layer numbers so that similar paths appear once."""
-    groups: dict[Path, list[Path]] = {}
+    """Joins paths for a message, with ``*`` for layer numbers so that similar paths appear once.
+
+    ``state/mu/layer_0/bias`` and ``state/mu/layer_1/bias`` give ``state/mu/layer_*/bias``. The
+    first two keys and the last one keep their numbers, and so does a path that is like no other.
+    """
+    paths_by_pattern: dict[Path, list[Path]] = {}
     for path in paths:
-        # The first two keys and the last one stay as they are; only those between get a `*`.
-        middle = (re.sub(r"\d+", "*", key) for key in path[2:-1])
-        pattern = *path[:2], *middle, *path[2:][-1:]
-        groups.setdefault(pattern, []).append(path)
-    return ", ".join(show(pattern if alike[1:] else alike[0]) for pattern, alike in groups.items())
+        head, rest = path[:2], path[2:]
+        middle = [re.sub(r"\d+", "*", key) for key in rest[:-1]]
+        pattern = *head, *middle, *rest[-1:]
+        paths_by_pattern.setdefault(pattern, []).append(path)
+    shown = [pattern if len(group) > 1 else group[0] for pattern, group in paths_by_pattern.items()]
+    return ", ".join(map(show, shown))

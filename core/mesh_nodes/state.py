@@ -134,10 +134,15 @@ def without_mark(path: Path) -> Path:
 
 
 def plain_name(path: Path) -> Path:
-    """Strips `PER_NODE` and "value" keys, so shared and per-node arrays have equal paths."""
-    # A named array of haliax has a key of its own, which release 0.6.0 stored before the mark.
-    after_mark = path[len(without_mark(path)) + 1 :]
-    path = *without_mark(path), *(key for key in after_mark if key != "value")
+    """Strips `PER_NODE` and "value" keys, so shared and per-node arrays have equal paths.
+
+    "value" is the field by which a wrapper holds its array. Both ("mu", "bias", "value") and
+    ("mu", "bias", "per_node", "value") become ("mu", "bias").
+    """
+    before_mark = without_mark(path)
+    after_mark = path[len(before_mark) + 1 :]
+    # Other keys after the mark stay: that of a haliax array precedes it in checkpoints of 0.6.0.
+    path = *before_mark, *(key for key in after_mark if key != "value")
     while path[-1:] == ("value",):
         path = path[:-1]
     return path
@@ -188,7 +193,12 @@ def find_placements(params: Any, inner_axes: tuple[str, ...]) -> dict[Path, Plac
 
 
 def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stacked]:
-    """Copies an array or box to every node, as [nodes, ...], keeping its sharding in the node."""
+    """Turns an array or box `node` into per-replica state, ``{PER_NODE: Stacked(copies, ...)}``.
+
+    An array [8, 16] with the spec ``P("fsdp", None)`` becomes [replicas, 8, 16] with the spec
+    ``P(axis_name, "fsdp", None)``, so each replica holds only its own copy. The annotations get the
+    new axis too, since Flax and haliax derive the state's shardings from them.
+    """
     _register_with_flax()
     (array,) = jax.tree.leaves(node)
     inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
@@ -199,31 +209,38 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.
     inner_names = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
     spec = jax.P(axis_name, *inner_names)  # of [nodes, ...]
-    # A box of NNX or haliax stays around the copies. Of a Linen box only the structure is kept, and
-    # `_Marked` guards the node axis against Linen's rules.
+    # A box of NNX or haliax stays, with the copies in place of its array.
     if annotations.is_variable(node):
-        variable = _annotate(jax.tree.map(lambda _: copies, node), axis_name, tuple(inner_names))
+        variable = jax.tree.map(lambda _: copies, node)
+        variable = _annotate(variable, axis_name, tuple(inner_names))
         return {PER_NODE: Stacked(variable, spec, placement)}
     if annotations.is_named_array(node):
-        return {PER_NODE: Stacked(jax.tree.map(lambda _: copies, node), spec, placement)}
+        named_array = jax.tree.map(lambda _: copies, node)
+        return {PER_NODE: Stacked(named_array, spec, placement)}
+    # For Linen, `Stacked` itself acts as the box, and remembers the original one. `_Marked` is a
+    # ``{PER_NODE: ...}`` that keeps Linen's logical axis rules from dropping `axis_name`.
     linen_box = jax.tree.structure(node) if annotations.is_box(node) else None
     return _Marked.tree_unflatten(axis_name, [Stacked(copies, spec, placement, linen_box)])
 
 
 def _annotate(variable: Any, axis_name: str, inside: annotations.Names) -> Any:
-    """Prepends the node axis to each sharding annotation of an NNX variable."""
+    """Prepends the node axis to each sharding annotation of an NNX variable.
+
+    With the axis "data", ``("embed", None)`` becomes ``(("data",), "embed", None)``. `inside` is
+    the annotation within a node, for a variable that has none.
+    """
 
     def prepend_nodes(names: annotations.Names) -> annotations.Names:
-        # An optimizer's state may be annotated for the inter-node axis, as in ZeRO; a node has all
-        # of it.
+        # ZeRO shards optimizer state over the node axis, but here each node holds a full array.
         names = annotations.without(names or inside, axis_name)
-        # Logical rules drop a string that they do not name, but leave a tuple of mesh axes alone.
+        # Flax's logical axis rules drop a string that has no rule, but keep a tuple of mesh axes.
         return (axis_name,), *names
 
     variable = annotations.rename(variable, prepend_nodes)
-    if jax.sharding.get_abstract_mesh().empty and not variable.get_metadata().get("mesh"):
-        # nnx would shard the array once more, and ask for a mesh. One in the metadata would keep
-        # the state from being pickled.
+    has_mesh = not jax.sharding.get_abstract_mesh().empty or variable.get_metadata().get("mesh")
+    if not has_mesh:
+        # NNX would apply the annotation to the array, which is sharded already, and fail for lack
+        # of a mesh. Storing one in the metadata would keep the state from being pickled.
         return annotations.with_metadata(variable, {"eager_sharding": False})
     return variable
 
@@ -243,7 +260,10 @@ def _fit_names(named: Any, spec: jax.P) -> Any:
 
 
 def _unmark(tree: Any) -> Any:
-    """Returns a part of the state with the structure that the optimizer gave it.
+    """Returns a subtree of the state with the structure that the wrapped optimizer gave it.
+
+    ``{"bias": {PER_NODE: Stacked(array, ...)}}`` becomes ``{"bias": array}``. The array keeps its
+    node axis, and gets its Linen box back if it had one.
 
     A subtree without per-node arrays is returned itself, not rebuilt, so that an assignment such as
     ``state.hyperparams["learning_rate"] = x`` changes the state.
@@ -260,8 +280,9 @@ def _unmark(tree: Any) -> Any:
         stacked = node[PER_NODE] if is_marked(node) else node
         if not isinstance(stacked, Stacked):
             return stacked
-        box = stacked.linen_box
-        return stacked.value if box is None else box.unflatten([stacked.value])
+        if stacked.linen_box is None:
+            return stacked.value
+        return stacked.linen_box.unflatten([stacked.value])
 
     return jax.tree.map(unmark, tree, is_leaf=lambda node: is_marked(node) or is_shared(node))
 

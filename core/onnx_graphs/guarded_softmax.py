@@ -30,13 +30,19 @@ def _differentiate(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
 
 
 def is_guarded_softmax(equation: JaxprEqn) -> bool:
-    """Tells whether an equation is a call of `softmax_or_zeros` along its own last axis."""
+    """Tells whether a jaxpr equation is a call of `softmax_or_zeros` along its input's last axis.
+
+    The rewrite that fuses attention needs a softmax over that axis. Under `vmap` the call may
+    normalize another one, since the mapped axis can be the last, so its body is checked too.
+    """
     if equation.primitive.name != "custom_jvp_call":
         return False
     body, _ = open_jaxpr(equation.params["call_jaxpr"])
-    # Under `vmap` the name stays, but the mapped axis may be the last.
-    sums = [x.params["axes"] for x in body.eqns if x.primitive.name == "reduce_sum"]
-    is_transposed = any(x.primitive.name == "transpose" for x in body.eqns)
-    # The file that defines the body tells `softmax_or_zeros` from other custom JVPs.
-    is_ours = body.debug_info.func_filename == __file__
-    return is_ours and not is_transposed and sums == [(body.invars[0].aval.ndim - 1,)]
+    # `softmax_or_zeros` is the only custom JVP that this file defines.
+    if body.debug_info.func_filename != __file__:
+        return False
+    if any(inner.primitive.name == "transpose" for inner in body.eqns):
+        return False
+    sums = [inner for inner in body.eqns if inner.primitive.name == "reduce_sum"]
+    last_axis = body.invars[0].aval.ndim - 1
+    return len(sums) == 1 and sums[0].params["axes"] == (last_axis,)

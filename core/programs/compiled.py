@@ -63,11 +63,13 @@ class Weights:
     def unflatten(self, leaves: Sequence[Any]) -> Any:
         """Rebuilds the parameter pytree inside a jitted function, from `leaves` and constants."""
         # The barrier prevents constant folding, which would change floating-point rounding.
-        constants, passed = jax.lax.optimization_barrier(self._constants), iter(leaves)
-        indices = range(self.tree.num_leaves)
-        return self.tree.unflatten(
-            constants[i] if i in constants else next(passed) for i in indices
-        )
+        constants = jax.lax.optimization_barrier(self._constants)  # by their index among all leaves
+        passed_leaves = iter(leaves)
+        all_leaves = [
+            constants[index] if index in constants else next(passed_leaves)
+            for index in range(self.tree.num_leaves)
+        ]
+        return self.tree.unflatten(all_leaves)
 
 
 def _is_small(array: jax.Array) -> bool:
@@ -164,7 +166,8 @@ def load(
     path = folder / f"{hashlib.sha256(key).hexdigest()[:32]}.program"
     if program := _read(path, key, tree):
         return program
-    # A program from JAX's cache loses its code if it is serialized again.
+    # If JAX's own cache is on, write no file: an executable that comes from that cache loses its
+    # code when it is serialized again.
     if jax.config.values["jax_compilation_cache_dir"]:
         return compile_anew()
     with locks.one_at_a_time(folder):  # another process may write it while this one waits
@@ -189,7 +192,7 @@ def load_lowered(
     folder = caching.open_program_folder(root, _digest_code(()))
     if folder is None or computation is None:
         return lowered.compile()
-    # With the arguments that the computation does not use, which its text lacks.
+    # The lowered text omits unused arguments, so the key needs the types of all arguments too.
     types = [(x.shape, x.dtype) for x in jax.tree.leaves(lowered.args_info)]
     # All processes lower the same text, but each compiles it for its own devices.
     placement = (jax.process_index(), [(device.id, device.process_index) for device in devices])
@@ -242,8 +245,9 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
         program, _, outputs = _import_serialization().serialize(compiled)
-        # The structure as nested lists, with 0 for each array.
-        outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves) if outlines else None)
+        # JSON cannot hold a pytree structure, so store nested lists with a 0 for each array.
+        placeholders = outputs.unflatten([0] * outputs.num_leaves) if outlines else None
+        outline = json.dumps(placeholders)
         content = outline.encode() + b"\n" + program
         path.unlink(missing_ok=True)  # a link would be followed
         whole_file.write_bytes(path, _checksum(key, content) + b"\n" + content)
@@ -267,13 +271,11 @@ def _describe_machine() -> str:
     """Returns the processor, the device and the settings for which a program is compiled."""
     processor, device = Path("/proc/cpuinfo"), jax.local_devices()[0]
     # The instruction sets, as Linux lists them for x86 and Arm; elsewhere the host's name.
-    flags = re.search(
-        "(?m)^(flags|Features).*", processor.read_text() if processor.exists() else ""
-    )
-    names = "jax_enable_x64", "jax_default_matmul_precision", "jax_disable_most_optimizations"
-    settings = [
-        *map(jax.config.values.get, names),
-        *map(os.environ.get, ("XLA_FLAGS", "GOSSAMER_PALLAS")),
-    ]
+    cpu_info = processor.read_text() if processor.exists() else ""
+    flags_line = re.search("(?m)^(flags|Features).*", cpu_info)
+    cpu = flags_line[0] if flags_line else platform.node()
+    options = "jax_enable_x64", "jax_default_matmul_precision", "jax_disable_most_optimizations"
+    settings = [jax.config.values.get(option) for option in options]
+    settings += [os.environ.get(variable) for variable in ("XLA_FLAGS", "GOSSAMER_PALLAS")]
     back_end = device.client.platform_version, device.device_kind
-    return str((flags[0] if flags else platform.node(), settings, back_end))
+    return str((cpu, settings, back_end))

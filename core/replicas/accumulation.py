@@ -68,10 +68,10 @@ class _Together:
         """Returns whether to skip, agreed across replicas if needed, and the local report."""
         skips, report = self.should_skip(*arguments)  # of (gradients, step, params)
         # If the replicas may decide differently, the maximum makes all skip when one does.
-        if self._may_differ(self.should_skip) and _skips_by_local_gradient(
-            self.should_skip, *arguments
-        ):
-            for axis_name in filter(_is_bound, self.axis_names):  # In `init`, none need be.
+        may_differ = self._may_differ(self.should_skip)
+        if may_differ and _skips_by_local_gradient(self.should_skip, *arguments):
+            # `MultiSteps.init` calls this too, possibly outside any `vmap` or `shard_map`.
+            for axis_name in filter(_is_bound, self.axis_names):
                 skips = jax.lax.pmax(skips.astype(jnp.int32), axis_name) > 0
         return skips, report
 
@@ -84,26 +84,31 @@ def share_skips(axis_name: str, may_differ: Callable[[ShouldSkip], bool]) -> Non
 
     Args:
         axis_name: the axis of replicas.
-        may_differ: tells, in each traced update, whether a skip function needs the agreement.
+        may_differ: given the user's skip function, tells whether replicas must agree on its result.
+            It is asked whenever an update is traced.
     """
     for frame in chain_order.callers():
-        if frame.f_code is optax.MultiSteps.init.__code__:
-            wrapper = frame.f_locals["self"]
-            if not isinstance(wrapper._should_skip_update_fn, _Together):
-                wrapper._should_skip_update_fn = _Together(
-                    wrapper._should_skip_update_fn, may_differ
-                )
-            # The dictionary serves as an ordered set of the axes over which to agree.
-            wrapper._should_skip_update_fn.axis_names[axis_name] = None
+        if frame.f_code is not optax.MultiSteps.init.__code__:
+            continue
+        multi_steps = frame.f_locals["self"]
+        should_skip = multi_steps._should_skip_update_fn
+        # `_Together` makes all replicas skip if one does. Each transform calls this; wrap once.
+        if not isinstance(should_skip, _Together):
+            should_skip = _Together(should_skip, may_differ)
+            multi_steps._should_skip_update_fn = should_skip
+        should_skip.axis_names[axis_name] = None  # The dictionary serves as an ordered set.
 
 
 @diagnostics.optional(False)
 def may_skip_alone(unguarded: Sequence[FrameType], counts_agreement: bool) -> bool:
-    """Tells whether an enclosing ``MultiSteps`` skips microbatches by a replica's local gradient.
+    """Tells whether an enclosing ``MultiSteps`` could skip a microbatch on only some replicas.
+
+    The other replicas would then hang in their next collective, so the caller reports it.
 
     Args:
         unguarded: the stack frames that may see non-finite gradients.
-        counts_agreement: whether `share_skips` takes effect in this update.
+        counts_agreement: whether a skip function that `share_skips` has wrapped really makes the
+            replicas agree in this update. Under `across_nodes` it does not.
     """
     for call in find_calls():
         variables = call.f_locals  # of a running `MultiSteps.update`
@@ -111,7 +116,7 @@ def may_skip_alone(unguarded: Sequence[FrameType], counts_agreement: bool) -> bo
         if isinstance(should_skip, _Together):  # `share_skips` has wrapped it
             if counts_agreement:
                 continue
-            should_skip = should_skip.should_skip
+            should_skip = should_skip.should_skip  # the user's own function
         # Inside a guard, gradients are always finite, so this function never skips.
         if should_skip is optax.skip_not_finite and call not in unguarded:
             continue
@@ -130,10 +135,18 @@ def _skips_by_local_gradient(
     should_skip: ShouldSkip, gradients: Any, step: Any, params: Any
 ) -> bool:
     """Tells whether the decision to skip reads the gradient, and consults no other replica."""
-    jaxpr = jax.make_jaxpr(lambda x: should_skip(x, step, params)[0])(gradients).jaxpr
+
+    def decide(gradients: Any) -> jax.Array:
+        skips, _ = should_skip(gradients, step, params)
+        return skips
+
+    jaxpr = jax.make_jaxpr(decide)(gradients).jaxpr
     # Dead code elimination leaves what the decision needs, and tells which gradients it reads.
     decision, are_read = partial_eval.dce_jaxpr(jaxpr, [True])
-    return any(are_read) and not any(map(jaxprs.names_an_axis, jaxprs.walk(decision)))
+    if not any(are_read):
+        return False
+    has_collective = any(map(jaxprs.names_an_axis, jaxprs.walk(decision)))
+    return not has_collective
 
 
 def _is_bound(axis_name: str) -> bool:

@@ -37,14 +37,21 @@ def vary_like(tree: Any, model: Any) -> Any:
 
 @diagnostics.optional(False)
 def _is_in_varying_branch() -> bool:
-    """Whether an optax wrapper selects between our updates and ones that vary by replica."""
+    """Whether an optax wrapper puts the means in a branch whose other side varies by replica.
+
+    Both sides of its `cond` must then be typed as varying. This reads the call stack for the
+    ``conditionally_*`` wrappers, and for wrappers that choose by a counter that varies.
+    """
     frames = list(chain_order.callers())
+    # These return either the means or the replica's own gradients, or zeros of their type.
     if any(chain_order.is_in(frame, wrapper) for frame in frames for wrapper in _CONDITIONALS):
         return True
-    # `MultiSteps` multiplies the updates with a flag that it computes from this counter.
+    # An enclosing `MultiSteps` multiplies the updates with a flag that comes from this counter.
     counters = [call.f_locals["state"].mini_step for call in accumulation.find_calls()]
-    # A later `apply_if_finite` returns either zeros like the means, or what its own state makes.
-    later_states = [state for frame in frames for _, state in chain_order.list_later_links(frame)]
-    counters += [x.notfinite_count for x in trees.find(later_states, optax.ApplyIfFiniteState)]
-    # What is computed from a counter that varies by replica varies too.
-    return any(map(varying.axes_of, counters))
+    # An `apply_if_finite` later in a chain returns zeros typed like the means, or updates that
+    # come from its own state. Its counter shows whether that state varies.
+    for frame in frames:
+        later_states = [state for _, state in chain_order.list_later_links(frame)]
+        for state in trees.find(later_states, optax.ApplyIfFiniteState):
+            counters.append(state.notfinite_count)
+    return any(varying.axes_of(counter) for counter in counters)

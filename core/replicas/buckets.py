@@ -6,7 +6,6 @@ devices, one replica. Its "inner axes" are the mesh axes within a node, and to "
 to shard it over them.
 """
 
-import functools
 import math
 from collections.abc import Callable
 from typing import Any
@@ -84,15 +83,23 @@ def map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
     leaves, structure = jax.tree.flatten(tree)
     moved = list(leaves)
     for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):
-        group = [i for i, leaf in enumerate(leaves) if leaf.dtype == dtype]
-        vector = move(jnp.concatenate([leaves[i].ravel() for i in group]))
-        for i, part in zip(group, split(vector, [leaves[i].shape for i in group]), strict=True):
-            moved[i] = part
+        indices = [index for index, leaf in enumerate(leaves) if leaf.dtype == dtype]
+        vector = jnp.concatenate([leaves[index].ravel() for index in indices])
+        shapes = [leaves[index].shape for index in indices]
+        for index, part in zip(indices, split(move(vector), shapes), strict=True):
+            moved[index] = part
     return structure.unflatten(moved)
 
 
 def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
-    """Cuts the last axis of a packed vector into arrays of these shapes."""
+    """Cuts the last axis of a packed vector into arrays of these shapes.
+
+    A vector [n, 10] and the shapes (2, 3) and (4,) give arrays [n, 2, 3] and [n, 4].
+
+    XLA for CPUs fuses each slice with the code that reads it, and compiles that code anew for each
+    constant offset. So if many shapes repeat, the offsets are hidden from XLA, and equal layers
+    share their compiled kernels.
+    """
     if len(shapes) == 1:
         return [_unpack(vector, shapes[0])]
     sizes = [math.prod(shape) for shape in shapes]
@@ -101,23 +108,29 @@ def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
     def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
         return jnp.split(vector, starts[1:], axis=-1)
 
-    # The offsets below have 32 bits, and their branch costs as much as a few kernels.
+    # Hidden offsets are 32-bit integers, and hiding them pays only if enough shapes repeat.
     num_repeats = len(shapes) - len(set(shapes))
     if sum(sizes) > np.iinfo(np.int32).max or num_repeats < _MIN_REPEATED_SHAPES:
         return list(map(_unpack, at_known_offsets(vector), shapes))
     starts = starts.astype(np.uint32)
 
-    # XLA for CPUs fuses a slice with what follows, and compiles that anew for each offset that it
-    # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
-    # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
     def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
-        """Splits like `at_known_offsets`, but hides the offsets from XLA behind a `cond`."""
+        """Splits at offsets that come out of a `cond`, which XLA cannot fold into constants."""
+
+        def with_true_offsets(vector: jax.Array) -> tuple[jax.Array, list[Any]]:
+            return vector, list(starts)
+
+        def with_zero_offsets(zeros: jax.Array) -> tuple[jax.Array, list[Any]]:
+            # A vector of zeros gives the same slices at any offset. Squaring it changes nothing
+            # either, but keeps XLA from simplifying the `cond` away.
+            return zeros * zeros, list(0 * starts)
+
         is_nonzero = (vector != 0).any()  # `vector.any()` would ignore imaginary parts
-        vector, offsets = jax.lax.cond(
-            is_nonzero, lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
-        )
-        cut = functools.partial(jax.lax.dynamic_slice_in_dim, vector, axis=vector.ndim - 1)
-        return list(map(cut, offsets, sizes))
+        vector, offsets = jax.lax.cond(is_nonzero, with_true_offsets, with_zero_offsets, vector)
+        return [
+            jax.lax.dynamic_slice_in_dim(vector, offset, size, axis=vector.ndim - 1)
+            for offset, size in zip(offsets, sizes, strict=True)
+        ]
 
     parts = jax.lax.platform_dependent(vector, cpu=at_unknown_offsets, default=at_known_offsets)
     return list(map(_unpack, parts, shapes))

@@ -190,11 +190,13 @@ def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
     # The strings name local variables of optax's update functions: all transforms, the one that the
     # loop has reached, and their states.
     if is_in(frame, "chain") and frame.f_code.co_name != "init_fn":
-        update_fns, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
-        return list(zip(update_fns, states, strict=True)), update_fns.index(running)
+        update_fns = frame.f_locals["update_fns"]
+        running_fn, states = frame.f_locals["fn"], frame.f_locals["state"]
+        return list(zip(update_fns, states, strict=True)), update_fns.index(running_fn)
     if is_in(frame, "named_chain") and frame.f_code.co_name != "init_fn":
-        transforms, running, states = (frame.f_locals[x] for x in ("transforms", "name", "state"))
-        position = [name for name, _ in transforms].index(running)
+        transforms = frame.f_locals["transforms"]
+        running_name, states = frame.f_locals["name"], frame.f_locals["state"]
+        position = [name for name, _ in transforms].index(running_name)
         return _pair_with_states(transforms, states), position
     return (), 0
 
@@ -208,6 +210,9 @@ def _find_changing_transforms(
     update: Any, state: Any, updates: Any, averaged: set[Any]
 ) -> Iterator[str]:
     """Yields the names of the update-changing optax transforms nested in an update function.
+
+    That of ``chain(clip(1.0), zero_nans(), scale(2.0))`` gives "clip" and "scale". Wrappers such as
+    ``chain`` and ``masked`` are searched recursively.
 
     Args:
         update: the update function, whose closure reveals the transforms that it wraps.
@@ -226,35 +231,53 @@ def _find_changing_transforms(
     # the factory's arguments in its closure.
     name, _, _ = update.__qualname__.partition(".")
     closure = inspect.getclosurevars(update).nonlocals
+    if name == "masked":
+        masked_updates = _apply_mask(closure["mask"], updates)
+        touches_averaged = not averaged.isdisjoint(_list_paths(masked_updates))
+        if touches_averaged:
+            yield from _find_changing_transforms(
+                closure["inner"].update, state.inner_state, masked_updates, averaged
+            )
+    elif (children := _list_wrapped_transforms(name, closure, state, updates)) is not None:
+        for child_update, child_state in children:
+            yield from _find_changing_transforms(child_update, child_state, updates, averaged)
+    elif name.startswith(RULES) and not _is_neutral(name, closure):
+        yield f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
+
+
+def _list_wrapped_transforms(
+    name: str, closure: Mapping[str, Any], state: Any, updates: Any
+) -> list[Link] | None:
+    """Lists the (update function, state) of each transform directly inside an optax wrapper.
+
+    Returns None if `name` is not one of the wrappers below.
+
+    Args:
+        name: the optax function that made the wrapper, such as "chain".
+        closure: the variables that the wrapper's update function closes over, by optax's names.
+        state: the wrapper's state.
+        updates: a pytree like the updates that it receives.
+    """
     if name == "with_extra_args_support":
-        children = [(closure["tx"].update, state)]
-    elif name == "chain":
-        children = list(zip(closure["update_fns"], state, strict=True))
-    elif name == "named_chain":
-        children = _pair_with_states(closure["transforms"], state)
-    elif name == "inject_hyperparams":  # which builds its transform anew in every update
+        return [(closure["tx"].update, state)]
+    if name == "chain":
+        return list(zip(closure["update_fns"], state, strict=True))
+    if name == "named_chain":
+        return _pair_with_states(closure["transforms"], state)
+    if name == "inject_hyperparams":  # which builds its transform anew in every update
         inner = closure["inner_factory"](**closure["other_hps"], **state.hyperparams)
-        children = [(inner.update, state.inner_state)]
-    elif name == "masked":
-        updates = _apply_mask(closure["mask"], updates)
-        is_harmless = averaged.isdisjoint(_list_paths(updates))
-        children = [] if is_harmless else [(closure["inner"].update, state.inner_state)]
-    elif name == "partition":
+        return [(inner.update, state.inner_state)]
+    if name == "partition":  # which masks each transform to the arrays that have its label
         labels = closure["param_labels"]
         labels = labels(updates) if callable(labels) else labels
         children = []
         for group, transform in closure["transforms"].items():
             mask = jax.tree.map(functools.partial(operator.eq, group), labels)
             children.append((optax.masked(transform, mask).update, state.inner_states[group]))
-    elif name in _WRAPPERS:
-        children = [(closure["inner"].update, state if name == "flatten" else state.inner_state)]
-    elif not name.startswith(RULES) or _is_neutral(name, closure):
-        return  # It wraps no other transform, and does not distort the updates.
-    else:
-        yield f"contrib.{name}" if update.__module__.startswith("optax.contrib.") else name
-        return
-    for child in children:
-        yield from _find_changing_transforms(*child, updates, averaged)
+        return children
+    if name in _WRAPPERS:
+        return [(closure["inner"].update, state if name == "flatten" else state.inner_state)]
+    return None
 
 
 def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
@@ -268,9 +291,11 @@ def _is_neutral(name: str, options: Mapping[str, Any]) -> bool:
 
 def _apply_mask(mask: Any, updates: Any) -> Any:
     """Returns the pytree that the transform inside ``optax.masked`` receives."""
-    # A mask that is a module of equinox can be called too, but its leaves cannot.
+    # A mask is a pytree of booleans, or a function that returns one. Test its leaves, since an
+    # Equinox module of booleans is callable too.
     leaves = jax.tree.leaves(mask)
-    flags = mask(updates) if leaves and all(map(callable, leaves)) else mask
+    is_function = bool(leaves) and all(map(callable, leaves))
+    flags = mask(updates) if is_function else mask
     return jax.tree.map(lambda flag, part: part if flag else optax.MaskedNode(), flags, updates)
 
 

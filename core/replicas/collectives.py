@@ -39,17 +39,22 @@ def psum(x: jax.Array, axis_name: str) -> jax.Array:
     num_bytes = x.size * x.dtype.itemsize
     if not _may_replace_collectives(axis_name) or not num_bytes:
         return jax.lax.psum(x, axis_name)
-    # Outside an all-reduce two replicas may send in turn, so bytes count twice.
+    # A small array goes to all n - 1 peers in one round. In an all-to-all, two peers may take turns
+    # to send, so here and below its bytes count twice.
     if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
         return jnp.sum(_send_to_all(x, axis_name), axis=0, dtype=x.dtype)
-    round_trips_saved = 2 * (n - 1) - 2  # those of a ring, less the two rounds below
-    # Two rounds pay only while they save more time than their bytes cost.
+    # A large array stays on the ring: its bytes would cost more time than two rounds save.
+    ring_round_trips = 2 * (n - 1)
+    round_trips_saved = ring_round_trips - 2
     if 2 * num_bytes > round_trips_saved * ROUND_TRIP_BYTES:
         return jax.lax.psum(x, axis_name)
-    # [n, size / n]; replica j sums row j
-    chunks = jnp.pad(x.ravel(), (0, -x.size % n)).reshape(n, -1)
-    local_sum = jnp.sum(jax.lax.all_to_all(chunks, axis_name, 0, 0), axis=0, dtype=x.dtype)
-    return _send_to_all(local_sum, axis_name).ravel()[: x.size].reshape(x.shape)
+    # Otherwise, a reduce-scatter, in which replica j sums chunk j, and then an all-gather.
+    padding = -x.size % n  # up to a multiple of n
+    chunks = jnp.pad(x.ravel(), (0, padding)).reshape(n, -1)
+    received = jax.lax.all_to_all(chunks, axis_name, split_axis=0, concat_axis=0)
+    chunk_sum = jnp.sum(received, axis=0, dtype=x.dtype)
+    padded_sum = _send_to_all(chunk_sum, axis_name).ravel()
+    return padded_sum[: x.size].reshape(x.shape)
 
 
 def all_gather(x: jax.Array, axis_name: str) -> jax.Array:

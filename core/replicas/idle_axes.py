@@ -84,23 +84,31 @@ def _list_traces(frames: Iterable[FrameType]) -> list[Any]:
 def _list_exchanged_axes(equations: Iterable[Any]) -> Iterator[str]:
     """Yields the mesh axes of all collectives, except those of scalars such as the loss."""
     for outer in equations:
-        nested = (x for jaxpr in jaxprs_in_params(outer.params) for x in jaxprs.walk(jaxpr))
+        nested = []  # the equations inside a loop, branch or call
+        for jaxpr in jaxprs_in_params(outer.params):
+            nested.extend(jaxprs.walk(jaxpr))
         for equation in (outer, *nested):
             is_collective = equation.primitive.name.startswith(_COLLECTIVES)
             results: list[Any] = [variable.aval for variable in equation.outvars]
             if is_collective and any(result.size > 1 for result in results):
                 # Reductions call the parameter "axes", and the other collectives "axis_name".
-                yield from jax.tree.leaves([equation.params.get(x) for x in ("axes", "axis_name")])
+                # It is a name or a tuple of names; `leaves` flattens that, and drops None.
+                axes = [equation.params.get("axes"), equation.params.get("axis_name")]
+                yield from jax.tree.leaves(axes)
 
 
 def _collect_optimizer_strings(frames: Iterable[FrameType]) -> set[str]:
-    """Collects all strings in the running transforms' closures, which include their axis names."""
+    """Collects all strings that the running optimizer refers to, which include its axis names.
+
+    Transforms that have not run yet have left no collective in the jaxpr. But the closure of a
+    running ``optax.chain`` holds all its transforms, and their closures hold their `axis_name`.
+    """
     pending: list[Any] = []
     for frame in frames:
         module = frame.f_globals.get("__name__", "")
-        # `parallelize` names all axes of its mesh, and exchanges over none.
+        # Skip the frames of `learners.parallelize`, which name mesh axes but send nothing.
         if module.startswith(("optax.", "gossamer.core.")) and not module.endswith(".learners"):
-            names = (*frame.f_code.co_freevars, "self")
+            names = (*frame.f_code.co_freevars, "self")  # the closure's variables, or an object
             pending += [frame.f_locals.get(name) for name in names]
 
     # Follow all references from there. Objects are keyed by identity, as they may be unhashable.

@@ -54,7 +54,8 @@ def leave_out_bad(updates: Any) -> Any:
         )
         scope = jax.named_scope(AFTER_EXPOSED_STATE)
     # Only the very same arrays need no second check: any transform in between could make a NaN.
-    if {*map(id, jax.tree.leaves(updates))} <= {*map(id, _CHECKED.get())}:
+    checked_ids = {id(array) for array in _CHECKED.get()}
+    if all(id(array) in checked_ids for array in jax.tree.leaves(updates)):
         return updates
     with scope:
         return _zero_if_non_finite(updates)
@@ -121,20 +122,29 @@ def _zero_if_non_finite(updates: Any) -> Any:
     cleaned_frozen = frozen.where(lambda x: jnp.where(jnp.isfinite(x), x, 0), updates)
     updates = frozen.hide(updates)
     arrays = [jnp.asarray(x) for x in jax.tree.leaves(updates)]
-    # Arrays of equal type share one reduction.
-    groups = ([arrays[i] for i in group] for group in stacks.find_groups(arrays))
-    finite = jnp.array([_are_finite(group) for group in groups], bool)
+    # One flag for each group of arrays of equal shape and dtype, which share a reduction.
+    group_flags = []
+    for indices in stacks.find_groups(arrays):
+        group_flags.append(_are_finite([arrays[index] for index in indices]))
+    finite = jnp.array(group_flags, bool)
 
     def all_by_scan(finite: jax.Array) -> jax.Array:
-        # The initial carry comes from `finite`, since `shard_map` requires it to vary by replica.
+        """Computes ``jnp.all(finite)`` in a loop, which XLA cannot fuse into its readers."""
+        # Unlike a literal True, this carry varies by replica, as `shard_map`'s types require.
         first = jnp.all(finite[:1])
-        return jax.lax.scan(lambda so_far, leaf: (so_far & leaf, None), first, finite)[0]
+        result, _ = jax.lax.scan(lambda so_far, flag: (so_far & flag, None), first, finite)
+        return result
 
     # On a CPU, XLA would fuse `jnp.all` into each `where` below, and compile it once per array.
     all_finite = jax.lax.platform_dependent(finite, cpu=all_by_scan, default=jnp.all)
-    # Where `all_finite` is False, casting it gives zero. With a literal zero, XLA would allocate a
-    # constant as large as `updates` on GPUs.
-    updates = jax.tree.map(lambda x: jnp.where(all_finite, x, all_finite.astype(x.dtype)), updates)
+
+    def keep_or_zero(update: jax.Array) -> jax.Array:
+        # This value is used only if `all_finite` is False. With a literal zero, XLA would allocate
+        # a constant as large as the update on GPUs.
+        zero = all_finite.astype(update.dtype)
+        return jnp.where(all_finite, update, zero)
+
+    updates = jax.tree.map(keep_or_zero, updates)
     return frozen.put_back(updates, cleaned_frozen)
 
 

@@ -53,7 +53,11 @@ def note_cause(
 
 
 def check_gossip(weights: Any, num_copies: float, axis_name: str) -> None:
-    """Reports gossip that sends at least as much as dense training, at `num_copies` per step."""
+    """Reports gossip (averaging weights with neighbors) that sends no less than dense training.
+
+    `num_copies` is how many times the size of `weights` a replica sends in each step. A ring of
+    eight replicas sends 2 copies, and an all-reduce only 2 (8 - 1) / 8 = 1.75.
+    """
     # Both amounts are multiples of the weights' size. Rounding keeps a tie from counting as excess.
     dense_copies = all_reduce_bytes(1, jax.lax.axis_size(axis_name))
     excess = round(num_copies - dense_copies, 6)

@@ -1,4 +1,9 @@
-"""Operators that work on each element alone, with NumPy's broadcasting."""
+"""ONNX operators that work on each element alone, with NumPy's broadcasting.
+
+An operator accepts the array module `xp` (NumPy for values known while tracing, else
+``jax.numpy``), the node's inputs, and its ONNX attributes by keyword. Every supported attribute
+needs a parameter, even if it has no effect.
+"""
 
 import functools
 from typing import Any, Literal
@@ -62,6 +67,7 @@ def _binary(name: str) -> Operator:
 
 
 def _of_any_number(name: str) -> Operator:
+    """Returns an operator that folds any number of inputs with the binary function `name`."""
     return lambda xp, x, *others: functools.reduce(getattr(xp, name), others, x)
 
 
@@ -77,12 +83,14 @@ def _divide(xp: Any, x: Array, y: Array) -> Array:
 
 
 def _power(xp: Any, x: Array, exponent: Array) -> Array:
-    # The squares of normalizations are products: faster, and with a gradient at zero.
+    """ONNX's Pow: ``x ** exponent`` in the dtype of `x`."""
+    # A small constant exponent, such as the 2 in a layer norm, becomes repeated multiplication,
+    # which is faster and has a gradient at zero.
     is_known = isinstance(exponent, np.ndarray) and exponent.size == 1 and exponent.ndim <= x.ndim
     if is_known and exponent.item() in range(1, _LARGEST_MULTIPLIED_POWER + 1):
         return x ** int(exponent.item())
     if jnp.issubdtype(x.dtype, jnp.integer) and jnp.issubdtype(exponent.dtype, jnp.integer):
-        # The reciprocal of an integer is cut to zero, unless that is 1 or -1.
+        # NumPy rejects negative integer exponents. Their results truncate to 0, unless |x| is 1.
         powers = xp.power(x, abs(exponent))
         return xp.where((exponent < 0) & (abs(x) != 1), 0, powers).astype(x.dtype)
     return xp.power(x, exponent).astype(x.dtype)
@@ -104,7 +112,7 @@ def _clip(xp: Any, x: Array, least: Array = None, most: Array = None) -> Array:
 
 
 def _cast(xp: Any, x: Array, *, to: Dtype, saturate: int = 1, round_mode: str = "up") -> Array:
-    """Casts to the type `to`; the other attributes concern types of 8 bits."""
+    """Casts to ONNX's type number `to`; the other attributes concern unsupported 8-bit floats."""
     return x.astype(DTYPES[to] if xp is np else jax.dtypes.canonicalize_dtype(DTYPES[to]))
 
 
@@ -117,6 +125,7 @@ def _cast_like(
 def _dropout(
     xp: Any, x: Array, ratio: Array = None, training_mode: Static = False, *, seed: int = 0
 ) -> tuple[Array, Array]:
+    """ONNX's Dropout at inference: returns `x` unchanged, and a mask that keeps every element."""
     if training_mode:
         raise ValueError("it is in training mode; export the network for evaluation")
     return x, np.ones(x.shape, bool)

@@ -1,4 +1,9 @@
-"""Operators that combine the elements along some axes."""
+"""ONNX operators that combine the elements along some axes.
+
+An operator accepts the array module `xp` (NumPy for values known while tracing, else
+``jax.numpy``), the node's inputs, and its ONNX attributes by keyword. A `Static` input is always a
+NumPy array, and `opset` is the version of ONNX's operator set that the graph uses.
+"""
 
 import math
 from collections.abc import Callable
@@ -26,7 +31,7 @@ def _reduction(reduce: Callable[..., Array]) -> Operator:
     ) -> Array:
         chosen = () if axes is None else as_ints(axes)
         if not chosen and not noop_with_empty_axes:
-            chosen = None
+            chosen = None  # In ONNX, no axes mean all axes by default.
         return reduce(xp, widen(x), axis=chosen, keepdims=bool(keepdims)).astype(x.dtype)
 
     return operator
@@ -42,23 +47,31 @@ def _limits(x: Array) -> tuple[Any, Any]:
 
 
 def _position_of(extreme: str) -> Operator:
+    """Returns ONNX's ArgMax or ArgMin, for an `extreme` of "argmax" or "argmin"."""
+
     def operator(
         xp: Any, x: Array, *, axis: int = 0, keepdims: int = 1, select_last_index: int = 0
     ) -> Array:
         find = getattr(xp, extreme)
         if not select_last_index:
             return find(x, axis, keepdims=bool(keepdims))
-        return x.shape[axis] - 1 - find(xp.flip(x, axis), axis, keepdims=bool(keepdims))
+        # NumPy returns the first of equal extremes, so search the reversed array for the last.
+        distance_from_end = find(xp.flip(x, axis), axis, keepdims=bool(keepdims))
+        return x.shape[axis] - 1 - distance_from_end
 
     return operator
 
 
 def _softmax(normalize: Callable[..., Array]) -> Operator:
+    """Returns ONNX's Softmax or LogSoftmax, given the function of ``jax.nn`` that computes it."""
+
     def operator(xp: Any, x: Array, *, opset: int, axis: int | None = None) -> Array:
         if opset >= _OPSET_OF_ONE_AXIS:
             axes = -1 if axis is None else axis
         else:
-            axes = tuple(range(x.ndim))[1 if axis is None else axis :]
+            # Older opsets normalize over all axes from `axis` on, taken together.
+            first_axis = 1 if axis is None else axis
+            axes = tuple(range(x.ndim))[first_axis:]
         return normalize(widen(x), axes).astype(x.dtype)
 
     return operator
@@ -67,6 +80,7 @@ def _softmax(normalize: Callable[..., Array]) -> Operator:
 def _cumulative_sum(
     xp: Any, x: Array, axis: Static, *, exclusive: int = 0, reverse: int = 0
 ) -> Array:
+    """ONNX's CumSum: [1, 2, 3] gives [1, 3, 6]; [0, 1, 3] if exclusive; [6, 5, 3] in reverse."""
     x = xp.moveaxis(x, axis.item(), 0)
     x = x[::-1] if reverse else x
     sums = xp.cumsum(x, 0, x.dtype)
